@@ -188,7 +188,7 @@ impl Protocol for Engine {
                 let untag = |tagged: Tagged<_>| tagged.record;
                 let timer = |timer| match timer {
                     Timer::Of(_, timer) => Some(timer),
-                    Timer::Watch => None,
+                    Timer::Watch | Timer::Status | Timer::Gather => None,
                 };
                 let Some(input) = input.map(untag, timer) else { return };
                 let mut inner = Outbox::new();

@@ -56,7 +56,7 @@ use quorate_protocol::{
     adversary::Equivocates,
     pbft::{
         Body,
-        message::{Header, Message as Order, Phase, PrePrepare, Vote, digest_of},
+        message::{Header, Message as Order, Phase, PrePrepare, Status, Vote, digest_of},
     },
 };
 use quorate_replica::{
@@ -487,18 +487,26 @@ impl Adversary {
 
     // --- the order -----------------------------------------------------------------------------
 
+    fn boast(&mut self, status: &mut Status) {
+        let ahead = self.rng.range(1, 1 << 40);
+        status.committed = Slot(status.committed.0.saturating_add(ahead));
+        status.stable = Slot(status.stable.0.saturating_add(ahead));
+        status.view = View(status.view.0 + self.rng.below(5));
+        status.suspects |= self.rng.permille(500);
+        status.stages.clear();
+    }
+
     fn misorder(&mut self, order: Order<Batch>) -> Order<Batch> {
         let instance = order.instance;
         match order.body {
             Body::PrePrepare(_) => self.propose_oddly(order),
             Body::Status(mut status) if self.tempted(Behaviour::Boast, 500) => {
-                let ahead = self.rng.range(1, 1 << 40);
-                status.committed = Slot(status.committed.0.saturating_add(ahead));
-                status.stable = Slot(status.stable.0.saturating_add(ahead));
-                status.view = View(status.view.0 + self.rng.below(5));
-                status.suspects |= self.rng.permille(500);
-                status.stages.clear();
+                self.boast(&mut status);
                 Order { instance, body: Body::Status(status) }
+            }
+            Body::Statuses(mut all) if self.tempted(Behaviour::Boast, 500) => {
+                Arc::make_mut(&mut all).iter_mut().for_each(|(_, status)| self.boast(status));
+                Order { instance, body: Body::Statuses(all) }
             }
             Body::ViewChange(mut report)
                 if report.signer == self.me

@@ -154,6 +154,14 @@ fn of_instance(order: &Order<Batch>) -> Described {
             described("NewView", format!("v{}", opening.view), reports.join(", "))
         }
         Body::Status(status) => of_status(status),
+        Body::Statuses(all) => {
+            let each = all.iter().map(|(instance, status)| {
+                let of = owner_of(*instance).map_or("order".to_owned(), |it| format!("lane {it}"));
+                let said = of_status(status);
+                format!("{of} {} {}", said.place, said.rest)
+            });
+            described("Status", "", each.collect::<Vec<_>>().join("; "))
+        }
         Body::Fetch(fetch) => described("Fetch", format!("s{}", fetch.slot), short(&fetch.digest)),
         Body::Payload(payload) => {
             let rest = format!("{}, {}", short(&payload.digest), of(Some(&payload.command)));
@@ -308,7 +316,10 @@ pub fn timer(timer: &TimerName) -> &'static str {
         Timer::Engine(dqbft::Timer::Of(_, pbft::Timer::Progress)) => {
             "something is open for too long"
         }
-        Timer::Engine(dqbft::Timer::Of(_, pbft::Timer::Status)) => "time for a Status",
+        Timer::Engine(dqbft::Timer::Of(_, pbft::Timer::Status) | dqbft::Timer::Status) => {
+            "time for a Status"
+        }
+        Timer::Engine(dqbft::Timer::Gather) => "references waited for long enough",
         Timer::Engine(dqbft::Timer::Watch) => "time to look who keeps others waiting",
         Timer::Patience => "requests wait for too long",
         Timer::Progress => "time for a Progress",

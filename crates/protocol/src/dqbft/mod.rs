@@ -66,11 +66,13 @@
 //! | `lane` | one lane beside its engine: its decisions, its leader, its records |
 //! | `order` | what the order names, votes for, and passes on |
 //! | `watch` | who is suspected, and who gets its lane back |
+//! | `status` | one `Status` for all instances |
 //! | [`record`] | records with the name of their instance |
 
 mod lane;
 mod order;
 pub mod record;
+mod status;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -82,9 +84,11 @@ use crate::{
 };
 use lane::Lane;
 use order::{Decided, Question, is_outcome};
+use quorate_crypto::Verified;
 use quorate_types::{
     Batch, Committee, Digest, Lanes, Moment, QueueUsage, ReplicaId, Slot, Time, View,
 };
+use status::Statuses;
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
@@ -94,6 +98,18 @@ use std::{
 
 /// An engine of which many instances work side by side.
 pub trait Instances: Protocol<Command = Batch> {
+    /// The timer at which an instance tells where it stands.
+    const STATUS: Self::Timer;
+
+    /// Whether a message tells where one instance stands.
+    fn is_status(message: &Self::Message) -> bool;
+
+    /// One message of the order for the statuses of several instances.
+    fn bundle(statuses: Vec<Self::Message>) -> Self::Message;
+
+    /// The statuses in such a message; `None` for any other.
+    fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
+
     /// Which instance a message is of.
     fn instance_of(message: &Self::Message) -> u32;
 
@@ -140,7 +156,7 @@ pub struct DqbftConfig {
     /// How far a new slot's time may lie from this replica's clock.
     pub clock_skew_max: Duration,
     /// How many slots of the order may be undecided before it gathers references for the next:
-    /// until they are half of what a slot takes, or for [`Self::linger`].
+    /// until they fill one, or for [`Self::linger`].
     pub pipeline: u64,
     /// How long references are gathered at most.
     pub linger: Duration,
@@ -153,9 +169,10 @@ pub struct DqbftConfig {
 
 impl DqbftConfig {
     /// The usual values: four batches of 512 requests and 2 MiB a slot, two undecided slots, 1 s of
-    /// patience.
+    /// patience. A slot costs votes and cosignatures of all, so many replicas gather for longer.
     #[must_use]
     pub fn new(me: ReplicaId, committee: Committee) -> Self {
+        let linger_ms = u64::try_from(committee.n()).unwrap_or(u64::MAX).clamp(10, 50);
         Self {
             me,
             committee,
@@ -163,7 +180,7 @@ impl DqbftConfig {
             bytes_max: (2 << 20) * BATCHES,
             clock_skew_max: Duration::from_secs(2),
             pipeline: 2,
-            linger: Duration::from_millis(10),
+            linger: Duration::from_millis(linger_ms),
             patience: Duration::from_secs(1),
             instances: false,
         }
@@ -190,6 +207,10 @@ pub enum Timer<T> {
     Of(u32, T),
     /// Look who keeps others waiting.
     Watch,
+    /// Time for the instances' statuses.
+    Status,
+    /// References were gathered for long enough.
+    Gather,
 }
 
 type Out<E> = Outbox<Dqbft<E>>;
@@ -225,6 +246,8 @@ pub struct Dqbft<E: Instances> {
     proposed: BTreeMap<Slot, Option<Arc<Batch>>>,
     /// When the last slot was proposed here.
     named_at: Time,
+    /// Whether the timer runs that ends the gathering for the next.
+    gathers: bool,
     /// The place that the next slot waits for, in whose lane, and since when.
     blocked: Option<(ReplicaId, Slot, Time)>,
     /// Proposals that wait for an answer.
@@ -246,6 +269,9 @@ pub struct Dqbft<E: Instances> {
     told: Option<(View, ReplicaId, ReplicaId)>,
     /// Whether everything that waits must be proposed again.
     anew: bool,
+    statuses: Statuses<E::Message>,
+    /// Whether an instance did anything that others may wait for. Most votes lead to nothing.
+    stirred: bool,
 }
 
 impl<E: Instances> Dqbft<E> {
@@ -264,6 +290,7 @@ impl<E: Instances> Dqbft<E> {
             decided: BTreeMap::new(),
             proposed: BTreeMap::new(),
             named_at: Time(0),
+            gathers: false,
             blocked: None,
             asked: BTreeMap::new(),
             past: VecDeque::new(),
@@ -277,6 +304,8 @@ impl<E: Instances> Dqbft<E> {
             turn: 0,
             told: None,
             anew: false,
+            statuses: Statuses::default(),
+            stirred: false,
             config,
         }
     }
@@ -343,6 +372,10 @@ impl<E: Instances> Dqbft<E> {
                 engine.handle(at, input, &mut outbox);
             }
             for effect in outbox.drain() {
+                let Some(effect) = self.hold_status(at.now, (instance, effect), out) else {
+                    continue;
+                };
+                self.stirred = true;
                 match effect {
                     effect if instance == 0 => self.lift_of_order(at, effect, &mut inputs, out),
                     effect if self.state.owner(instance).is_some() => {
@@ -355,6 +388,28 @@ impl<E: Instances> Dqbft<E> {
             }
             next = inputs.pop_front();
         }
+    }
+
+    /// Hands a message to the instances that it is for; `false` if that concerns no other.
+    fn on_message(
+        &mut self,
+        at: Moment,
+        (signer, via): (ReplicaId, ReplicaId),
+        message: Verified<E::Message>,
+        out: &mut Out<E>,
+    ) -> bool {
+        self.hear_of(at.now, via);
+        self.stirred = false;
+        let high = self.order.high();
+        let mut tell = |message: Verified<E::Message>| {
+            let instance = E::instance_of(message.get());
+            self.tell(at, instance, Input::Message { signer, via, message }, out);
+        };
+        match E::unbundle(&message) {
+            Some(statuses) => statuses.into_iter().for_each(tell),
+            None => tell(message),
+        }
+        self.stirred || high != self.order.high()
     }
 
     /// Starts all instances from their records, where the replica's own state stands.
@@ -477,6 +532,7 @@ impl<E: Instances> Dqbft<E> {
         self.fill_named(at, out);
         self.keep_watch(out);
         self.announce(out);
+        self.send_statuses(out);
     }
 }
 
@@ -522,13 +578,15 @@ impl<E: Instances> Protocol for Dqbft<E> {
             _ if self.lanes.is_empty() => return,
             Input::Start { .. } | Input::Renew { .. } | Input::FromOrderer(_) => {}
             Input::Message { signer, via, message } => {
-                self.hear_of(at.now, via);
-                let instance = E::instance_of(message.get());
-                self.tell(at, instance, Input::Message { signer, via, message }, out);
+                if !self.on_message(at, (signer, via), message, out) {
+                    return self.send_statuses(out);
+                }
             }
             Input::Timer(Timer::Of(instance, timer)) => {
                 self.tell(at, instance, Input::Timer(timer), out);
             }
+            Input::Timer(Timer::Status) => self.on_status_timer(at, out),
+            Input::Timer(Timer::Gather) => self.gathers = false,
             Input::Timer(Timer::Watch) => self.watch(at, out),
             Input::Propose(batch) if is_outcome(&batch) => {
                 match self.primary == Some(self.config.me) && self.room > 0 {

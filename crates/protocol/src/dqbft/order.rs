@@ -280,10 +280,14 @@ impl<E: Instances> Dqbft<E> {
             return false;
         };
         let (items, count) = self.next_references(at.now, &lanes, assigned);
-        let gathers = open >= self.config.pipeline
-            && count < self.config.items_max / 2
-            && at.now.since(self.named_at) < self.config.linger;
-        if items.is_empty() || gathers {
+        if items.is_empty() {
+            return false;
+        }
+        let left = self.config.linger.saturating_sub(at.now.since(self.named_at));
+        if open >= self.config.pipeline && count < self.config.items_max && !left.is_zero() {
+            if !std::mem::replace(&mut self.gathers, true) {
+                out.push(Effect::Timer { timer: Timer::Gather, after: Some(left) });
+            }
             return false;
         }
         self.named_at = at.now;

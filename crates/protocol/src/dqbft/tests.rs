@@ -127,7 +127,11 @@ impl Subject for Cluster {
     }
 
     fn word(&self, message: &Message<Batch>) -> &'static str {
-        if message.instance == 0 { "order" } else { "lane" }
+        match message.body {
+            Body::Status(_) | Body::Statuses(_) => "status",
+            _ if message.instance == 0 => "order",
+            _ => "lane",
+        }
     }
 
     fn vote(&self, from: ReplicaId, message: &Message<Batch>) -> Option<(Vec<u8>, Digest)> {

@@ -55,6 +55,8 @@ pub enum Body<C: Clone> {
     Established(Arc<Established>),
     /// With trusted counters and a collector: a quorum's votes for a proposal.
     Collected(Collected),
+    /// Where there are lanes: the statuses of several instances, each with its name.
+    Statuses(Arc<Vec<(u32, Status)>>),
 }
 
 /// The three votes on a slot.
@@ -406,7 +408,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Opening(opening) => Some(opening.signer),
             Body::Ack(ack) => Some(ack.signer),
             Body::Established(_) | Body::Collected(_) => None,
-            Body::Decided(_) | Body::Status(_) | Body::Fetch(_) => None,
+            Body::Decided(_) | Body::Status(_) | Body::Statuses(_) | Body::Fetch(_) => None,
             Body::Payload(_) | Body::Stable(_) => None,
         }
     }
@@ -465,7 +467,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Stable(certificate) => {
                 out.push(Claim::Stable(Arc::clone(certificate)));
             }
-            Body::Status(_) | Body::Fetch(_) => {}
+            Body::Status(_) | Body::Statuses(_) | Body::Fetch(_) => {}
         }
     }
 }

@@ -109,7 +109,7 @@ use crate::{
 };
 use hybster::{Trusted, vote::UNSIGNED};
 use message::{Fetch, Header, NewView, Phase, PrePrepare, ViewChange, Vote};
-use quorate_crypto::{Claims, Domain, VoteSigner};
+use quorate_crypto::{Claims, Domain, Verified, VoteSigner};
 use quorate_types::{
     Batch, Committee, Digest, Moment, PublicKey, QueueUsage, ReplicaId, Slot, Time, View, Wire,
 };
@@ -121,6 +121,9 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+
+/// Statuses in one message, for each replica: a few of each lane, of earlier generations too.
+const STATUSES_MAX: usize = 16;
 
 /// What can be ordered.
 pub trait Command: Wire + Claims + Clone + Debug + Eq {}
@@ -189,6 +192,13 @@ impl PbftConfig {
     /// Nothing is repeated to anyone sooner: what was sent may still be on its way.
     fn pause(&self) -> Duration {
         self.status_busy.checked_div(2).unwrap_or_default()
+    }
+
+    /// After so long, what a peer lacks of a slot counts as lost. Every replica helps in every lane,
+    /// so that in a large cluster help that comes too soon would crowd out the work.
+    fn loss_after(&self) -> Duration {
+        let lanes = if self.instance == 0 { 0 } else { self.committee.n() };
+        self.pause().saturating_mul(u32::try_from(lanes / 4).unwrap_or(u32::MAX).clamp(1, 4))
     }
 }
 
@@ -367,6 +377,8 @@ impl<C: Command> Pbft<C> {
             Body::ViewChange(report) => self.on_view_change(report, out),
             Body::NewView(opening) => self.on_new_view(opening, out),
             Body::Status(status) => self.on_status(via, status, out),
+            // Who owns the instances takes it apart.
+            Body::Statuses(_) => {}
             Body::Fetch(fetch) => self.on_fetch(via, fetch, out),
             Body::Payload(payload) => self.on_payload(payload, out),
             Body::Stable(certificate) => {
@@ -446,6 +458,7 @@ impl<C: Command> Protocol for Pbft<C> {
                     certificate.position(self.config.instance) > Some(self.window.known().slot)
                 }
                 Body::Status(_) | Body::Fetch(_) => true,
+                Body::Statuses(all) => all.len() <= committee.n().saturating_mul(STATUSES_MAX),
             }
     }
 
@@ -481,6 +494,28 @@ impl<C: Command> Protocol for Pbft<C> {
 }
 
 impl Instances for Pbft<Batch> {
+    const STATUS: Timer = Timer::Status;
+
+    fn is_status(message: &Message<Batch>) -> bool {
+        matches!(message.body, Body::Status(_))
+    }
+
+    fn bundle(statuses: Vec<Message<Batch>>) -> Message<Batch> {
+        let named = statuses.into_iter().filter_map(|message| match message.body {
+            Body::Status(status) => Some((message.instance, status)),
+            _ => None,
+        });
+        Message { instance: 0, body: Body::Statuses(Arc::new(named.collect())) }
+    }
+
+    fn unbundle(message: &Verified<Message<Batch>>) -> Option<Vec<Verified<Message<Batch>>>> {
+        let Body::Statuses(all) = &message.get().body else { return None };
+        let part = |(instance, status)| {
+            message.clone().map(|_| Message { instance, body: Body::Status(status) })
+        };
+        Some(all.iter().cloned().map(part).collect())
+    }
+
     fn instance_of(message: &Message<Batch>) -> u32 {
         message.instance
     }

@@ -320,7 +320,7 @@ impl<C: Command> Pbft<C> {
         self.status_armed = None;
         self.tell_status(To::All, false, out);
         self.pull.asked = None;
-        if self.lags() && self.stalled_for(self.config.pause()) {
+        if self.lags() && self.misses_decisions() {
             self.pull_by_turns(out);
         }
         let known = self.window.known();
@@ -349,6 +349,14 @@ impl<C: Command> Pbft<C> {
         let holders = self.peers.iter().filter(|(_, peer)| peer.committed >= slot);
         tally.extend(holders.map(|(replica, _)| *replica));
         tally.has_one_correct()
+    }
+
+    /// Whether votes had their time to bring what others have decided. A lane is idle between two
+    /// batches, so there the time counts from the proposal.
+    fn misses_decisions(&self) -> bool {
+        let after = self.config.loss_after();
+        let proposed = self.waiting_since.filter(|_| self.config.instance != 0 && self.active);
+        self.stalled_for(after) && proposed.is_none_or(|since| self.now.since(since) >= after)
     }
 
     fn stalled_for(&self, time: Duration) -> bool {
@@ -418,7 +426,7 @@ impl<C: Command> Pbft<C> {
             return;
         }
         let news = match self.pull.asked {
-            None => self.stalled_for(self.config.pause()) || committed < self.window.known().slot,
+            None => self.misses_decisions() || committed < self.window.known().slot,
             Some((peer, then)) => peer == from && !status.pull && committed > then,
         };
         if news {
@@ -528,7 +536,7 @@ impl<C: Command> Pbft<C> {
                 .0
                 .saturating_add(self.window.size().saturating_mul(2)),
         );
-        let pause = self.config.pause();
+        let pause = self.config.loss_after();
         let turn = u32::from(self.config.me.0).wrapping_add(status.round).is_multiple_of(4);
         let proposes = self.leads() || turn;
         let peer = self.peers.get(&from).map(|peer| (peer.reached, peer.reached_at));

@@ -185,3 +185,12 @@ fn who_lags_behind_a_lost_disk_still_learns_what_the_earlier_lanes_decided() {
     engine.stabilised(Time(0).into(), &certificate(3), false, &mut Outbox::new());
     assert!(engine.engine(reference.instance).is_none(), "others have the state by now");
 }
+
+#[test]
+fn a_replica_sends_one_status_for_all_its_instances() {
+    let mut network = Network::new(Cluster::new(7), 1, Weather::FAIR);
+    network.run_for(Duration::from_millis(2_500));
+    network.carried.clear();
+    network.run_for(Duration::from_secs(10));
+    assert_eq!(network.carried, [("status", 10 * 7 * 6)].into());
+}

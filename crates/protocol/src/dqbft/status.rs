@@ -1,0 +1,87 @@
+//! One `Status` a replica, for all its instances.
+//!
+//! Each instance says by itself when it wants to tell where it stands. Their timers are moved to a
+//! common beat, and what they then say to the same replicas leaves as one message: n(n-1) messages
+//! a beat instead of n(n-1)(n+1).
+
+use super::{Dqbft, Instances, Out, Timer};
+use crate::{Effect, Input, To};
+use quorate_types::{Moment, Time};
+use std::{collections::BTreeMap, time::Duration};
+
+/// The instances' statuses that are due, and those that wait for the end of an input.
+pub(super) struct Statuses<M> {
+    due: BTreeMap<u32, Time>,
+    armed: Option<Time>,
+    leaving: Vec<(To, Vec<M>)>,
+}
+
+impl<M> Default for Statuses<M> {
+    fn default() -> Self {
+        Self { due: BTreeMap::new(), armed: None, leaving: Vec::new() }
+    }
+}
+
+impl<E: Instances> Dqbft<E> {
+    /// Keeps an instance's status, or the timer for its next; gives back every other effect.
+    pub(super) fn hold_status(
+        &mut self,
+        now: Time,
+        (instance, effect): (u32, Effect<E>),
+        out: &mut Out<E>,
+    ) -> Option<Effect<E>> {
+        match effect {
+            Effect::Timer { timer, after: Some(after) } if timer == E::STATUS => {
+                // Earlier lanes only answer.
+                if instance == 0 || self.state.owner(instance).is_some() {
+                    let due = next_beat(now, after);
+                    self.statuses.due.insert(instance, due);
+                    self.arm_status(now, due, out);
+                }
+            }
+            Effect::Send { to, message } if E::is_status(&message) => {
+                match self.statuses.leaving.iter_mut().find(|(known, _)| *known == to) {
+                    Some((_, statuses)) => statuses.push(message),
+                    None => self.statuses.leaving.push((to, vec![message])),
+                }
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    fn arm_status(&mut self, now: Time, due: Time, out: &mut Out<E>) {
+        if self.statuses.armed.is_none_or(|armed| armed > due) {
+            self.statuses.armed = Some(due);
+            out.push(Effect::Timer { timer: Timer::Status, after: Some(due.since(now)) });
+        }
+    }
+
+    /// Lets every instance speak whose time has come.
+    pub(super) fn on_status_timer(&mut self, at: Moment, out: &mut Out<E>) {
+        let beat = self.statuses.armed.take().map_or(at.now, |armed| armed.max(at.now));
+        let all = std::mem::take(&mut self.statuses.due).into_iter();
+        let (due, later): (BTreeMap<_, _>, _) = all.partition(|(_, due)| *due <= beat);
+        self.statuses.due = later;
+        if let Some(next) = self.statuses.due.values().min().copied() {
+            self.arm_status(at.now, next, out);
+        }
+        for instance in due.into_keys() {
+            self.tell(at, instance, Input::Timer(E::STATUS), out);
+        }
+    }
+
+    /// Sends what the instances said during one input.
+    pub(super) fn send_statuses(&mut self, out: &mut Out<E>) {
+        for (to, statuses) in self.statuses.leaving.drain(..) {
+            out.send(to, E::bundle(statuses));
+        }
+    }
+}
+
+/// The multiple of `interval` that is nearest to one interval from now.
+fn next_beat(now: Time, interval: Duration) -> Time {
+    let interval = Time(0).plus(interval).0;
+    let latest = now.0.saturating_add(interval).saturating_add(interval / 2);
+    Time(latest.saturating_sub(latest.checked_rem(interval).unwrap_or(0)))
+}
