@@ -521,6 +521,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
         coverage,
         instances: config.instance().is_some(),
         lanes: config.engine().has_lanes(),
+        collects: config.engine().collects_cosignatures(config.committee().n()),
         bootstrap: config.file().bootstrap,
         window: ordering.window,
         limits: quorate_replica::Limits {

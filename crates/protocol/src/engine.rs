@@ -93,6 +93,13 @@ impl EngineKind {
         matches!(self, Self::LinearHybster | Self::Destiny)
     }
 
+    /// Whether so many replicas send their cosignatures to collectors. With lanes that costs a
+    /// client no further step, and pays once there are more replicas than a slot has batches.
+    #[must_use]
+    pub fn collects_cosignatures(self, replicas: usize) -> bool {
+        self.is_linear() || self.has_lanes() && replicas >= 7
+    }
+
     /// What a faulty replica may do. Where that leaves out what a trusted counter forbids, each
     /// replica has one.
     #[must_use]

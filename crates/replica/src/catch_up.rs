@@ -132,6 +132,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let progress = self.progress();
         let Progress { executed, stable } = progress;
         out.push(Effect::Send { to: To::All, message: Message::Progress(progress) });
+        self.mind_collectors(out);
         let moved = (executed, stable) != self.at_last_tick;
         self.at_last_tick = (executed, stable);
         self.ticks_unmoved = if moved { 0 } else { self.ticks_unmoved.saturating_add(1) };
@@ -145,12 +146,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         };
         if !moved {
             self.repeat_awaited(out);
-        }
-        if !moved && self.votes {
             // Somebody may have missed these: without them the last slots never become stable.
-            for cosign in self.certifier.repeat() {
-                out.push(Effect::Send { to: To::All, message: Message::Cosign(cosign) });
-            }
+            self.repeat_cosigns(out);
         }
         if (!moved || !self.votes) && !self.waits_for_first_start() {
             self.ask_for_certificate(out);
@@ -202,7 +199,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     /// A peer says how far it is.
-    pub(crate) fn progressed(&mut self, from: ReplicaId, progress: Progress) {
+    pub(crate) fn progressed(&mut self, from: ReplicaId, progress: Progress, out: &mut Effects<P>) {
+        self.pass_proof_on(from, progress, out);
         self.peers.insert(from, progress);
     }
 

@@ -4,7 +4,11 @@
 //! quorum, strictly and singly, because it goes into a proof. A certified head is the stable
 //! checkpoint: there is no other.
 
-use crate::{message::Cosign, port::Ticket, record::Recorded};
+use crate::{
+    message::{Cosign, ExecProof},
+    port::Ticket,
+    record::Recorded,
+};
 use quorate_crypto::{Cosigner, Verifier};
 use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text};
 use quorate_types::{
@@ -114,6 +118,8 @@ pub(crate) struct Certifier {
     open: BTreeMap<Slot, Box<Open>>,
     /// Cosignatures for slots not executed here yet, within the window.
     early: BTreeMap<Slot, BTreeMap<ReplicaId, Cosign>>,
+    /// Verified proofs for slots not executed here yet, by the log's size.
+    proven: BTreeMap<u64, Arc<ExecProof>>,
     stable: Option<Arc<StableCertificate>>,
     /// The certificates of the last slots, against which late cosignatures are held.
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
@@ -136,6 +142,7 @@ impl Certifier {
             origin,
             open: BTreeMap::new(),
             early: BTreeMap::new(),
+            proven: BTreeMap::new(),
             stable: None,
             recent: BTreeMap::new(),
             accused: BTreeSet::new(),
@@ -165,7 +172,7 @@ impl Certifier {
     }
 
     /// What is kept here, with its bounds; a slot has at most so many items.
-    pub(crate) fn held(&self, items_max: u64) -> [QueueUsage; 6] {
+    pub(crate) fn held(&self, items_max: u64) -> [QueueUsage; 7] {
         let n = self.committee.n() as u64;
         let others = n.saturating_sub(1);
         let open = self.recovered_max() as u64;
@@ -182,6 +189,7 @@ impl Certifier {
             QueueUsage::new("certify.tickets", tickets, open.saturating_mul(items_max)),
             QueueUsage::new("certify.signed-of-a-slot", signed.unwrap_or(0), n),
             QueueUsage::new("certify.early", early_held, early),
+            QueueUsage::new("certify.proven", self.proven.len(), self.window),
             QueueUsage::new("certify.recent", self.recent.len(), self.window),
             QueueUsage::new("certify.accused", self.accused.len(), others),
         ]
@@ -263,6 +271,61 @@ impl Certifier {
             open.signed.insert(from, cosign.signature);
         }
         self.stabilise(verifier, cosign.slot)
+    }
+
+    /// Whether a collector's proof could still matter.
+    pub(crate) fn wants_proof(&self, proof: &ExecProof) -> bool {
+        let mut signers = Tally::new(self.committee);
+        !self.covers(Index(proof.head.size.saturating_sub(1)))
+            && !self.proven.contains_key(&proof.head.size)
+            && proof.signatures.signers().all(|signer| signers.add(signer))
+            && signers.is_quorum()
+    }
+
+    /// Keeps a collector's proof for [`Self::take_proof`]; `false` if a signature in it is wrong.
+    pub(crate) fn keep_proof(&mut self, verifier: &Verifier, proof: Arc<ExecProof>) -> bool {
+        debug_assert!(self.wants_proof(&proof));
+        let (message, keys) =
+            (self.message(&proof.head, proof.time), verifier.policy().witnesses());
+        let holds = |(replica, signature): (ReplicaId, Signature)| {
+            let key = keys.get(replica.position());
+            key.is_some_and(|key| SignatureCheck::check(verifier, &key.key, &message, &signature))
+        };
+        if !proof.signatures.iter().all(holds) && !seeded(Bug::ExecProofUnchecked) {
+            return false;
+        }
+        self.proven.insert(proof.head.size, proof);
+        if self.proven.len() as u64 > self.window {
+            self.proven.pop_first();
+        }
+        true
+    }
+
+    /// Certifies the first executed slot for which a proof is kept.
+    pub(crate) fn take_proof(
+        &mut self,
+        verifier: &Verifier,
+    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+        let executed = self.open.last_key_value().map_or(0, |(_, open)| open.recorded.head.size);
+        while let Some(first) = self.proven.first_entry().filter(|it| *it.key() <= executed) {
+            let (size, proof) = first.remove_entry();
+            let found = self.open.iter_mut().find(|(_, open)| open.recorded.head.size == size);
+            let Some((&slot, open)) = found else { continue };
+            let time_s = open.recorded.record.time.seconds();
+            if (open.recorded.head, time_s) != (proof.head, proof.time.seconds()) {
+                return Err(OwnHeadWrong(slot));
+            }
+            open.signed.extend(proof.signatures.iter());
+            open.different.retain(|replica, _| !open.signed.contains_key(replica));
+            return self.stabilise(verifier, slot);
+        }
+        Ok(None)
+    }
+
+    /// The newest of the last certificates that lies above one slot, and not above another.
+    pub(crate) fn between(&self, above: Slot, through: Slot) -> Option<&StableCertificate> {
+        let (slot, certificate) = self.recent.range(..=through).next_back()?;
+        (*slot > above).then_some(certificate)
     }
 
     /// Takes the engine's state after a slot that the log alone had told of.

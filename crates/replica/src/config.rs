@@ -30,6 +30,8 @@ pub struct Config {
     /// Whether every replica proposes. The order's primary alone proposes what is no client's
     /// request.
     pub lanes: bool,
+    /// Whether cosignatures go to collectors instead of to all.
+    pub collects: bool,
     /// Whether the members made their files by themselves, so that a replica without a vote log may
     /// be at its first start.
     pub bootstrap: bool,

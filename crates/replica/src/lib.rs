@@ -12,7 +12,7 @@
 //! | [`execute`] | an ordered slot | [`execute::Executed`]: responses, and the new state's root |
 //! | [`deploy`] | an operator's word for a new program | the version that instances run |
 //! | [`record`] | an executed slot | [`record::Recorded`]: entries, and the log's head after them |
-//! | [`certify`] | a recorded slot | [`certify::Certified`]: a quorum cosigned the head |
+//! | `collect`, [`certify`] | a recorded slot | [`certify::Certified`]: a quorum cosigned the head |
 //!
 //! Beside the stream stand [`replay`] (at most once), [`signatures`] (what no exchange covers),
 //! [`snapshot`], [`sync`] (state transfer), [`entries`] (of what others pruned), [`rejoin`] (a
@@ -25,8 +25,10 @@ pub mod admit;
 pub mod answers;
 pub(crate) mod batch;
 pub mod bootstrap;
+mod candidates;
 mod catch_up;
 pub mod certify;
+mod collect;
 pub mod config;
 mod demand;
 pub mod deploy;

@@ -5,8 +5,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_service::Cursor;
 use quorate_types::{
-    Asked, Digest, Head, Index, LogItem, Rejoin, RejoinReport, ReplicaId, Report, Response,
-    Signature, Slot, StableCertificate, UnixMillis,
+    Asked, Digest, Head, Index, LogItem, Multisignature, Rejoin, RejoinReport, ReplicaId, Report,
+    Response, Signature, Slot, StableCertificate, UnixMillis,
 };
 use std::sync::Arc;
 
@@ -58,6 +58,19 @@ pub enum Message<M> {
     /// At the first start of a cluster whose members made their files by themselves. Unsigned: it
     /// is about the two ends of a link.
     Greeting(Greeting),
+    /// A quorum's cosignatures, from who collected them.
+    ExecProof(Arc<ExecProof>),
+}
+
+/// A quorum's cosignatures of one head, whose last entry names the state after its slot.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct ExecProof {
+    /// The log after the slot. Its size tells which slot that is, and is signed.
+    pub head: Head,
+    /// The slot's agreed time.
+    pub time: UnixMillis,
+    /// Over the C2SP cosignature message.
+    pub signatures: Multisignature,
 }
 
 /// One replica's cosignature of the head after a slot.
@@ -204,6 +217,7 @@ impl<M: Claims> Claims for Message<M> {
             | Self::Told(_)
             | Self::AskAnswer { .. }
             | Self::Answer { .. }
+            | Self::ExecProof(_)
             | Self::Greeting(_) => None,
         }
     }
@@ -226,6 +240,7 @@ impl<M: Claims> Claims for Message<M> {
             | Self::RejoinReport { .. }
             | Self::AskAnswer { .. }
             | Self::Answer { .. }
+            | Self::ExecProof(_)
             | Self::Greeting(_) => {}
         }
     }

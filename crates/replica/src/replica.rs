@@ -4,23 +4,24 @@ use crate::{
     admit::Admission,
     batch::Batcher,
     bootstrap::Bootstrap,
+    candidates::Candidate,
     certify::{Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result},
+    collect::Collectors,
     config::Config,
     demand::Offer,
     execute::{Execution, Rules},
     instances::Instances,
-    message::{Cosign, Message, Progress},
+    message::{Message, Progress},
     order::Ordered,
     port::{Effect, Input, Record, Recovered, Reply, Ticket, Timer},
     record::{Recorded, Recorder},
     rejoin::{self, Rejoining},
-    signatures::Signatures,
     snapshot::Snapshot,
     sync::Syncer,
 };
 use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
 use quorate_proof::{Frontier, leaf_hash};
-use quorate_protocol::{self as protocol, Accusation, Outbox, Protocol, Stable, To, Verdict};
+use quorate_protocol::{self as protocol, Accusation, Outbox, Protocol, Stable, Verdict};
 use quorate_service::Service;
 use quorate_types::{
     Asked, Batch, Digest, Index, Item, Moment, Refusal, ReplicaId, Slot, StableCertificate, Time,
@@ -54,6 +55,7 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     pub(crate) execution: Option<Execution>,
     pub(crate) recorder: Recorder,
     pub(crate) certifier: Certifier,
+    pub(crate) collectors: Collectors,
     pub(crate) instances: Instances,
     pub(crate) syncer: Syncer,
     pub(crate) rejoining: Option<Rejoining>,
@@ -63,7 +65,7 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     pub(crate) candidates: VecDeque<Candidate>,
     /// The newest snapshots, at most two, for peers that transfer one.
     pub(crate) snapshots: VecDeque<Arc<Snapshot>>,
-    bytes_since_snapshot: u64,
+    pub(crate) bytes_since_snapshot: u64,
     pub(crate) view: View,
     /// Who leads the order.
     pub(crate) primary: Option<ReplicaId>,
@@ -105,14 +107,6 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     pub(crate) ready: bool,
 }
 
-pub(crate) struct Candidate {
-    slot: Slot,
-    frontier: Frontier,
-    service: quorate_service::State,
-    replay: quorate_service::State,
-    signatures: Signatures,
-}
-
 pub(crate) type Effects<P> = Vec<Effect<P>>;
 
 impl<P: Protocol<Command = Batch>> Replica<P> {
@@ -146,6 +140,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             execution: Some(execution),
             recorder: Recorder::new(Frontier::new()),
             certifier: Certifier::new(me, committee, cosigner, origin, window),
+            collectors: Collectors::new(committee),
             syncer: Syncer::new(me, committee, config.limits.snapshot_lag),
             rejoining: None,
             bootstrap: None,
@@ -231,6 +226,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         match message {
             Message::Engine(message) => self.votes && self.engine.wants(from, message),
             Message::Cosign(cosign) => self.certifier.wants(from, cosign),
+            Message::ExecProof(proof) => self.certifier.wants_proof(proof),
             Message::Forward(requests) => self.votes && requests.len() <= FORWARD_MAX,
             Message::RejoinAsk { .. } | Message::RejoinOffer(_) => self.votes,
             Message::RejoinReport { .. } => self.rejoining.is_some(),
@@ -356,7 +352,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::Engine(_) => {}
             Message::Forward(requests) => self.forwarded(at, via, requests, out),
             Message::Cosign(cosign) => self.cosigned(at, via, cosign, out),
-            Message::Progress(progress) => self.progressed(via, progress),
+            Message::ExecProof(proof) => self.collected(at, via, proof, out),
+            Message::Progress(progress) => self.progressed(via, progress, out),
             Message::Sync(sync) => self.sync(at, via, sync, out),
             Message::Report(report) => self.take_report(via, report, out),
             Message::Told(reports) => self.take_told(reports, out),
@@ -613,16 +610,16 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.refuse_expired(&recorded.expired, out);
         self.consider_snapshot(&recorded);
         out.push(Effect::Append { from, items });
+        let engine = recorded.engine.clone();
         let cosign = self.certifier.open(recorded, tickets);
-        if self.votes {
-            out.push(Effect::Send { to: To::All, message: Message::Cosign(cosign) });
-        }
+        self.send_cosign(cosign, engine.as_deref(), out);
         let mut stable = None;
         for (replica, early) in self.certifier.take_early(slot) {
             let result = self.certifier.add(&self.verifier, replica, early);
             stable = self.stabilised(result, out).or(stable);
         }
-        stable
+        let result = self.certifier.take_proof(&self.verifier);
+        self.stabilised(result, out).or(stable)
     }
 
     /// The gateways that wait for a slot's requests, which wait no longer to be ordered.
@@ -678,13 +675,6 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     // --- certify -------------------------------------------------------------------------------
 
-    fn cosigned(&mut self, at: Moment, from: ReplicaId, cosign: Cosign, out: &mut Effects<P>) {
-        let result = self.certifier.add(&self.verifier, from, cosign);
-        if let Some(stable) = self.stabilised(result, out) {
-            self.drive(at, protocol::Input::Stable(stable), out);
-        }
-    }
-
     /// Carries out what a certificate brings. `Some` if it is news to the engine.
     pub(crate) fn stabilised(
         &mut self,
@@ -706,6 +696,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             return None;
         }
         out.push(Effect::Certify(certificate.clone()));
+        self.show_proof(&certificate, out);
         self.instances.forget(certificate.slot());
         for (ticket, answer) in answers {
             let reply = match answer {
@@ -716,72 +707,6 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         }
         self.keep_snapshot(&certificate, out);
         Some(Stable::certified(certificate))
-    }
-
-    fn consider_snapshot(&mut self, recorded: &Recorded) {
-        let bytes: usize = recorded
-            .items
-            .iter()
-            .filter_map(|item| item.exchange.as_ref())
-            .map(|exchange| exchange.request.body.len() + exchange.response.body.len() + 256)
-            .sum();
-        self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes as u64);
-        let Some(execution) = &self.execution else { return };
-        // A larger state is saved more rarely, so that saving stays a fraction of the writing.
-        let bytes = execution.state().bytes() + execution.replay().map().bytes();
-        let threshold = self.config.limits.snapshot_bytes.max(bytes / 2);
-        if self.bytes_since_snapshot < threshold {
-            return;
-        }
-        self.bytes_since_snapshot = 0;
-        let candidate = Candidate {
-            slot: recorded.slot(),
-            frontier: self.recorder.frontier().clone(),
-            service: execution.state().clone(),
-            replay: execution.replay().map().clone(),
-            signatures: execution.signatures(),
-        };
-        self.candidates.push_back(candidate);
-        if self.candidates.len() > SNAPSHOTS_MAX {
-            self.candidates.pop_front();
-        }
-    }
-
-    /// A candidate whose very slot was certified becomes a snapshot.
-    fn keep_snapshot(&mut self, certificate: &Arc<StableCertificate>, out: &mut Effects<P>) {
-        while let Some(candidate) = self.candidates.front() {
-            if candidate.slot > certificate.slot() {
-                return;
-            }
-            let Some(candidate) = self.candidates.pop_front() else { return };
-            if candidate.slot == certificate.slot() || seeded(Bug::SnapshotOfAnotherSlot) {
-                let snapshot = Arc::new(Snapshot {
-                    certificate: certificate.clone(),
-                    frontier: candidate.frontier,
-                    service: candidate.service,
-                    replay: match seeded(Bug::SnapshotWithoutReplayTable) {
-                        true => quorate_service::State::new(),
-                        false => candidate.replay,
-                    },
-                    signatures: candidate.signatures,
-                });
-                self.keep(snapshot.clone());
-                let (size, signatures) = (snapshot.frontier.size(), snapshot.signatures);
-                out.push(Effect::Seal { size, signatures });
-                out.push(Effect::Snapshot(snapshot));
-            } else {
-                // Passed over by a later certificate: take another soon.
-                self.bytes_since_snapshot = self.config.limits.snapshot_bytes;
-            }
-        }
-    }
-
-    /// Keeps a snapshot for peers, and the one before, which somebody may be fetching.
-    pub(crate) fn keep(&mut self, snapshot: Arc<Snapshot>) {
-        self.snapshots.push_back(snapshot);
-        if self.snapshots.len() > SNAPSHOTS_MAX {
-            self.snapshots.pop_front();
-        }
     }
 
     /// Ends this replica's part in anything: what happened cannot be masked (P8).

@@ -223,7 +223,8 @@ impl Adversary {
             return parcels;
         }
         let passed_on = matches!(message, Message::Forward(_) | Message::RejoinOffer(_));
-        let order = matches!(message, Message::Engine(_) | Message::Cosign(_));
+        let order =
+            matches!(message, Message::Engine(_) | Message::Cosign(_) | Message::ExecProof(_));
         let message = Arc::new(self.altered(message));
         for &to in to {
             let withheld = order && self.deceived.contains(&to);
@@ -317,6 +318,10 @@ impl Adversary {
                 let at = usize::try_from(self.rng.below(64)).unwrap_or(0);
                 cosign.signature.0[at] ^= 1 << self.rng.below(8);
                 Message::Cosign(cosign)
+            }
+            Message::ExecProof(mut proof) if self.tempted(Behaviour::CosignWrongly, 500) => {
+                Arc::make_mut(&mut proof).head.root.0[0] ^= 1;
+                Message::ExecProof(proof)
             }
             Message::Progress(progress) if self.tempted(Behaviour::Boast, 700) => {
                 let ahead = self.rng.range(1, 1 << 40);

@@ -66,9 +66,12 @@ fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
 pub fn step(message: Option<&Sent>) -> Work {
     let mut work = Work::default();
     work.add(Operation::Step, 1);
-    if matches!(message, Some(Message::Cosign(_))) {
-        work.add(Operation::VerifyStrict, 1);
-    }
+    let cosignatures = match message {
+        Some(Message::Cosign(_)) => 1,
+        Some(Message::ExecProof(proof)) => proof.signatures.signers().len(),
+        _ => 0,
+    };
+    work.add(Operation::VerifyStrict, cosignatures as u64);
     work
 }
 

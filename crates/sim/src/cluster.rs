@@ -193,6 +193,7 @@ impl Cluster {
             coverage: Coverage::default(),
             instances: self.instances,
             lanes: self.engine.has_lanes(),
+            collects: self.engine.collects_cosignatures(self.committee.n()),
             bootstrap: false,
             window: self.window,
             limits: self.limits.clone(),

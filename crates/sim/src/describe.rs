@@ -75,6 +75,10 @@ pub fn describe(message: &Sent) -> Described {
             let rest = format!("log of {}, root {root}", cosign.head.size);
             described("Cosign", format!("s{}", cosign.slot), rest)
         }
+        Message::ExecProof(proof) => {
+            let (size, signers) = (proof.head.size, names(proof.signatures.signers()));
+            described("ExecProof", "", format!("log of {size}, cosigned by {signers}"))
+        }
         Message::Progress(progress) => {
             let rest = format!("stable s{}", progress.stable);
             described("Progress", format!("s{}", progress.executed), rest)
@@ -177,7 +181,7 @@ fn of_instance(order: &Order<Batch>) -> Described {
             described("Opening", format!("v{}", opening.view), reports.join(", "))
         }
         Body::Collected(it) => {
-            let (header, votes) = (&it.header, names(it.votes.iter().map(|vote| vote.signer)));
+            let (header, votes) = (&it.header, names(it.votes.signers()));
             let place = format!("v{} s{}", header.view, header.slot);
             described("Collected", place, format!("{}, votes of {votes}", short(&header.digest)))
         }

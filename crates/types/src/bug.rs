@@ -107,6 +107,8 @@ bugs! {
     CasWithoutCompare = "cas-without-compare",
     /// A head is called certified with one cosignature too few.
     StableTooEarly = "stable-too-early",
+    /// What a collector shows is believed unverified.
+    ExecProofUnchecked = "exec-proof-unchecked",
     /// A repeated request is answered with an entry that is not certified yet.
     AnswersUncertified = "answers-uncertified",
     /// A snapshot holds an empty replay table.

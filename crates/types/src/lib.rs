@@ -7,6 +7,7 @@
 //! | [`digest`] | 32-byte [`Digest`], 16-byte [`Salt`], raw signatures and keys |
 //! | [`committee`] | how many replicas there are, how many may fail, what a quorum is |
 //! | [`tally`] | the one type that counts votes |
+//! | [`multisignature`] | signatures of several replicas over one text |
 //! | [`wire`] | the frozen binary form of everything that leaves a process |
 //! | [`request`] | an HTTP request as it is ordered |
 //! | [`response`] | an HTTP response as a service gives it |
@@ -33,6 +34,7 @@ pub mod held;
 pub mod ids;
 pub mod lanes;
 pub mod log;
+pub mod multisignature;
 pub mod outcome;
 pub mod proven;
 pub mod request;
@@ -51,6 +53,7 @@ pub use held::{Held, QueueUsage};
 pub use ids::{Chain, ChainError, Epoch, Index, ReplicaId, Slot, View};
 pub use lanes::Lanes;
 pub use log::{Exchange, LogItem, Opening};
+pub use multisignature::Multisignature;
 pub use outcome::{Call, Outcome, Report};
 pub use proven::{EntryFacts, Proven, Refusal};
 pub use request::{ClientSignature, Request};

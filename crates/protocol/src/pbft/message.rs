@@ -456,8 +456,8 @@ impl<C: Command> Claims for Message<C> {
             Body::Opening(opening) => opening.claims(domain, instance, out),
             Body::Ack(ack) => out.push(ack.claim(domain, instance)),
             Body::Established(established) => established.claims(domain, instance, out),
-            Body::Collected(Collected { header, votes }) => {
-                let votes = votes.iter().map(|ballot| ballot.vote(*header));
+            Body::Collected(collected) => {
+                let votes = collected.ballots().map(|ballot| ballot.vote(collected.header));
                 out.extend(votes.map(|vote| vote.claim(domain, instance, Phase::Commit)));
             }
             // Its digest was prepared or decided by a quorum, which checked its own signatures.

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     certify::{Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result, wrong_result_holds},
-    message::Cosign,
+    message::{Cosign, ExecProof},
     port::Ticket,
 };
 use quorate_proof::{SignatureCheck, cosignature_message, head_text, verify_stable};
@@ -153,4 +153,38 @@ fn no_more_than_two_windows_are_executed_without_a_certificate() {
     add(&mut certifier, 1, cosign_of(1, &own, own.head)).unwrap();
     add(&mut certifier, 2, cosign_of(2, &own, own.head)).unwrap().unwrap();
     assert!(certifier.has_room(), "a certificate proves all below it");
+}
+
+fn proof_by(signers: &[u16], like: &Cosign, head: Head) -> Arc<ExecProof> {
+    let sign = |it: &u16| (ReplicaId(*it), cosign_of(*it, like, head).signature);
+    Arc::new(ExecProof { head, time: like.time, signatures: signers.iter().map(sign).collect() })
+}
+
+#[test]
+fn a_collectors_proof_certifies_also_where_it_comes_before_the_slot() {
+    let (mut early, (mut late, own)) = (certifier(), opened());
+    let proof = proof_by(&[1, 2, 3], &own, own.head);
+    assert!(early.keep_proof(&verifier(), proof.clone()));
+    assert!(early.take_proof(&verifier()).unwrap().is_none());
+    early.open(written(1).1, Vec::new());
+    assert!(late.keep_proof(&verifier(), proof.clone()));
+    for certifier in [&mut early, &mut late] {
+        let stabilised = certifier.take_proof(&verifier()).unwrap().unwrap();
+        verify_stable(&policy(), &verifier(), &stabilised.certificate).unwrap();
+        assert!(!certifier.wants_proof(&proof));
+    }
+}
+
+#[test]
+fn a_collector_proves_nothing_without_a_quorum_of_right_signatures() {
+    let (mut certifier, own) = opened();
+    assert!(!certifier.wants_proof(&proof_by(&[1, 2], &own, own.head)));
+    assert!(!certifier.wants_proof(&proof_by(&[1, 2, 4], &own, own.head)));
+    let other = proof_by(&[1, 2, 3], &own, forged(own.head));
+    let relabelled = Arc::new(ExecProof { head: own.head, ..(*other).clone() });
+    assert!(!certifier.keep_proof(&verifier(), relabelled));
+    assert!(certifier.take_proof(&verifier()).unwrap().is_none());
+    // A quorum that really signed another head shows this replica to be wrong.
+    assert!(certifier.keep_proof(&verifier(), other));
+    assert_eq!(certifier.take_proof(&verifier()).unwrap_err(), OwnHeadWrong(own.slot));
 }

@@ -66,6 +66,7 @@ fn config() -> Config {
         coverage: Coverage::default(),
         instances: false,
         lanes: false,
+        collects: false,
         bootstrap: false,
         window: 16,
         limits: Limits { replay_window: 8, replay_signed_max: 2, ..Limits::default() },

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The primary of a view is its collector: who proposes and shows no votes loses nothing but its
-//! view. What it shows is a multisignature: one text, and the signature of each voter, by name. All
+//! view. What it shows is a multisignature: one text, a bitmap of voters, their signatures. All
 //! voters sign the same text, because their counters sign shares.
 //!
 //! A share is verified before it is counted, many at once; if a batch fails, the wrong one is found
@@ -17,7 +17,7 @@
 //! them: a collector that withholds them delays an answer, and costs no change of view.
 //!
 //! Deviation from the paper: signatures by name, not threshold signatures. They need no dealer and
-//! tell who signed; a decision grows by 66 bytes a voter.
+//! tell who signed; a decision grows by 64 bytes a voter.
 
 use super::message::Collected;
 use crate::{
@@ -34,7 +34,8 @@ impl<C: Command> Pbft<C> {
         }
         let header = Header { view: self.view, slot, digest };
         let most = self.config.committee.quorum();
-        let votes = self.slot(slot).commits.of(digest).take(most).collect();
+        let ballots = self.slot(slot).commits.of(digest).take(most);
+        let votes = ballots.map(|ballot| (ballot.signer, ballot.signature)).collect();
         self.send(To::All, Body::Collected(Collected { header, votes }), out);
     }
 
@@ -44,8 +45,8 @@ impl<C: Command> Pbft<C> {
         self.trusted.is_some()
             && header.slot > self.window.committed()
             && self.window.is_known(header.slot)
-            && votes.len() <= self.config.committee.n()
-            && votes.iter().all(|ballot| self.knows_counter(&ballot.vote(*header)))
+            && votes.signers().len() <= self.config.committee.n()
+            && collected.ballots().all(|ballot| self.knows_counter(&ballot.vote(*header)))
             && state.is_none_or(|state| state.decided.is_none())
     }
 
@@ -58,7 +59,7 @@ impl<C: Command> Pbft<C> {
         if !self.wants_collected(&collected) {
             return;
         }
-        let Collected { header, votes } = collected;
+        let (header, votes) = (collected.header, collected.ballots().collect::<Vec<_>>());
         let mut tally = Tally::new(self.config.committee);
         if !votes.iter().all(|ballot| tally.add(ballot.signer)) || !tally.is_quorum() {
             return self.malformed(via, out);

@@ -8,7 +8,8 @@ use quorate_crypto::{
     counter::{Operation, Request, Value, statement},
 };
 use quorate_types::{
-    Digest, PublicKey, ReplicaId, Signature, Slot, StableCertificate, View, Wire as _,
+    Digest, Multisignature, PublicKey, ReplicaId, Signature, Slot, StableCertificate, View,
+    Wire as _,
 };
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
@@ -125,7 +126,14 @@ pub struct Collected {
     /// The proposal.
     pub header: Header,
     /// A quorum's votes for it.
-    pub votes: Vec<Ballot>,
+    pub votes: Multisignature,
+}
+
+impl Collected {
+    /// The votes, one by one.
+    pub fn ballots(&self) -> impl Iterator<Item = Ballot> + '_ {
+        self.votes.iter().map(|(signer, signature)| Ballot { signer, signature })
+    }
 }
 
 /// Whether an entry is its reporter's own proposal, without a certificate.

@@ -1,0 +1,178 @@
+//! The way of cosignatures: from each replica to all, or through collectors.
+//!
+//! To all, a slot costs n(n-1) messages. Through a collector (arXiv 2109.00097, section 4: ExecSig
+//! and ExecProof) it costs 2(n-1):
+//!
+//! ```text
+//! each -- Cosign --> collector -- ExecProof --> all
+//! ```
+//!
+//! Where there are lanes, the owner of each batch in the slot collects, so that its clients wait
+//! for no further step; one of them shows the proof. Otherwise the primary does.
+//!
+//! Nobody trusts a collector, and none is blamed or replaced:
+//!
+//! | it shows | then |
+//! |---|---|
+//! | a wrong signature | the proof is dropped |
+//! | nothing | who waited for a whole tick, or half a window, sends to all, and goes on so for a while |
+//! | something to some | they pass it on to whoever says that it waits |
+
+use crate::{
+    message::{Cosign, ExecProof, Message, Progress},
+    port::Effect,
+    replica::{Effects, Replica},
+};
+use quorate_protocol::{self as protocol, Accusation, Protocol, To};
+use quorate_types::{Batch, Committee, Lanes, Moment, ReplicaId, Slot, StableCertificate};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// For so many ticks after a proof was overdue, cosignatures go to all.
+const DIRECT_TICKS: u32 = 20;
+
+/// What a replica knows of who collects.
+pub(crate) struct Collectors {
+    /// Where the lanes stood after the last slot that was cosigned.
+    lanes: Option<(Slot, Lanes)>,
+    /// The open slots whose proofs this replica is to show.
+    owed: BTreeSet<Slot>,
+    direct_ticks: u32,
+}
+
+impl Collectors {
+    pub(crate) fn new(committee: Committee) -> Self {
+        let lanes = Some((Slot(0), Lanes::new(committee)));
+        Self { lanes, owed: BTreeSet::new(), direct_ticks: 0 }
+    }
+
+    /// Whose lanes a slot moved; `None` where the slot before it came by another way.
+    fn owners(&mut self, slot: Slot, engine: Option<&str>) -> Option<Vec<ReplicaId>> {
+        let before = self.lanes.take().filter(|(of, _)| of.next() == slot);
+        let (_, after) = self.lanes.insert((slot, engine?.parse().ok()?));
+        let pairs = before?.1.positions.into_iter().zip(&after.positions).zip(0..);
+        Some(pairs.filter(|((was, is), _)| was < is).map(|(_, owner)| ReplicaId(owner)).collect())
+    }
+}
+
+impl<P: Protocol<Command = Batch>> Replica<P> {
+    /// Sends the own cosignature of a slot, after which the engine has this state.
+    pub(crate) fn send_cosign(
+        &mut self,
+        cosign: Cosign,
+        engine: Option<&str>,
+        out: &mut Effects<P>,
+    ) {
+        let to = match self.config.collects {
+            true => self.route(cosign.slot, engine, out),
+            false => To::All,
+        };
+        if self.votes {
+            out.push(Effect::Send { to, message: Message::Cosign(cosign) });
+        }
+    }
+
+    fn route(&mut self, slot: Slot, engine: Option<&str>, out: &mut Effects<P>) -> To {
+        let (me, stable) = (self.config.me, self.certifier.stable_slot());
+        // A full window would be taken for the primary's fault.
+        if slot.0.saturating_sub(stable.0) > self.config.window / 2 {
+            self.pass_collectors_by(out);
+        }
+        let owners =
+            if self.config.lanes { self.collectors.owners(slot, engine) } else { Some(Vec::new()) };
+        let mut collectors = match owners {
+            Some(owners) if owners.is_empty() => Vec::from_iter(self.primary),
+            owners => owners.unwrap_or_default(),
+        };
+        let turn = usize::try_from(slot.0).unwrap_or(0).checked_rem(collectors.len());
+        let shows = turn.and_then(|turn| collectors.get(turn)).copied();
+        self.collectors.owed.retain(|owed| *owed > stable);
+        if shows.is_none_or(|shows| shows == me) {
+            self.collectors.owed.insert(slot);
+        }
+        let is_away = shows.is_none_or(|shows| self.unreachable.contains(&shows));
+        if is_away || self.collectors.direct_ticks > 0 {
+            return To::All;
+        }
+        collectors.retain(|collector| *collector != me);
+        To::Group(collectors.into())
+    }
+
+    /// Sends what is open to all, unless that is the way already.
+    fn pass_collectors_by(&mut self, out: &mut Effects<P>) {
+        if std::mem::replace(&mut self.collectors.direct_ticks, DIRECT_TICKS) == 0 {
+            self.repeat_cosigns(out);
+        }
+    }
+
+    /// Sends the cosignatures of all open slots to all.
+    pub(crate) fn repeat_cosigns(&self, out: &mut Effects<P>) {
+        for cosign in self.certifier.repeat().filter(|_| self.votes) {
+            out.push(Effect::Send { to: To::All, message: Message::Cosign(cosign) });
+        }
+    }
+
+    /// At each tick: whether what was executed at the one before is certified.
+    pub(crate) fn mind_collectors(&mut self, out: &mut Effects<P>) {
+        self.collectors.direct_ticks = self.collectors.direct_ticks.saturating_sub(1);
+        if self.config.collects && self.at_last_tick.0 > self.certifier.stable_slot() {
+            self.pass_collectors_by(out);
+        }
+    }
+
+    /// Shows a new certificate to all, if they wait for this replica to.
+    pub(crate) fn show_proof(&mut self, certificate: &StableCertificate, out: &mut Effects<P>) {
+        if self.collectors.owed.remove(&certificate.slot()) {
+            out.push(Effect::Send { to: To::All, message: proof_of(certificate) });
+        }
+    }
+
+    /// Passes a proof on to a peer that still waits for what it waited for at its last tick.
+    pub(crate) fn pass_proof_on(&mut self, to: ReplicaId, now: Progress, out: &mut Effects<P>) {
+        let waits = self.peers.get(&to).is_some_and(|before| before.executed > now.stable);
+        if self.config.collects
+            && waits
+            && self.serves(to)
+            && let Some(certificate) = self.certifier.between(now.stable, now.executed)
+        {
+            out.push(Effect::Send { to: To::One(to), message: proof_of(certificate) });
+        }
+    }
+
+    /// Takes one cosignature of a peer.
+    pub(crate) fn cosigned(
+        &mut self,
+        at: Moment,
+        from: ReplicaId,
+        cosign: Cosign,
+        out: &mut Effects<P>,
+    ) {
+        let result = self.certifier.add(&self.verifier, from, cosign);
+        if let Some(stable) = self.stabilised(result, out) {
+            self.drive(at, protocol::Input::Stable(stable), out);
+        }
+    }
+
+    /// Takes what a collector shows.
+    pub(crate) fn collected(
+        &mut self,
+        at: Moment,
+        from: ReplicaId,
+        proof: Arc<ExecProof>,
+        out: &mut Effects<P>,
+    ) {
+        if !self.certifier.keep_proof(&self.verifier, proof) {
+            let (charge, evidence) = ("malformed", Vec::new());
+            return out.push(Effect::Accuse(Accusation { replica: from, charge, evidence }));
+        }
+        let result = self.certifier.take_proof(&self.verifier);
+        if let Some(stable) = self.stabilised(result, out) {
+            self.drive(at, protocol::Input::Stable(stable), out);
+        }
+    }
+}
+
+fn proof_of<M>(certificate: &StableCertificate) -> Message<M> {
+    let signatures = certificate.cosignatures.iter().map(|it| (it.replica, it.signature)).collect();
+    let (head, time) = (certificate.head, certificate.record.time);
+    Message::ExecProof(Arc::new(ExecProof { head, time, signatures }))
+}

@@ -1,0 +1,88 @@
+//! Signatures of several replicas over one text, with a bitmap of who signed.
+
+use crate::{committee::Committee, digest::Signature, ids::ReplicaId};
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::{collections::BTreeMap, io};
+
+/// Signatures over one text, one a replica at most. Nothing in it is verified.
+///
+/// On the wire: one byte for the length of the bitmap; the bitmap, in which bit `i % 8` of byte
+/// `i / 8` stands for replica `i` and the last byte is not zero; 64 bytes for each bit that is set.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Multisignature(BTreeMap<ReplicaId, Signature>);
+
+impl Multisignature {
+    /// Who signed, in ascending order, with the signatures.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (ReplicaId, Signature)> + '_ {
+        self.0.iter().map(|(replica, signature)| (*replica, *signature))
+    }
+
+    /// Who signed, in ascending order.
+    pub fn signers(&self) -> impl ExactSizeIterator<Item = ReplicaId> + '_ {
+        self.0.keys().copied()
+    }
+}
+
+impl FromIterator<(ReplicaId, Signature)> for Multisignature {
+    /// Leaves out replicas that no committee has.
+    fn from_iter<I: IntoIterator<Item = (ReplicaId, Signature)>>(all: I) -> Self {
+        Self(all.into_iter().filter(|(replica, _)| replica.0 < Committee::MOST).collect())
+    }
+}
+
+impl BorshSerialize for Multisignature {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let mut bitmap = Vec::<u8>::new();
+        for place in self.signers().map(ReplicaId::position) {
+            bitmap.resize(place / 8 + 1, 0);
+            bitmap[place / 8] |= 1 << (place % 8);
+        }
+        u8::try_from(bitmap.len()).map_err(io::Error::other)?.serialize(writer)?;
+        writer.write_all(&bitmap)?;
+        self.0.values().try_for_each(|signature| signature.serialize(writer))
+    }
+}
+
+impl BorshDeserialize for Multisignature {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let mut bitmap = vec![0; usize::from(u8::deserialize_reader(reader)?)];
+        reader.read_exact(&mut bitmap)?;
+        if bitmap.last() == Some(&0) || bitmap.len() * 8 > usize::from(Committee::MOST) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a bitmap is too long"));
+        }
+        let bits = bitmap.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+        let signers = bits.zip(0..).filter(|(is_set, _)| *is_set);
+        let read = |(_, replica)| Ok((ReplicaId(replica), Signature::deserialize_reader(reader)?));
+        signers.map(read).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Wire as _;
+
+    fn of(signers: &[u16]) -> Multisignature {
+        signers.iter().map(|it| (ReplicaId(*it), Signature([it.to_le_bytes()[0]; 64]))).collect()
+    }
+
+    #[test]
+    fn it_is_a_bitmap_and_the_signatures_in_its_order() {
+        let wire = [&[2, 0b101, 0b10][..], &[0; 64], &[2; 64], &[9; 64]].concat();
+        assert_eq!(of(&[9, 0, 2, 2]).to_wire(), wire);
+        let widest = of(&[Committee::MOST - 1, Committee::MOST]);
+        assert_eq!(widest.signers().len(), 1);
+        assert_eq!(Multisignature::from_wire(&widest.to_wire(), 1000), Ok(widest));
+    }
+
+    #[test]
+    fn of_all_bitmaps_of_two_bytes_those_are_read_that_are_written_so() {
+        for bits in 0..=u16::MAX {
+            let wire = [&[2][..], &bits.to_le_bytes(), &[7; 128]].concat();
+            let read = Multisignature::from_wire(&wire, 1000).ok().map(|it| it.to_wire());
+            assert_eq!(read, (bits.count_ones() == 2 && bits > 255).then_some(wire), "{bits:b}");
+        }
+        let beyond = [&[129][..], &[0; 128], &[1], &[7; 64]].concat();
+        assert!(Multisignature::from_wire(&beyond, 1000).is_err());
+    }
+}
