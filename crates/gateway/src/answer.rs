@@ -35,6 +35,8 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Preference {
     Inline,
+    /// Inline, with one line for all cosignatures.
+    Certificate,
     Link,
     None,
 }
@@ -52,6 +54,7 @@ impl Preference {
             }
             match value.trim().trim_matches('"') {
                 "inline" => Some(Self::Inline),
+                "certificate" => Some(Self::Certificate),
                 "link" => Some(Self::Link),
                 "none" => Some(Self::None),
                 _ => None,
@@ -62,6 +65,7 @@ impl Preference {
     fn applied(self) -> HeaderValue {
         HeaderValue::from_static(match self {
             Self::Inline => "proof=inline",
+            Self::Certificate => "proof=certificate",
             Self::Link => "proof=link",
             Self::None => "proof=none",
         })
@@ -116,7 +120,11 @@ impl Writer {
         origin: Option<&HeaderValue>,
         preference: Option<Preference>,
     ) -> Result<(Response<()>, Bytes), Refusal> {
-        let preference = preference.filter(|&preference| preference != Preference::Link);
+        let preference = match preference {
+            Some(Preference::Link) => None,
+            Some(Preference::Certificate) => Some(Preference::Inline),
+            preference => preference,
+        };
         self.certified(proven, None, method, origin, preference)
     }
 
@@ -197,7 +205,7 @@ impl Writer {
     /// A proof goes into a header when asked for, and otherwise while it is small.
     fn inlines(&self, proof: &str, preference: Option<Preference>) -> bool {
         match preference {
-            Some(Preference::Inline) => true,
+            Some(Preference::Inline | Preference::Certificate) => true,
             Some(Preference::Link | Preference::None) => false,
             None => proof.len().div_ceil(3) * 4 + 2 <= self.inline_proof_bytes_max,
         }

@@ -1,6 +1,7 @@
-//! What the gateway asks of the replica behind it: three questions, and the shapes of the answers.
+//! What the gateway asks of the replica behind it: its questions, and the shapes of the answers.
 
 use bytes::Bytes;
+use quorate_proof::Policy;
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
 use std::{future::Future, path::PathBuf};
@@ -26,6 +27,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// How the replica is.
     fn status(&self) -> impl Future<Output = Status> + Send;
+
+    /// The policy that its proofs are of. Without one they keep a line for each cosignature.
+    fn policy(&self) -> Option<&Policy> {
+        None
+    }
 }
 
 /// A certified answer and how long it took.

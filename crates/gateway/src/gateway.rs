@@ -16,6 +16,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::ORIGIN, request::Parts};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use quorate_proof::certificate::with_certificate;
 use quorate_types::{self as types, Refusal};
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::net::TcpListener;
@@ -103,8 +104,15 @@ impl<B: Backend> Inner<B> {
         let request = self.reception.request(head, content, &mut held).await?;
         let patience = self.reception.limits.certify_timeout();
         let ordering = order(self.backend.clone(), patience, request);
-        let (submitted, turn) = outlast(head.version, turn, held, ordering).await?;
-        let preference = Preference::of(&head.headers);
+        let (mut submitted, turn) = outlast(head.version, turn, held, ordering).await?;
+        let mut preference = Preference::of(&head.headers);
+        if preference == Some(Preference::Certificate) {
+            let proof = &mut submitted.proven.proof;
+            match self.backend.policy().and_then(|policy| with_certificate(policy, proof)) {
+                Some(shorter) => *proof = shorter,
+                None => preference = Some(Preference::Inline),
+            }
+        }
         let method = head.method.as_str();
         let (response, bytes) =
             self.reception.writer.proven(submitted, method, origin, preference)?;

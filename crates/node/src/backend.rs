@@ -389,6 +389,10 @@ impl<M: Send + 'static> Backend for Node<M> {
     async fn status(&self) -> Status {
         self.status_now()
     }
+
+    fn policy(&self) -> Option<&quorate_proof::Policy> {
+        Some(self.0.config.policy())
+    }
 }
 
 impl<M: Send + 'static> Node<M> {

@@ -14,6 +14,7 @@
 //! | [`entry`] | the short public text that stands in the log for an exchange |
 //! | [`origin`], [`key`] | the log's name, and C2SP verifier keys |
 //! | [`head`], [`cosignature`], [`checkpoint`] | the log's head, what replicas sign, the signed note |
+//! | [`certificate`] | its cosignatures in one line |
 //! | [`tlog_proof`] | the C2SP proof text |
 //! | [`policy`] | the trust root, a C2SP policy with nested groups |
 //! | [`chain_rules`] | by which rules the log was made |
@@ -25,6 +26,7 @@
 //! | [`receipt`] | layer 2: soft and final receipts |
 //! | [`identity`] | who a client is and what a retry repeats, for at-most-once |
 
+pub mod certificate;
 pub mod chain_rules;
 pub mod checkpoint;
 pub mod client_signature;

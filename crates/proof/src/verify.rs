@@ -1,6 +1,7 @@
 //! The verifier: what a response claims, checked against what the policy trusts.
 
 use crate::{
+    certificate::{cosignatures, is_certificate},
     chain_rules::ChainRules,
     checkpoint::{Checkpoint, NoteSignature},
     cosignature::cosignature_message,
@@ -283,7 +284,12 @@ pub fn verify_checkpoint(
     let text = checkpoint.head_text();
     let mut logged = false;
     let mut signed = vec![false; policy.witnesses().len()];
-    for line in &checkpoint.signatures {
+    let mut unpacked = Vec::new();
+    for line in checkpoint.signatures.iter().filter(|line| is_certificate(policy, line)) {
+        let wrong = || VerifyError::Signature(line.name.clone());
+        unpacked.extend(cosignatures(policy, line).ok_or_else(wrong)?);
+    }
+    for line in checkpoint.signatures.iter().chain(&unpacked) {
         let wrong = || VerifyError::Signature(line.name.clone());
         if let Some(key) = policy.logs().iter().find(|key| line.is_by(key)) {
             let signature = line.bytes[..].try_into().map(Signature).map_err(|_| wrong())?;

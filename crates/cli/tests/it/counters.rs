@@ -90,6 +90,14 @@ fn with_collectors_and_lanes_three_replicas_answer_too() {
     let ready = dev.event("ready");
     (0..3).for_each(|i| put(&person, &gateway(&ready, i), &format!("k{i}")));
     (0..3).for_each(|i| holds(&person, &gateway(&ready, 2 - i), &format!("k{i}")));
+
+    let url = format!("{}/kv/k0", gateway(&ready, 1));
+    person.run(&["curl", "-H", "Prefer: proof=certificate", "--save", "x", &url]).exits(0);
+    let policy = format!("{}/policy.txt", ready["dir"].as_str().unwrap());
+    let saved = ["--request", "x/request.http", "--response", "x/response.http"];
+    person.run(&[&["verify", "--policy", &policy], &saved[..]].concat()).exits(0);
+    let response = std::fs::read_to_string(person.path("x/response.http")).unwrap();
+    assert!(response.contains("proof=certificate"), "{response}");
     assert_eq!(dev.stop(), Some(0));
 }
 

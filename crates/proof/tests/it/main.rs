@@ -1,5 +1,6 @@
 //! The proof room from outside.
 
+mod certificate;
 mod client_signing;
 mod decoders;
 mod example;
