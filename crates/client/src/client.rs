@@ -43,9 +43,14 @@ impl Default for Options {
             authorities: Authorities::of_system(),
             attempt: Duration::from_secs(15),
             deadline: Duration::from_secs(25),
-            answer_bytes_max: 16 << 20,
+            answer_bytes_max: 33 << 20,
         }
     }
+}
+
+/// How much longer a request with this content may take: a second for each MiB, as at gateways.
+fn carriage(body: &[u8]) -> Duration {
+    Duration::from_secs((body.len() >> 20) as u64)
 }
 
 /// What is asked of the service.
@@ -159,9 +164,10 @@ impl Client {
         let mut passed_over: Vec<(Endpoint, SendError)> = Vec::new();
         let mut endpoints = endpoints.to_vec();
         let mut round = Round::default();
+        let deadline = self.options.deadline.saturating_add(carriage(&sent.body));
         loop {
             for endpoint in endpoints.clone() {
-                let left = self.options.deadline.saturating_sub(start.elapsed());
+                let left = deadline.saturating_sub(start.elapsed());
                 if left.is_zero() {
                     return Err(passed_over);
                 }
@@ -190,7 +196,7 @@ impl Client {
                 }
             }
             let pause = round.pause(endpoints.len());
-            let left = self.options.deadline.saturating_sub(start.elapsed());
+            let left = deadline.saturating_sub(start.elapsed());
             match pause {
                 Some(pause) if pause < left => tokio::time::sleep(pause).await,
                 _ => return Err(passed_over),
@@ -239,7 +245,7 @@ impl Client {
         sent: &SentRequest,
         left: Duration,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse), SendError> {
-        let within = left.min(self.options.attempt);
+        let within = left.min(self.options.attempt.saturating_add(carriage(&sent.body)));
         let mut response = self.transport.exchange(endpoint, sent, within).await?;
         if let Some(refused) = refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));

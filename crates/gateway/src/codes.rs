@@ -154,7 +154,7 @@ codes! {
         "The covered fields exceed what an exchange may hold (65,535 bytes, of which the response \
          needs some). Put long input into the content.";
     BODY_TOO_LARGE = 413 "body-too-large":
-        "The content is larger than allowed (8 MiB by default, 1 MiB on chains of the first \
+        "The content is larger than allowed (32 MiB by default, 1 MiB on chains of the first \
          rules). Every replica keeps every request, so large content belongs into a store of its \
          own, with its digest here.";
     BODY_TIMEOUT = 408 "body-timeout":

@@ -102,7 +102,9 @@ impl<B: Backend> Inner<B> {
         }
         let mut held = turn.content();
         let request = self.reception.request(head, content, &mut held).await?;
-        let patience = self.reception.limits.certify_timeout();
+        // A large content goes to the other replicas first.
+        let carriage = Duration::from_secs((request.body.len() >> 20) as u64);
+        let patience = self.reception.limits.certify_timeout() + carriage;
         let ordering = order(self.backend.clone(), patience, request);
         let (mut submitted, turn) = outlast(head.version, turn, held, ordering).await?;
         let mut preference = Preference::of(&head.headers);

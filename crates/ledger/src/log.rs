@@ -68,7 +68,7 @@ use std::sync::{
 /// The longest entry, in bytes: its length is written in two (C2SP `tlog-tiles`).
 pub const ENTRY_BYTES_MAX: usize = 65_535;
 /// The longest exchange or certificate, in bytes of its wire form.
-pub const EXCHANGE_BYTES_MAX: usize = 64 << 20;
+pub const EXCHANGE_BYTES_MAX: usize = 65 << 20;
 
 const ENTRIES: &str = "log-entries";
 const ENTRY_ENDS: &str = "log-entries-ends";

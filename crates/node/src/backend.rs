@@ -2,6 +2,7 @@
 
 use crate::{
     answers::AnswerRules,
+    carrier::Carrier,
     cometbft,
     config::Config,
     deploy,
@@ -25,7 +26,7 @@ use quorate_gateway::{
     NewVersion, OperationsBackend, Peer, Status, Submitted, TakenVersion, Timing, codes,
 };
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
-use quorate_types::{Refusal, ReplicaId, Request};
+use quorate_types::{Refusal, ReplicaId, Request, Wire};
 use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
@@ -42,6 +43,7 @@ pub(crate) struct Node<M>(Arc<Inner<M>>);
 pub(crate) struct Inner<M> {
     pub(crate) config: Config,
     inbox: Arc<Inbox<M>>,
+    carrier: Arc<Carrier<M>>,
     replies: Arc<Replies>,
     published: Published,
     pruning: Arc<PruningStatus>,
@@ -59,6 +61,7 @@ pub(crate) struct Inner<M> {
 pub(crate) struct Parts<M> {
     pub(crate) config: Config,
     pub(crate) inbox: Arc<Inbox<M>>,
+    pub(crate) carrier: Arc<Carrier<M>>,
     pub(crate) replies: Arc<Replies>,
     pub(crate) published: Published,
     pub(crate) pruning: Arc<PruningStatus>,
@@ -81,6 +84,7 @@ impl<M> Node<M> {
         let Parts {
             config,
             inbox,
+            carrier,
             replies,
             published,
             pruning,
@@ -95,6 +99,7 @@ impl<M> Node<M> {
         Self(Arc::new(Inner {
             config,
             inbox,
+            carrier,
             replies,
             published,
             pruning,
@@ -348,11 +353,16 @@ impl<M> Drop for Waiting<'_, M> {
     }
 }
 
-impl<M: Send + 'static> Backend for Node<M> {
+impl<M: Wire + Send + 'static> Backend for Node<M> {
     async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
         let inner = &*self.0;
         inner.standing.figures.requests.inc();
         let started = Instant::now();
+        let _turn = tokio::select! {
+            biased;
+            turn = inner.carrier.prepare(&request.body) => turn,
+            () = inner.standing.reach.outage_begins() => None,
+        };
         let (ticket, receiver) = inner.replies.wait();
         let _waiting = Waiting { inner, ticket };
         // Asked after the ticket was drawn: an outage that begins now finds it.
@@ -395,7 +405,7 @@ impl<M: Send + 'static> Backend for Node<M> {
     }
 }
 
-impl<M: Send + 'static> Node<M> {
+impl<M: Wire + Send + 'static> Node<M> {
     async fn earlier(&self, index: quorate_types::Index) -> Result<quorate_types::Proven, Refusal> {
         let published = self.0.published.clone();
         // Here a 404 would be read as the service's word.
@@ -416,7 +426,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     spawn_blocking(read).await.map_err(failed)
 }
 
-impl<M: Send + 'static> OperationsBackend for Node<M> {
+impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
     async fn ready(&self) -> Result<(), Refusal> {
         self.unready(&self.0.standing.now()).map_or(Ok(()), Err)
     }

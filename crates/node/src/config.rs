@@ -360,12 +360,13 @@ impl Config {
         let stated: toml::Table = toml::from_str(text).map_err(syntax)?;
         let is_stated = |name: &str| stated.get("limits").and_then(|it| it.get(name)).is_some();
         if ChainRules::of_number(file.rules) == Some(ChainRules::V2) {
-            let limits = &mut file.limits;
+            let (most, limits) = (body_most(&file), &mut file.limits);
             if !is_stated("body_bytes_max") {
-                limits.body_bytes_max = quorate_replica::Limits::of(ChainRules::V2).body_max;
+                limits.body_bytes_max = most;
             }
             if !is_stated("in_flight_body_bytes_max") {
-                limits.in_flight_body_bytes_max = 16 * limits.body_bytes_max.max(4 << 20);
+                limits.in_flight_body_bytes_max =
+                    16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
             }
         }
         Self::check(file, folder)
@@ -659,11 +660,20 @@ fn check_listen(listen: &Listen) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// The longest body that a cluster can carry.
+fn body_most(file: &ConfigFile) -> usize {
+    match file.rules {
+        // Slots and links of the first rules have no room for more.
+        1 => 4 << 20,
+        // CometBFT's blocks and a sequencer's batches hold their requests whole.
+        _ if file.engine == EngineKind::CometBft.name() || !file.layer2.is_empty() => 8 << 20,
+        _ => quorate_replica::bodies::BODY_BYTES_MAX,
+    }
+}
+
 fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
     let (ordering, limits) = (&file.ordering, &file.limits);
     let wide = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
-    // Slots and links of the first rules have no room for more.
-    let body_most = if file.rules == 1 { 4 << 20 } else { 8 << 20 };
     let checks = [
         ("ordering.batch_requests_max", wide(ordering.batch_requests_max), 1..=10_000),
         ("ordering.batch_bytes_max", wide(ordering.batch_bytes_max), 64 << 10..=8 << 20),
@@ -678,7 +688,7 @@ fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("copy.snapshot_entries", file.instance.snapshot_entries, 1..=1 << 40),
         ("copy.snapshot_bytes_max", wide(file.instance.snapshot_bytes_max), 1..=1 << 30),
         ("genesis_ms", file.genesis_ms, 1..=1 << 50),
-        ("limits.body_bytes_max", wide(limits.body_bytes_max), 0..=body_most),
+        ("limits.body_bytes_max", wide(limits.body_bytes_max), 0..=wide(body_most(file))),
         ("limits.head_bytes_max", wide(limits.head_bytes_max), 1024..=48 << 10),
         ("limits.header_lines_max", wide(limits.header_lines_max), 8..=1000),
         ("limits.header_timeout_ms", limits.header_timeout_ms, 100..=600_000),

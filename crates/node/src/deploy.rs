@@ -46,7 +46,7 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
     })
 }
 
-impl<M: Send + 'static> Node<M> {
+impl<M: quorate_types::Wire + Send + 'static> Node<M> {
     /// See [`quorate_gateway::OperationsBackend::deploy`].
     pub(crate) async fn take_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
         let inner = self.inner();

@@ -7,6 +7,7 @@
 
 use crate::{
     barrier::{Barrier, Outlet, Step},
+    carrier::Carrier,
     cometbft,
     inbox::{Arrived, Inbox, Notice, Round, Submit},
     outlet::Action,
@@ -41,6 +42,7 @@ pub(crate) struct Parts<P: Protocol<Command = Batch>, O, E> {
     pub(crate) me: ReplicaId,
     pub(crate) replica: Replica<P>,
     pub(crate) inbox: Arc<Inbox<Message<P::Message>>>,
+    pub(crate) carrier: Arc<Carrier<Message<P::Message>>>,
     pub(crate) barrier: Barrier<Action, O>,
     pub(crate) verifier: Verifier,
     pub(crate) domain: Domain,
@@ -63,6 +65,7 @@ pub(crate) struct Driver<P: Protocol<Command = Batch>, O, E> {
 impl<P, O, E> Driver<P, O, E>
 where
     P: Protocol<Command = Batch>,
+    P::Message: Send + 'static,
     O: Outlet<Action>,
     E: Edge<P::Message>,
 {
@@ -265,7 +268,7 @@ where
             Effect::Send { to, message } => {
                 self.parts.edge.leaving(to, message, &mut self.leaving);
                 for (to, message) in self.leaving.drain(..) {
-                    let bytes = message.to_wire().into();
+                    let bytes = self.parts.carrier.encode(&message);
                     self.steps.push(Step::Release(Action::Send { to, bytes }));
                 }
                 return;

@@ -20,6 +20,7 @@
 //! | `recovery`, `data` | the data folder, and what it held at start |
 //! | `descriptors` | who gets how many of the process's file descriptors |
 //! | `link` | authenticated bytes to and from peers |
+//! | `carrier` | large bodies, beside the messages that hold them |
 //! | `common` | how replicas come to the secret that they have in common |
 //! | `peers`, `inbox` | what waits for the driver, bounded and fair |
 //! | [`counter`] | the trusted counter, where the engine needs one |
@@ -44,6 +45,7 @@ pub mod answers;
 mod backend;
 pub mod backup;
 mod barrier;
+mod carrier;
 mod checkpoints;
 pub mod codes;
 pub mod cometbft;

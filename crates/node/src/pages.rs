@@ -1,6 +1,7 @@
 //! Reads pages of the log for peers that lag, off the path of everything else.
 
 use crate::{faults::Faults, link::Links};
+use bytes::Bytes;
 use quorate_ledger::{FileDisk, LogReader, Seal};
 use quorate_replica::{
     Signatures,
@@ -35,7 +36,7 @@ pub(crate) struct Pages {
     pub(crate) links: Links,
     pub(crate) faults: Arc<Faults>,
     /// Makes a message of an answer.
-    pub(crate) encode: fn(Sync) -> Vec<u8>,
+    pub(crate) encode: Box<dyn Fn(Sync) -> Bytes + Send>,
 }
 
 impl PageSender {
@@ -64,7 +65,7 @@ impl Pages {
                 Some((size, Signatures::from_digest(signatures)))
             };
             match answer(question, item, path, seal) {
-                Some(answer) => self.faults.send(&self.links, to, (self.encode)(answer).into()),
+                Some(answer) => self.faults.send(&self.links, to, (self.encode)(answer)),
                 None => debug!(%to, ?question, "a page was asked for that is not in the log"),
             }
         }

@@ -1,6 +1,7 @@
 //! From links to the inbox: frames become messages.
 
 use crate::{
+    carrier::Carrier,
     checkpoints::Checkpoints,
     common::Shares,
     inbox::{Inbox, Notice},
@@ -20,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// See the module.
 pub(crate) struct FromPeers<M> {
     pub(crate) inbox: Arc<Inbox<M>>,
+    pub(crate) carrier: Arc<Carrier<M>>,
     pub(crate) standing: Arc<NodeStatus>,
     /// `None` in clusters that were made without shares.
     pub(crate) shares: Option<Arc<Shares>>,
@@ -29,6 +31,9 @@ pub(crate) struct FromPeers<M> {
 
 impl<M: Wire + Send + 'static> Receive for FromPeers<M> {
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
+        if self.carrier.receive(from, &bytes) {
+            return Ok(());
+        }
         if self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes)) {
             return Ok(());
         }
@@ -64,17 +69,27 @@ mod tests {
     async fn what_is_no_message_ends_the_link_and_is_counted() {
         let inbox = Arc::new(Inbox::<Slot>::new(2, 1));
         let evidence = Evidence::open(Path::new("/nonexistent"));
-        let reach = Reach::new(ReplicaId(0), Committee::new(4, FaultModel::Bft).unwrap());
+        let (me, committee) = (ReplicaId(0), Committee::new(4, FaultModel::Bft).unwrap());
+        let reach = Reach::new(me, committee);
         let standing = Arc::new(NodeStatus::new(Arc::default(), evidence, None, reach));
         let peers = FromPeers {
             inbox: Arc::clone(&inbox),
             standing: Arc::clone(&standing),
+            carrier: Carrier::new(crate::carrier::Parts {
+                me,
+                committee,
+                outlines: true,
+                inbox: Arc::clone(&inbox),
+                malformed: standing.figures.messages_malformed.clone(),
+                is_forward: |_| false,
+            }),
             shares: None,
             checkpoints: None,
         };
         let wire = Slot(7).to_wire();
         let longer = [&wire[..], &[0]].concat();
-        let malformed = [&wire[..wire.len() - 1], &longer, b"GET / HTTP/1.1\r\n\r\n"];
+        let malformed =
+            [&wire[..wire.len() - 1], &longer, b"GET / HTTP/1.1\r\n\r\n", b"quorate-body/1 x"];
         for bytes in malformed {
             let taken = peers.receive(ReplicaId(1), Bytes::copy_from_slice(bytes)).await;
             assert!(taken.is_err(), "{bytes:?}");

@@ -3,6 +3,7 @@
 use crate::{
     backend::{self, Node},
     barrier::{Barrier, BarrierFigures},
+    carrier::{self, Carrier},
     checkpoints::Checkpoints,
     cometbft::{CometBft, Figures},
     config::{Config, is_development_name},
@@ -34,13 +35,13 @@ use quorate_crypto::{
 };
 use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
 use quorate_ledger::{FileDisk, LogReader};
-use quorate_proof::Coverage;
+use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{
     Engine, EngineKind, Protocol, cometbft::CometBftConfig, dqbft::DqbftConfig, pbft::PbftConfig,
 };
 use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
-use quorate_types::{FaultModel, PublicKey, UnixMillis, Wire};
+use quorate_types::{FaultModel, PublicKey, UnixMillis};
 use std::{
     fmt,
     io::Read as _,
@@ -271,20 +272,18 @@ impl Assembled {
         let replica = replica(config, keys, service, coverage.clone(), &trust)?;
         let inbox = Arc::new(Inbox::new(n, config.file().ordering.waiting_max));
         let figures = Arc::new(BarrierFigures::default());
-        let evidence = Evidence::open(&config.data());
-        let reader = log.reader();
+        let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
         let host = start_host(config, &coverage, &reader, &recovered, &inbox)?;
         let (cometbft, orderer) = start_cometbft(config, keys, &inbox)?.unzip();
         let sight = host.as_ref().map(|host| Arc::clone(host.sight()));
         let reach = Reach::new(me, config.committee());
         let standing = Arc::new(NodeStatus::new(Arc::clone(&figures), evidence, sight, reach));
-        let (links, states) = links(config, keys, listener, (&inbox, &standing), &reader)?;
-        let faults = Arc::new(Faults::new(&Handle::current(), links.clone()));
+        let Linked { links, faults, carrier, pages, states } =
+            links(config, keys, listener, (&inbox, &standing), &reader)?;
         let log = Arc::new(LogWriter::new(log));
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), states);
         let pruning = pruner.status();
         let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
-        let pages = pages(&reader, &links, &faults);
         let replies = Arc::new(Replies::default());
         let outlet = Outlet {
             me,
@@ -295,7 +294,7 @@ impl Assembled {
             replies: Arc::clone(&replies),
             snapshots: saver.map_err(thread_failed)?,
             fatal: fatal.clone(),
-            pages: pages.map_err(thread_failed)?,
+            pages,
             host,
             counter: trust.attesting(&inbox),
             cometbft,
@@ -310,6 +309,7 @@ impl Assembled {
             me,
             replica,
             inbox: Arc::clone(&inbox),
+            carrier: Arc::clone(&carrier),
             barrier,
             verifier: verifier(config)?,
             domain: trust.domain,
@@ -320,6 +320,7 @@ impl Assembled {
         let node = Node::new(backend::Parts {
             config: config.clone(),
             inbox: Arc::clone(&inbox),
+            carrier,
             replies,
             published: published(config, keys, reader),
             pruning,
@@ -355,19 +356,6 @@ fn edge(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> PbftEdge {
         cosigner: keys.cosigner(),
         faults,
     }
-}
-
-fn pages(
-    reader: &LogReader<FileDisk>,
-    links: &Links,
-    faults: &Arc<Faults>,
-) -> std::io::Result<PageSender> {
-    PageSender::start(Pages {
-        reader: reader.clone(),
-        links: links.clone(),
-        faults: Arc::clone(faults),
-        encode: |answer| Exchanged::Sync(answer).to_wire(),
-    })
 }
 
 fn spawn_driver(
@@ -599,13 +587,21 @@ fn engine(config: &Config, key: VoteSigner, trust: &Trust) -> Engine {
 }
 
 /// The links to the other replicas, and what goes over them beside the replicas' protocol.
+struct Linked {
+    links: Links,
+    faults: Arc<Faults>,
+    carrier: Arc<Carrier<Exchanged>>,
+    pages: PageSender,
+    states: Option<Arc<Checkpoints>>,
+}
+
 fn links(
     config: &Config,
     keys: &ReplicaKeys,
     listener: TcpListener,
     (inbox, standing): (&Arc<Inbox<Exchanged>>, &Arc<NodeStatus>),
     log: &LogReader<FileDisk>,
-) -> Result<(Links, Option<Arc<Checkpoints>>), RunError> {
+) -> Result<Linked, RunError> {
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
     let policy = config.policy().digest();
     let settings = SharedSettings::of(config.file());
@@ -615,7 +611,16 @@ fn links(
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
     let (shares, checkpoints) = (crate::common::Shares::open(config), Checkpoints::open(config));
+    let carrier = Carrier::new(carrier::Parts {
+        me: config.me(),
+        committee: config.committee(),
+        outlines: config.rules() >= ChainRules::V2,
+        inbox: Arc::clone(inbox),
+        malformed: standing.figures.messages_malformed.clone(),
+        is_forward: |message| matches!(message, Message::Forward(_)),
+    });
     let receive = Arc::new(FromPeers {
+        carrier: Arc::clone(&carrier),
         inbox: Arc::clone(inbox),
         standing: Arc::clone(standing),
         shares: shares.clone(),
@@ -629,7 +634,16 @@ fn links(
     if let Some(checkpoints) = checkpoints.clone() {
         tokio::spawn(checkpoints.run(links.clone(), log.clone()));
     }
-    Ok((links, checkpoints))
+    let faults = Arc::new(Faults::new(&Handle::current(), links.clone()));
+    let (over, through, by) = (links.clone(), Arc::clone(&faults), Arc::clone(&carrier));
+    carrier.start(Box::new(move |to, frame| through.send(&over, to, frame)));
+    let pages = PageSender::start(Pages {
+        reader: log.clone(),
+        links: links.clone(),
+        faults: Arc::clone(&faults),
+        encode: Box::new(move |answer| by.encode(&Message::Sync(answer))),
+    });
+    Ok(Linked { links, faults, carrier, pages: pages.map_err(thread_failed)?, states: checkpoints })
 }
 
 /// Completes when the replica is to stop.

@@ -190,6 +190,14 @@ impl Window {
     }
 }
 
+/// How many no-ops follow what has so many bytes: one for each MiB, where it is larger than a usual
+/// batch. What a window of slots keeps in memory and in the write-ahead log is then bounded in
+/// bytes, too.
+#[must_use]
+pub fn padding(bytes: usize) -> u64 {
+    u64::try_from(bytes >> 20).ok().filter(|mebibytes| *mebibytes > 2).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

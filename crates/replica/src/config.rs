@@ -1,5 +1,6 @@
 //! What a pipeline is told once, when it is made.
 
+use crate::bodies::BODY_BYTES_MAX;
 use quorate_crypto::Domain;
 use quorate_proof::{ChainRules, Coverage};
 use quorate_types::{Chain, Committee, Digest, ReplicaId, UnixMillis};
@@ -92,7 +93,9 @@ impl Limits {
     pub fn of(rules: ChainRules) -> Self {
         match rules {
             ChainRules::V1 => Self::default(),
-            ChainRules::V2 => Self { body_max: 8 << 20, replay_window: 600_000, ..Self::default() },
+            ChainRules::V2 => {
+                Self { body_max: BODY_BYTES_MAX, replay_window: 600_000, ..Self::default() }
+            }
         }
     }
 }

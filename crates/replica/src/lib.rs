@@ -17,6 +17,7 @@
 //! Beside the stream stand [`replay`] (at most once), [`signatures`] (what no exchange covers),
 //! [`snapshot`], [`sync`] (state transfer), [`entries`] (of what others pruned), [`rejoin`] (a
 //! lost disk) and [`bootstrap`] (the first start); `held` says how much each keeps, and may keep.
+//! [`bodies`] carries large bodies between replicas; `candidates` says when a state is saved.
 //! [`replica`] holds them together: [`Replica::handle`] takes an [`Input`] and pushes [`Effect`]s;
 //! [`port`] says what both are. Nothing here reads a clock, a file or a socket, so the simulator
 //! runs the very same code.
@@ -24,6 +25,7 @@
 pub mod admit;
 pub mod answers;
 pub(crate) mod batch;
+pub mod bodies;
 pub mod bootstrap;
 mod candidates;
 mod catch_up;

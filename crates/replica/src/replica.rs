@@ -21,7 +21,9 @@ use crate::{
 };
 use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
 use quorate_proof::{Frontier, leaf_hash};
-use quorate_protocol::{self as protocol, Accusation, Outbox, Protocol, Stable, Verdict};
+use quorate_protocol::{
+    self as protocol, Accusation, Outbox, Protocol, Stable, Verdict, window::padding,
+};
 use quorate_service::Service;
 use quorate_types::{
     Asked, Batch, Digest, Index, Item, Moment, Refusal, ReplicaId, Slot, StableCertificate, Time,
@@ -35,6 +37,9 @@ use std::{
 
 /// Of so many lanes each waits as long for more requests as one primary.
 const LINGERS: u32 = 4;
+
+/// Where no body is longer than a batch may be, a window needs no padding to bound it.
+const UNPADDED_BYTES_MAX: usize = 8 << 20;
 
 /// Requests in one forward, at most.
 pub(crate) const FORWARD_MAX: usize = 512;
@@ -87,6 +92,8 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     pub(crate) fill: Slot,
     /// The first slot that the primary owes for that, and since when it is the first.
     pub(crate) unfilled: Option<(Slot, Time)>,
+    /// The slot through which no-ops follow large bodies, and whether the engine is yet to hear it.
+    padding: (Slot, bool),
     /// The nonce of each replica's last ordered rejoin: a repeated offer is not ordered again.
     pub(crate) rejoined: BTreeMap<ReplicaId, Digest>,
     /// Replicas that lost their disks and wait to be ordered back in.
@@ -159,6 +166,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             decided: BTreeMap::new(),
             fill: Slot(0),
             unfilled: None,
+            padding: (Slot(0), false),
             rejoined: BTreeMap::new(),
             offers: BTreeMap::new(),
             served: BTreeMap::new(),
@@ -278,6 +286,11 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Input::FromOrderer(it) => self.drive(at, protocol::Input::FromOrderer(it), out),
         }
         self.execute_waiting(at, out);
+        if std::mem::take(&mut self.padding.1)
+            && let Some(through) = self.filling()
+        {
+            self.drive(at, protocol::Input::Fill { through }, out);
+        }
         self.propose(at, out);
         self.mind_instances(at, out);
         self.arm_patience(out);
@@ -609,6 +622,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let tickets = self.release(&recorded);
         self.refuse_expired(&recorded.expired, out);
         self.consider_snapshot(&recorded);
+        self.pad(&recorded);
         out.push(Effect::Append { from, items });
         let engine = recorded.engine.clone();
         let cosign = self.certifier.open(recorded, tickets);
@@ -620,6 +634,24 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         }
         let result = self.certifier.take_proof(&self.verifier);
         self.stabilised(result, out).or(stable)
+    }
+
+    /// Has no-ops follow the large bodies that the order's window keeps: requests, unless lanes
+    /// hold them, and what instances answered.
+    fn pad(&mut self, recorded: &Recorded) {
+        let Config { lanes, instances, window, .. } = self.config;
+        if self.config.limits.body_max <= UNPADDED_BYTES_MAX {
+            return;
+        }
+        for exchange in recorded.items.iter().filter_map(|item| item.exchange.as_ref()) {
+            let request = if lanes { 0 } else { exchange.request.body.len() };
+            let answer = if instances { exchange.response.body.len() } else { 0 };
+            let (slot, noops) = (recorded.slot(), padding(request + answer));
+            if noops > 0 {
+                let through = self.padding.0.max(slot).0.saturating_add(noops);
+                self.padding = (Slot(through.min(slot.0.saturating_add(window))), true);
+            }
+        }
     }
 
     /// The gateways that wait for a slot's requests, which wait no longer to be ordered.
@@ -669,7 +701,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// The slot that this replica must still fill up to, if it leads. Said again in every view,
     /// since a leader may have been replaced before it got there.
     pub(crate) fn filling(&self) -> Option<Slot> {
-        let through = self.fill.min(self.last_for_all());
+        let through = self.fill.max(self.padding.0).min(self.last_for_all());
         (self.leads_order() && through > self.executed()).then_some(through)
     }
 

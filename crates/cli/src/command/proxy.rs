@@ -68,7 +68,7 @@ pub(crate) struct Proxy {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=65_536))]
     concurrency: u32,
     /// The largest content of a request that is taken, in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = 8 << 20)]
+    #[arg(long, value_name = "BYTES", default_value_t = 32 << 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=64 << 20))]
     body_max: u32,
     #[command(flatten)]

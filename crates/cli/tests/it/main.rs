@@ -7,6 +7,7 @@ mod audit;
 mod backup;
 mod bench;
 mod binary;
+mod bodies;
 mod checkpoints;
 mod cluster;
 mod cometbft;

@@ -80,7 +80,8 @@ mod watch;
 pub use record::Tagged;
 
 use crate::{
-    Effect, Input, Outbox, Protocol, Stable, Verdict, adversary::Equivocates, view_change::Patience,
+    Effect, Input, Outbox, Protocol, Stable, Verdict, adversary::Equivocates,
+    view_change::Patience, window::padding,
 };
 use lane::Lane;
 use order::{Decided, Question, is_outcome};
@@ -130,6 +131,9 @@ pub trait Instances: Protocol<Command = Batch> {
 
     /// How much it keeps, with its bounds.
     fn held(&self) -> Vec<QueueUsage>;
+
+    /// How much longer than usual what is open may take, because it is large.
+    fn carriage(&self) -> Duration;
 
     /// Whether a replica that lost its disk cannot vote twice all the same.
     fn outlives_disks(&self) -> bool {
@@ -390,6 +394,16 @@ impl<E: Instances> Dqbft<E> {
         }
     }
 
+    /// Proposes in the own lane, with the no-ops that follow a large request.
+    fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<E>) {
+        let noops: u64 = batch.items.iter().map(|item| padding(item.bytes())).sum();
+        self.tell(at, instance, Input::Propose(batch), out);
+        if let Some(lane) = self.engine(instance).filter(|_| noops > 0) {
+            let through = Slot(lane.assigned().0.saturating_add(noops));
+            self.tell(at, instance, Input::Fill { through }, out);
+        }
+    }
+
     /// Hands a message to the instances that it is for; `false` if that concerns no other.
     fn on_message(
         &mut self,
@@ -595,7 +609,7 @@ impl<E: Instances> Protocol for Dqbft<E> {
                 }
             }
             Input::Propose(batch) => match self.own_lane() {
-                Some(instance) => self.tell(at, instance, Input::Propose(batch), out),
+                Some(instance) => self.propose(at, instance, batch, out),
                 None => out.push(Effect::Returned(batch)),
             },
             Input::Verdict { instance, slot, view, digest, verdict } => {

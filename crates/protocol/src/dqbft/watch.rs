@@ -53,7 +53,9 @@ impl<E: Instances> Dqbft<E> {
         let Some((owner, number)) = self.waits_for() else { return };
         let known = known.filter(|it| (it.0, it.1) == (owner, number));
         let since = known.map_or(at.now, |(.., since)| since);
-        let is_late = at.now.since(since) >= self.config.patience;
+        let carriage = self.lanes.iter().map(|lane| lane.engine.carriage()).max();
+        let patience = self.config.patience.saturating_add(carriage.unwrap_or_default());
+        let is_late = at.now.since(since) >= patience;
         self.blocked = Some((owner, number, if is_late { at.now } else { since }));
         let leads =
             self.lanes.get(owner.position()).is_some_and(|it| it.primary == Some(self.config.me));

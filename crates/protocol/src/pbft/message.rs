@@ -11,7 +11,7 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 use sha2::{Digest as _, Sha256};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, io::BufWriter, sync::Arc};
 
 /// A message of one instance of the protocol.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
@@ -164,7 +164,9 @@ pub fn digest_of<C: Wire>(command: Option<&C>) -> Digest {
         None => hash.update(b"quorate-pbft-noop/1"),
         Some(command) => {
             hash.update(b"quorate-pbft-command/1");
-            hash.update(command.to_wire());
+            // Many small fields are hashed together, and a large body is not copied. Writing into a
+            // hash never fails.
+            let _ = command.serialize(&mut BufWriter::new(&mut hash));
         }
     }
     Digest(hash.finalize().into())

@@ -544,6 +544,10 @@ impl Instances for Pbft<Batch> {
         self.held()
     }
 
+    fn carriage(&self) -> Duration {
+        self.carriage()
+    }
+
     fn outlives_disks(&self) -> bool {
         self.trusted.is_some()
     }

@@ -5,7 +5,7 @@ use super::{
     Body, Command, Out, Pbft, Timer,
     message::{Fetch, Payload, PrePrepare, Stage, Status},
 };
-use crate::{Effect, To};
+use crate::{Effect, To, window::padding};
 use quorate_types::{
     Digest, ReplicaId, Slot, Tally, Time, View,
     bug::{Bug, seeded},
@@ -208,7 +208,7 @@ impl<C: Command> Pbft<C> {
     pub(super) fn on_progress_timer(&mut self, out: &mut Out<C>) {
         self.progress_is_armed = false;
         let Some(since) = self.waiting_since else { return };
-        let timeout = self.patience.timeout();
+        let timeout = self.patience.timeout().saturating_add(self.carriage());
         let waited = self.now.since(since);
         if waited < timeout {
             self.arm_progress(timeout.saturating_sub(waited), out);
@@ -218,6 +218,15 @@ impl<C: Command> Pbft<C> {
         } else {
             self.leave(self.view.next(), out);
         }
+    }
+
+    /// How long disks may take for the large proposals that are open: at 8 MiB a second, and for
+    /// two of the largest at most.
+    pub(super) fn carriage(&self) -> Duration {
+        let open = self.slots.range(self.window.committed().next()..);
+        let commands = open.filter_map(|(_, state)| state.preprepare(&self.noop)?.command);
+        let mebibytes = commands.map(|it| padding(borsh::object_length(&it).unwrap_or(0)));
+        Duration::from_millis(mebibytes.sum::<u64>().min(64).saturating_mul(125))
     }
 
     fn suspects(&self) -> bool {

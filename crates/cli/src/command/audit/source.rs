@@ -48,7 +48,7 @@ impl Exchanges {
 impl Source {
     /// A gateway.
     pub(super) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
-        let answer_bytes_max = 64 << 20;
+        let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
         let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options);
         Self::Gateway(Box::new(Gateway { client, endpoint, withheld: None, pruned: 0 }))

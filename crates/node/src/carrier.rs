@@ -1,0 +1,209 @@
+//! Drives [`quorate_replica::bodies`]: large bodies go over the links beside their messages.
+
+use crate::inbox::Inbox;
+use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
+use quorate_replica::bodies::{
+    self, BODY_BYTES_MAX, Bodies, Body, Effect, Encoded, Input, LARGE_BYTES, MESSAGE_BYTES_MAX,
+    Message, Name, Whole,
+};
+use quorate_types::{Committee, ReplicaId, Tally, Time, Wire};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, SemaphorePermit, watch},
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tracing::debug;
+
+/// What frames about bodies begin with, and no message of a replica does.
+const MARK: &[u8] = b"quorate-body/1 ";
+
+/// How often a body is offered to those who have not said that they have it.
+const OFFER_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a forwarded request waits for a quorum to have its body.
+const FORWARD_PATIENCE: Duration = Duration::from_secs(60);
+
+/// What a whole message takes of its sender's share of the inbox at most: votes must still fit.
+const INBOX_BYTES_MAX: usize = 20 << 20;
+
+/// Sends a frame to a peer.
+pub(crate) type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
+
+/// What a carrier is made of; `M` is what replicas exchange.
+pub(crate) struct Parts<M> {
+    pub(crate) me: ReplicaId,
+    pub(crate) committee: Committee,
+    /// Whether all peers read outlines. A chain of the first rules may have older replicas.
+    pub(crate) outlines: bool,
+    pub(crate) inbox: Arc<Inbox<M>>,
+    pub(crate) malformed: Counter,
+    /// Whether a message asks for requests to be ordered.
+    pub(crate) is_forward: fn(&M) -> bool,
+}
+
+/// See the module.
+pub(crate) struct Carrier<M> {
+    parts: Parts<M>,
+    runtime: Handle,
+    started: Instant,
+    bodies: Mutex<Bodies>,
+    send: OnceLock<Sender>,
+    /// Who has the bodies that are being offered.
+    holders: Mutex<BTreeMap<Name, watch::Sender<Tally>>>,
+    /// Bytes of the own gateway's large bodies between offer and answer: peers' stores hold them.
+    turns: Semaphore,
+    /// Bytes of each peer's whole messages on their way into the inbox.
+    arriving: Vec<Semaphore>,
+}
+
+impl<M: Wire + Send + 'static> Carrier<M> {
+    /// A carrier that sends nothing before [`Self::start`].
+    pub(crate) fn new(parts: Parts<M>) -> Arc<Self> {
+        let n = parts.committee.n();
+        Arc::new(Self {
+            runtime: Handle::current(),
+            started: Instant::now(),
+            bodies: Mutex::new(Bodies::new(parts.me, n)),
+            send: OnceLock::new(),
+            holders: Mutex::default(),
+            turns: Semaphore::new(BODY_BYTES_MAX),
+            arriving: (0..n).map(|_| Semaphore::new(2 * MESSAGE_BYTES_MAX)).collect(),
+            parts,
+        })
+    }
+
+    /// The links are there.
+    pub(crate) fn start(self: &Arc<Self>, send: Sender) {
+        let _ = self.send.set(send);
+        let carrier = Arc::clone(self);
+        self.runtime.spawn(async move {
+            loop {
+                sleep(bodies::TICK).await;
+                locked(&carrier.holders).retain(|_, holders| !holders.is_closed());
+                carrier.handle(Input::Tick);
+            }
+        });
+    }
+
+    /// The frame for a message.
+    pub(crate) fn encode(self: &Arc<Self>, message: &M) -> Bytes {
+        if !self.parts.outlines {
+            return message.to_wire().into();
+        }
+        let keep = |bytes: &[u8]| {
+            let alike = locked(&self.bodies).of_length(bytes.len());
+            let known = alike.into_iter().find(|body| body.bytes() == bytes);
+            let body = known.unwrap_or_else(|| Body::new(Bytes::copy_from_slice(bytes)));
+            self.handle(Input::Keep(body.clone()));
+            body.name()
+        };
+        match bodies::encode(message, keep) {
+            Encoded::Plain(bytes) => bytes.into(),
+            Encoded::Outline(outline) => frame(&Message::Outline(outline)),
+        }
+    }
+
+    /// Takes a frame if it is about bodies.
+    pub(crate) fn receive(self: &Arc<Self>, from: ReplicaId, frame: &[u8]) -> bool {
+        let bytes = frame.strip_prefix(MARK).filter(|_| self.parts.outlines);
+        let message = bytes.and_then(|bytes| Message::from_wire(bytes, bytes.len()).ok());
+        message.map(|message| self.handle(Input::Message(from, message))).is_some()
+    }
+
+    /// Ends when a request with this body may be ordered: at once, unless it is large. What it
+    /// gives is to be kept until the request is answered.
+    pub(crate) async fn prepare(self: &Arc<Self>, bytes: &Bytes) -> Option<SemaphorePermit<'_>> {
+        if !self.parts.outlines || !(LARGE_BYTES + 1..=BODY_BYTES_MAX).contains(&bytes.len()) {
+            return None;
+        }
+        let turn = self.turns.acquire_many(u32::try_from(bytes.len()).ok()?).await.ok()?;
+        let bytes = bytes.clone();
+        self.spread(&spawn_blocking(|| Body::new(bytes)).await.ok()?).await;
+        Some(turn)
+    }
+
+    /// Offers a body until a quorum has it.
+    async fn spread(self: &Arc<Self>, body: &Body) {
+        let Parts { me, committee, .. } = self.parts;
+        let mut alone = Tally::new(committee);
+        alone.add(me);
+        let new = || watch::Sender::new(alone);
+        let mut holders = locked(&self.holders).entry(body.name()).or_insert_with(new).subscribe();
+        loop {
+            self.handle(Input::Keep(body.clone()));
+            let others = committee.replicas().filter(|peer| *peer != me);
+            others.for_each(|peer| self.tell(peer, &Message::Offer(body.name())));
+            if timeout(OFFER_EVERY, holders.wait_for(|it| it.is_quorum())).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    fn tell(&self, to: ReplicaId, message: &Message) {
+        if let Some(send) = self.send.get() {
+            send(to, frame(message));
+        }
+    }
+
+    fn handle(self: &Arc<Self>, input: Input) {
+        // Locked until all is sent: pieces are taken in their order alone.
+        let (mut bodies, mut out) = (locked(&self.bodies), Vec::new());
+        bodies.handle(Time::default().plus(self.started.elapsed()), input, &mut out);
+        for effect in out {
+            match effect {
+                Effect::Send(to, message) => self.tell(to, &message),
+                Effect::Deliver(from, whole) => {
+                    self.runtime.spawn(Arc::clone(self).deliver(from, whole));
+                }
+                Effect::Held(peer, name) => {
+                    if let Some(holders) = locked(&self.holders).get(&name) {
+                        holders.send_if_modified(|holders| holders.add(peer));
+                    }
+                }
+                Effect::Malformed(peer) => self.blame(peer),
+            }
+        }
+    }
+
+    fn blame(&self, peer: ReplicaId) {
+        self.parts.malformed.inc();
+        debug!(%peer, "a large body, or the message around it, is not what was announced");
+    }
+
+    /// Puts a whole message into the inbox; `None` where it is lost instead.
+    async fn deliver(self: Arc<Self>, from: ReplicaId, whole: Whole) -> Option<()> {
+        let (bytes, bodies) = (whole.bytes(), whole.bodies().to_vec());
+        let weight = u32::try_from(bytes.max(LARGE_BYTES)).ok()?;
+        let _arriving = self.arriving.get(from.position())?.try_acquire_many(weight).ok()?;
+        let decoded = spawn_blocking(|| whole.decode::<M>()).await.ok()?;
+        let message = decoded.inspect_err(|_| self.blame(from)).ok()?;
+        if (self.parts.is_forward)(&message) {
+            // A Byzantine gateway may have offered it to nobody else, to make the order wait.
+            for body in bodies.iter().filter(|body| body.bytes().len() <= BODY_BYTES_MAX) {
+                timeout(FORWARD_PATIENCE, self.spread(body)).await.ok()?;
+            }
+        }
+        let room = self.parts.inbox.room(from, bytes.min(INBOX_BYTES_MAX)).await?;
+        self.parts.inbox.put(from, message, room);
+        Some(())
+    }
+}
+
+fn frame(message: &Message) -> Bytes {
+    let mut frame = MARK.to_vec();
+    // Appending to a Vec cannot fail; see `Wire::to_wire`.
+    let _ = borsh::to_writer(&mut frame, message);
+    frame.into()
+}
+
+// Nothing that holds a lock can panic half-way through a change.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

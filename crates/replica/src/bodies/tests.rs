@@ -1,0 +1,198 @@
+use super::*;
+use proptest::prelude::*;
+use quorate_types::Wire as _;
+use std::collections::BTreeSet;
+
+const RECEIVER: ReplicaId = ReplicaId(0);
+const SENDER: ReplicaId = ReplicaId(1);
+const BYZANTINE: ReplicaId = ReplicaId(2);
+
+/// Two correct replicas, and what is under way to them.
+#[derive(Clone, Debug)]
+struct Scene {
+    now: Time,
+    replicas: [Bodies; 2],
+    /// From whom, to whom.
+    flying: BTreeSet<(ReplicaId, ReplicaId, Message)>,
+    delivered: Vec<(ReplicaId, Whole)>,
+    blamed: BTreeSet<ReplicaId>,
+    held: usize,
+}
+
+impl Scene {
+    fn new(piece_bytes: usize) -> Self {
+        let replicas = [RECEIVER, SENDER].map(|me| Bodies { piece_bytes, ..Bodies::new(me, 3) });
+        let (flying, blamed) = (BTreeSet::new(), BTreeSet::new());
+        Self { now: Time(0), replicas, flying, delivered: Vec::new(), blamed, held: 0 }
+    }
+
+    fn tell(&mut self, at: ReplicaId, input: Input) {
+        let mut out = Vec::new();
+        self.replicas[at.position()].handle(self.now, input, &mut out);
+        for effect in out {
+            match effect {
+                Effect::Send(BYZANTINE, _) => {}
+                Effect::Send(to, message) => _ = self.flying.insert((at, to, message)),
+                Effect::Deliver(from, whole) => self.delivered.push((from, whole)),
+                Effect::Held(..) => self.held += 1,
+                Effect::Malformed(peer) => _ = self.blamed.insert(peer),
+            }
+        }
+    }
+
+    fn hear(&mut self, from: ReplicaId, message: Message) {
+        self.tell(RECEIVER, Input::Message(from, message));
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now = self.now.plus(time);
+        [RECEIVER, SENDER].into_iter().for_each(|at| self.tell(at, Input::Tick));
+    }
+
+    /// Delivers until nothing is under way; tells how many bytes that took.
+    fn settle(&mut self) -> usize {
+        let mut bytes = 0;
+        while let Some((from, to, message)) = self.flying.pop_first() {
+            bytes += message.to_wire().len();
+            self.tell(to, Input::Message(from, message));
+        }
+        bytes
+    }
+
+    fn send(&mut self, message: &impl BorshSerialize) {
+        let encoded = encode(message, |bytes| {
+            let body = Body::new(Bytes::copy_from_slice(bytes));
+            self.tell(SENDER, Input::Keep(body.clone()));
+            body.name()
+        });
+        let Encoded::Outline(outline) = encoded else { panic!("it has no large body") };
+        self.flying.insert((SENDER, RECEIVER, Message::Outline(outline)));
+    }
+}
+
+fn outline_of(name: Name) -> Message {
+    Message::Outline(Outline { parts: vec![(Bytes::new(), name)], rest: Bytes::new() })
+}
+
+#[test]
+fn a_message_without_a_large_body_keeps_its_wire_form() {
+    let message = (7_u8, Bytes::from(vec![1; LARGE_BYTES]));
+    let encoded = encode(&message, |_| unreachable!());
+    assert!(matches!(encoded, Encoded::Plain(bytes) if bytes == message.to_wire()));
+}
+
+#[test]
+fn a_body_crosses_a_link_once_in_however_many_messages() {
+    let mut scene = Scene::new(64 << 10);
+    let [first, second] = [1, 2].map(|byte| Bytes::from(vec![byte; LARGE_BYTES + 3]));
+    let body = Body::new(first.clone());
+    scene.tell(SENDER, Input::Keep(body.clone()));
+    scene.hear(SENDER, Message::Offer(body.name()));
+    assert_eq!(scene.flying.len(), PIECES_AHEAD);
+    assert_eq!((scene.settle() / LARGE_BYTES, scene.held), (1, 1));
+    let message = (7_u8, first, "between".to_owned(), second, 9_u16);
+    for carried in [LARGE_BYTES..LARGE_BYTES + 4_000, 0..200] {
+        scene.send(&message);
+        assert!(carried.contains(&scene.settle()));
+        assert!(message == scene.delivered.pop().unwrap().1.decode().unwrap());
+    }
+}
+
+/// The model: a body of two pieces; any order, any loss, silences, and three lies at any time.
+#[test]
+fn in_every_state_only_the_named_bytes_arrive_and_they_still_can() {
+    let body = Body::new(Bytes::from_static(b"ab"));
+    let name = body.name();
+    let piece = |at, bytes| Message::Piece(name, at, Bytes::from_static(bytes));
+    let lies =
+        [outline_of(name), piece(0, b"a"), piece(1, b"b"), piece(1, b"x"), Message::Gone(name)];
+    let mut first = Scene::new(1);
+    first.tell(SENDER, Input::Keep(body));
+    first.flying.insert((SENDER, RECEIVER, outline_of(name)));
+    let (mut ahead, mut seen, mut caught) = (vec![(first, 3, 2)], BTreeSet::new(), false);
+    while let Some((scene, lies_left, silences_left)) = ahead.pop() {
+        if !seen.insert(quorate_proof::sha256(format!("{scene:?} {lies_left}").as_bytes())) {
+            continue;
+        }
+        let mut calm = scene.clone();
+        calm.hear(SENDER, outline_of(name));
+        calm.pass(SILENCE);
+        calm.settle();
+        assert!(calm.delivered.iter().any(|(from, _)| *from == SENDER), "{scene:?}");
+        assert!(calm.delivered.iter().all(|(_, it)| it.bodies()[0].bytes() == "ab"), "{scene:?}");
+        assert!(!calm.blamed.contains(&SENDER), "{scene:?}");
+        caught |= calm.blamed.contains(&BYZANTINE);
+        if !scene.delivered.is_empty() {
+            continue;
+        }
+        for flying in &scene.flying {
+            let mut next = scene.clone();
+            let (from, to, message) = next.flying.take(flying).unwrap();
+            ahead.push((next.clone(), lies_left, silences_left));
+            next.tell(to, Input::Message(from, message));
+            ahead.push((next, lies_left, silences_left));
+        }
+        for lie in lies.iter().filter(|_| lies_left > 0) {
+            let mut next = scene.clone();
+            next.hear(BYZANTINE, lie.clone());
+            ahead.push((next, lies_left - 1, silences_left));
+        }
+        if silences_left > 0 {
+            let mut next = scene;
+            next.pass(SILENCE);
+            ahead.push((next, lies_left, silences_left - 1));
+        }
+    }
+    assert!(caught && seen.len() > 1_000, "{} states", seen.len());
+}
+
+#[test]
+fn a_peer_fills_its_own_share_alone_and_not_for_long() {
+    let mut scene = Scene::new(8);
+    let right = Body::new(Bytes::from_static(b"right"));
+    scene.tell(SENDER, Input::Keep(right.clone()));
+    scene.hear(SENDER, Message::Offer(right.name()));
+    scene.settle();
+    for number in 0..400_u64 {
+        let junk = Body::new(number.to_wire().into());
+        scene.hear(BYZANTINE, Message::Offer(junk.name()));
+        if number < 200 {
+            scene.hear(BYZANTINE, Message::Piece(junk.name(), 0, junk.bytes().clone()));
+        }
+    }
+    let kept = |scene: &Scene| {
+        let it = &scene.replicas[0];
+        (it.of_length(5).len(), it.of_length(8).len(), it.peers[2].waiting.len())
+    };
+    assert_eq!(kept(&scene), (1, MESSAGE_BYTES_MAX / LARGE_BYTES, WAITING_MAX));
+    (0..4 * WAITING_MAX).for_each(|_| scene.pass(SILENCE));
+    assert_eq!(kept(&scene), (0, 0, 0));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn no_numbers_of_a_peer_break_anything(
+        said in prop::collection::vec((0..5, 0..6_usize, 0..6_usize, 0..4_usize), 0..30),
+    ) {
+        let numbers = [0, 1, 2, 3, 1 << 32, u64::MAX];
+        let (mut scene, body) = (Scene::new(2), Body::new(Bytes::from_static(b"abc")));
+        scene.tell(RECEIVER, Input::Keep(body.clone()));
+        for (kind, length, offset, bytes) in said {
+            let name = Name { length: numbers[length], ..body.name() };
+            scene.hear(BYZANTINE, match kind {
+                0 => outline_of(name),
+                1 => Message::Offer(name),
+                2 => Message::Ask(name, numbers[offset]),
+                3 => Message::Piece(name, numbers[offset], body.bytes().slice(..bytes)),
+                _ => Message::Gone(name),
+            });
+        }
+        prop_assert!(scene.delivered.iter().all(|(_, it)| it.bodies()[0].bytes() == "abc"));
+    }
+}
