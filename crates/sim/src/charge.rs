@@ -33,6 +33,18 @@ pub fn read(
     work
 }
 
+/// Verifying the messages of one round together, as the node's driver does. Other threads have read
+/// them.
+pub fn round<'a>(cpu: &mut Cpu, domain: &Domain, messages: impl Iterator<Item = &'a Sent>) -> Work {
+    let (mut work, mut claims) = (Work::default(), Vec::new());
+    for message in messages {
+        message.claims(domain, &mut claims);
+        work.add(Operation::HashByte, length(message));
+    }
+    verify(cpu, &claims, &mut work);
+    work
+}
+
 /// Verifying a request that a client hands in.
 pub fn take(cpu: &mut Cpu, domain: &Domain, request: &Request) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());

@@ -186,6 +186,8 @@ pub struct Process {
     saved: u64,
     /// Whether writes that are not synced take time, too.
     slow: bool,
+    /// Whether records and entries take their time, and are not kept.
+    discards: bool,
     skew_ms: i64,
     domain: Domain,
     counter: SharedCounter,
@@ -262,6 +264,7 @@ impl Process {
             saving: VecDeque::new(),
             saved: 0,
             slow: false,
+            discards: false,
             skew_ms,
             domain,
             counter,
@@ -371,6 +374,11 @@ impl Process {
     /// Says whether writes that are not synced take time, too.
     pub fn set_crawling(&mut self, slow: bool) {
         self.slow = slow;
+    }
+
+    /// Keeps nothing on the disk from now on: for long runs of many replicas that never restart.
+    pub fn discard_writes(&mut self) {
+        self.discards = true;
     }
 
     /// What the disk was busy with has ended, or is to be tried again.
@@ -534,7 +542,9 @@ impl Process {
             match effect {
                 Effect::Forget { .. } | Effect::Rejoined => break,
                 Effect::Persist { slot, record } | Effect::Note { slot, record } => {
-                    if let Err(error) = self.wal.append(*slot, &record.to_wire()) {
+                    if !self.discards
+                        && let Err(error) = self.wal.append(*slot, &record.to_wire())
+                    {
                         let halt = Halt::new(error.code(), error);
                         return self.end(Act::Halt(halt), acts);
                     }
@@ -581,6 +591,7 @@ impl Process {
     /// Does what an effect does to the disk.
     fn store(&mut self, effect: &Effect<Engine>) -> Result<(), Trouble> {
         match effect {
+            _ if self.discards => Ok(()),
             Effect::Note { slot, record } => {
                 self.wal.append(*slot, &record.to_wire())?;
                 self.pass(Place::Note)

@@ -127,3 +127,20 @@ fn calibration_prints_the_table_that_is_checked_in() {
     };
     assert_eq!(names(&run.stdout), names(table));
 }
+
+#[test]
+fn each_figure_is_written_as_a_table_and_a_chart() {
+    let person = Person::new();
+    let small = ["--out", "to", "--replicas", "4", "--clients", "8", "--engine", "pbft,destiny"];
+    for (name, rows) in [("replicas", 1), ("batch", 4), ("failed", 1), ("timeline", 24)] {
+        person.run(&[&["sim", "figure", name], &small[..]].concat()).exits(0);
+        let read = |kind| std::fs::read_to_string(person.path(&format!("to/{name}.{kind}")));
+        let table = read("csv").unwrap();
+        assert_eq!(table.lines().count(), 1 + 2 * rows, "{table}");
+        let last = table.lines().last().unwrap().split(',').nth(2).unwrap();
+        assert!(last.parse::<u32>().unwrap() > 0, "{table}");
+        assert!(read("svg").unwrap().contains("destiny"));
+    }
+    let sizes = ["sim", "figure", "batch", "--out", "to", "--replicas", "4,7"];
+    person.run(&sizes).fails(2, "sim-figure");
+}

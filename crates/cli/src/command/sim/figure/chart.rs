@@ -1,6 +1,6 @@
 //! The figures as a picture.
 
-use super::Point;
+use super::Row;
 use plotters::prelude::*;
 use quorate_protocol::EngineKind;
 use std::error::Error;
@@ -15,19 +15,23 @@ const COLOURS: [RGBColor; EngineKind::SIMULATED.len()] = [
     RGBColor(190, 60, 40),
 ];
 
-/// Requests a second on the left, latency on the right.
-pub(super) fn draw(points: &[Point]) -> Result<String, Box<dyn Error>> {
+/// Requests a second on the left, latency on the right, the engines' names below.
+pub(super) fn draw(columns: &[&str], rows: &[Row]) -> Result<String, Box<dyn Error>> {
     let mut picture = String::new();
     {
         let area = SVGBackend::with_string(&mut picture, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
-        let (left, right) = area.split_horizontally(SIZE.0 / 2);
-        let measured = |point: &Point| point.requests_per_s;
-        let formula = |point: &Point| point.formula_per_s;
-        panel(&left, points, "requests a second (dashed: formula)", [&measured, &formula])?;
-        let far = |point: &Point| point.far.as_secs_f64() * 1e3;
-        let near = |point: &Point| point.near.as_secs_f64() * 1e3;
-        panel(&right, points, "latency in ms, far from r0 (dashed: near)", [&far, &near])?;
+        let (panels, legend) = area.split_vertically(SIZE.1 - 26);
+        let (left, right) = panels.split_horizontally(SIZE.0 / 2);
+        let formula = columns.iter().position(|column| *column == "formula_per_s");
+        let dashed = if formula.is_some() { " (dashed: what the wires allow)" } else { "" };
+        let across = columns.first().copied().unwrap_or_default().replace('_', " in ");
+        panel(&left, rows, (&format!("requests a second{dashed}"), &across), (1, formula))?;
+        panel(&right, rows, ("median latency in ms", &across), (2, None))?;
+        for ((engine, colour), x) in engines(rows).zip((70..).step_by(145)) {
+            legend.draw(&PathElement::new([(x, 10), (x + 18, 10)], colour.stroke_width(3)))?;
+            legend.draw(&Text::new(engine.name(), (x + 24, 4), ("sans-serif", 15)))?;
+        }
         area.present()?;
     }
     Ok(picture)
@@ -35,43 +39,44 @@ pub(super) fn draw(points: &[Point]) -> Result<String, Box<dyn Error>> {
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 
+fn engines(rows: &[Row]) -> impl Iterator<Item = (EngineKind, RGBColor)> {
+    let all = EngineKind::SIMULATED.into_iter().zip(COLOURS);
+    all.filter(|(engine, _)| rows.iter().any(|row| row.engine == *engine))
+}
+
+/// Draws one column, and perhaps another, over the first.
 fn panel(
     area: &Area<'_>,
-    points: &[Point],
-    title: &str,
-    [solid, dashed]: [&dyn Fn(&Point) -> f64; 2],
+    rows: &[Row],
+    (title, across): (&str, &str),
+    (solid, dashed): (usize, Option<usize>),
 ) -> Result<(), Box<dyn Error>> {
-    let most = points.iter().map(|it| solid(it).max(dashed(it))).fold(1.0, f64::max) * 1.05;
-    let replicas = || points.iter().map(|point| f64::from(point.replicas));
-    let (least, largest) = (replicas().fold(100.0, f64::min), replicas().fold(1.0, f64::max));
+    let end = |column: usize| {
+        let numbers = rows.iter().filter_map(|row| row.numbers.get(column).copied());
+        numbers.fold(1.0, f64::max) * 1.05
+    };
     let mut chart = ChartBuilder::on(area)
         .caption(title, ("sans-serif", 15))
         .margin(12)
         .x_label_area_size(36)
         .y_label_area_size(56)
-        .build_cartesian_2d(least - 1.0..largest + 1.0, 0.0..most)?;
+        .build_cartesian_2d(0.0..end(0), 0.0..end(solid).max(dashed.map_or(0.0, end)))?;
     chart
         .configure_mesh()
-        .x_desc("replicas")
-        .light_line_style(WHITE)
+        .x_desc(across)
+        .max_light_lines(0)
         .x_label_formatter(&|x| format!("{x:.0}"))
         .y_label_formatter(&|y| format!("{y:.0}"))
         .draw()?;
-    for (engine, colour) in EngineKind::SIMULATED.into_iter().zip(COLOURS) {
-        let of = || points.iter().filter(move |point| point.engine == engine);
-        let place = |value: &dyn Fn(&Point) -> f64, it: &Point| (f64::from(it.replicas), value(it));
-        let line = of().map(|it| place(solid, it));
-        chart
-            .draw_series(LineSeries::new(line, colour.stroke_width(2)).point_size(3))?
-            .label(engine.name())
-            .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2)));
-        let line = of().map(|it| place(dashed, it));
-        chart.draw_series(DashedLineSeries::new(line, 5, 4, colour.stroke_width(1)))?;
+    for (engine, colour) in engines(rows) {
+        let line = |column: usize| {
+            let own = rows.iter().filter(move |row| row.engine == engine);
+            own.filter_map(move |row| Some((*row.numbers.first()?, *row.numbers.get(column)?)))
+        };
+        chart.draw_series(LineSeries::new(line(solid), colour.stroke_width(2)).point_size(2))?;
+        if let Some(dashed) = dashed {
+            chart.draw_series(DashedLineSeries::new(line(dashed), 5, 4, colour.stroke_width(1)))?;
+        }
     }
-    chart
-        .configure_series_labels()
-        .position(SeriesLabelPosition::MiddleRight)
-        .background_style(WHITE.mix(0.8))
-        .draw()?;
     Ok(())
 }

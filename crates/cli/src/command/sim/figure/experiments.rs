@@ -1,0 +1,182 @@
+//! What is run for each figure, after section 5.3 of arXiv 2109.00097.
+
+use quorate_protocol::EngineKind;
+use quorate_sim::fleet::{Incident, Load, Setting};
+use quorate_types::{Committee, FaultModel};
+use std::time::Duration;
+
+/// Bytes of a vote, and of what a request has beside its content, in the formulas.
+const VOTE_BYTES: f64 = 150.0;
+const REQUEST_BYTES: f64 = 130.0;
+
+/// How many requests each client makes.
+const ROUNDS: usize = 4;
+
+/// The time line: how wide a step is, and at which steps a replica slows down, the first primary is
+/// killed, and it ends.
+const STEP: Duration = Duration::from_millis(500);
+const SLOWED: u32 = 6;
+const KILLED: u32 = 12;
+const END: u32 = 24;
+
+/// The figures.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub(super) enum Experiment {
+    /// By the number of replicas
+    Replicas,
+    /// By the number of requests in a batch
+    Batch,
+    /// By the number of replicas, of which f are dead
+    Failed,
+    /// By the time: the last replica slows down at 3 s, and the first is killed at 6 s
+    Timeline,
+}
+
+impl Experiment {
+    /// The name of its files.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Replicas => "replicas",
+            Self::Batch => "batch",
+            Self::Failed => "failed",
+            Self::Timeline => "timeline",
+        }
+    }
+
+    /// What the numbers of a row are. All begin alike: what varies, throughput, latency.
+    pub(super) fn columns(self) -> &'static [&'static str] {
+        match self {
+            Self::Replicas => &[
+                "replicas",
+                "requests_per_s",
+                "p50_ms",
+                "busy_percent",
+                "formula_per_s",
+                "far_ms",
+                "near_ms",
+            ],
+            Self::Batch => &["batch", "requests_per_s", "p50_ms", "busy_percent", "formula_per_s"],
+            Self::Failed => &["replicas", "requests_per_s", "p50_ms", "busy_percent"],
+            Self::Timeline => &["time_ms", "requests_per_s", "p50_ms"],
+        }
+    }
+
+    /// Its sizes of clusters and its number of clients, unless others are asked for.
+    pub(super) fn defaults(self) -> (&'static [u16], u16) {
+        match self {
+            Self::Replicas => (&[4, 7, 10, 19, 31, 49], 16_000),
+            Self::Batch => (&[19], 8_000),
+            Self::Failed => (&[7, 19, 49], 16_000),
+            Self::Timeline => (&[10], 1_000),
+        }
+    }
+
+    /// The runs for one engine at one size.
+    pub(super) fn settings(
+        self,
+        engine: EngineKind,
+        replicas: u16,
+        clients: usize,
+    ) -> Vec<Setting> {
+        let usual = Setting::worldwide(engine, replicas);
+        let usual = Setting { clients, requests: clients * ROUNDS, ..usual };
+        match self {
+            Self::Replicas => vec![usual],
+            Self::Batch => {
+                [10, 50, 200, 800].map(|batch| Setting { batch, ..usual.clone() }).into()
+            }
+            Self::Failed => {
+                let f = Committee::new(replicas, engine.fault_model()).map_or(0, |it| it.f());
+                let dead = (0..replicas).rev().take(f);
+                let incidents = dead.map(|it| (Duration::ZERO, it, Incident::Killed)).collect();
+                vec![Setting { incidents, ..usual }]
+            }
+            Self::Timeline => {
+                let slowed = (STEP * SLOWED, replicas - 1, Incident::Slowed(3));
+                let incidents = vec![slowed, (STEP * KILLED, 0, Incident::Killed)];
+                let (time_max, view_timeout) = (STEP * END, Duration::from_secs(1));
+                vec![Setting { incidents, time_max, view_timeout, requests: usize::MAX, ..usual }]
+            }
+        }
+    }
+
+    /// Runs one setting, and gives its rows.
+    pub(super) fn run(self, setting: &Setting) -> Result<Vec<Vec<f64>>, String> {
+        let load = setting.run()?;
+        let varied = match self {
+            Self::Timeline => return Ok((0..END).map(|step| step_of(&load, step)).collect()),
+            _ if load.answers.len() < setting.requests => return Err("it stalls".to_owned()),
+            Self::Batch => setting.batch as f64,
+            Self::Replicas | Self::Failed => setting.replicas.into(),
+        };
+        let p50 = milliseconds(load.median(|_| true));
+        let mut row = vec![varied, load.requests_per_s(), p50, load.busiest * 100.0];
+        if self != Self::Failed {
+            row.push(formula(setting));
+        }
+        if self == Self::Replicas {
+            row.extend(far_and_near(setting)?);
+        }
+        Ok(vec![row])
+    }
+}
+
+fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+/// One step of the time line. It has no latency where nobody was answered.
+fn step_of(load: &Load, step: u32) -> Vec<f64> {
+    let times = STEP * step..STEP * (step + 1);
+    let answers = load.answers.iter().filter(|answer| times.contains(&answer.at));
+    let mut took: Vec<Duration> = answers.map(|answer| answer.took).collect();
+    took.sort_unstable();
+    let row = [milliseconds(times.end), took.len() as f64 / STEP.as_secs_f64()];
+    row.into_iter().chain(took.get(took.len() / 2).copied().map(milliseconds)).collect()
+}
+
+/// Latency with one client a gateway: at the half that is farther from the first replica, and at
+/// the others.
+fn far_and_near(setting: &Setting) -> Result<[f64; 2], String> {
+    let n = usize::from(setting.replicas);
+    let load = Setting { clients: n, requests: n * 6, ..setting.clone() }.run()?;
+    let mut gateways: Vec<usize> = (0..n).collect();
+    gateways.sort_by_key(|at| setting.distance(*at));
+    let (near, far) = gateways.split_at(n / 2);
+    Ok([far, near].map(|half| {
+        let medians = half.iter().map(|gateway| load.median(|at| at == *gateway));
+        milliseconds(medians.sum()) / half.len() as f64
+    }))
+}
+
+/// Requests a second that the wires allow, by figure 2 of arXiv 2109.00097: what is sent and
+/// received shares them.
+fn formula(setting: &Setting) -> f64 {
+    let n = f64::from(setting.replicas);
+    let faults = |each: f64| ((n - 1.0) / each).floor();
+    let hybrid = setting.engine.fault_model() == FaultModel::Hybrid;
+    let able = n - faults(if hybrid { 2.0 } else { 3.0 });
+    let batch = setting.batch as f64;
+    let payload = batch * (setting.payload as f64 + REQUEST_BYTES);
+    let (bytes_per_s, others) = (setting.bits_per_s as f64 / 8.0, n - 1.0);
+    let one = others * (payload + 3.0 * VOTE_BYTES);
+    let batches = match setting.engine {
+        EngineKind::Pbft | EngineKind::CometBft => bytes_per_s / one,
+        EngineKind::Hybster => bytes_per_s / (others * (payload + VOTE_BYTES)),
+        EngineKind::LinearHybster => bytes_per_s / one,
+        EngineKind::Destiny => {
+            let votes = 4.0 * others * VOTE_BYTES;
+            able * bytes_per_s / (one + (able - 1.0) * (payload + 3.0 * VOTE_BYTES) + votes)
+        }
+        // The paper's figure has no formula for it: a lane and the order cost one vote each.
+        EngineKind::DqHybster => {
+            let (one, votes) = (others * (payload + VOTE_BYTES), 2.0 * others * VOTE_BYTES);
+            able * bytes_per_s / (one + (able - 1.0) * (payload + votes) + votes)
+        }
+        EngineKind::DqPbft => {
+            let from_others = (able - 1.0) * (payload + 4.0 * others * VOTE_BYTES);
+            able * bytes_per_s / (one + from_others + 4.0 * others * VOTE_BYTES)
+        }
+    };
+    batches * batch
+}

@@ -1,0 +1,74 @@
+use super::*;
+
+/// One client at the last gateway, all replicas in one region: each request is a batch.
+fn one_by_one(engine: EngineKind, replicas: u16, requests: usize) -> Setting {
+    let mut setting = Setting::worldwide(engine, replicas);
+    setting.places.truncate(1);
+    Setting { clients: 1, requests, view_timeout: Duration::from_millis(800), ..setting }
+}
+
+#[test]
+fn a_full_uplink_of_the_primary_bounds_pbft_and_not_lanes() {
+    let load = |engine| {
+        let mut setting = Setting::worldwide(engine, 7);
+        // So slow that it is the wires that decide.
+        (setting.bits_per_s, setting.clients, setting.requests) = (20_000_000, 420, 2_500);
+        setting.run().unwrap()
+    };
+    let (pbft, lanes) = (load(EngineKind::Pbft), load(EngineKind::DqPbft));
+    let (alone, together) = (pbft.requests_per_s(), lanes.requests_per_s());
+    // Six backups get 512 bytes and a little more of each request.
+    let most = 20_000_000.0 / 8.0 / 6.0 / 512.0;
+    assert!((0.5..=1.0).contains(&(alone / most)), "{alone}");
+    assert!(together > 1.5 * alone, "{together}, {alone}");
+    assert!(pbft.sent_bytes[0] > 4 * pbft.sent_bytes[1], "{:?}", pbft.sent_bytes);
+}
+
+#[test]
+fn a_slow_replica_costs_the_clients_of_others_next_to_nothing() {
+    let latency = |times| {
+        let incidents = vec![(Duration::ZERO, 6, Incident::Slowed(times))];
+        let setting = Setting::worldwide(EngineKind::DqPbft, 7);
+        let load = Setting { clients: 140, requests: 2_000, incidents, ..setting }.run().unwrap();
+        (0..6).map(|gateway| load.median(|at| at == gateway)).sum::<Duration>()
+    };
+    let (even, uneven) = (latency(1), latency(10));
+    assert!(uneven < even.mul_f64(1.1), "{uneven:?}, {even:?}");
+}
+
+/// The paper's figure 2 has 7N for Destiny: it counts what replicas send to themselves, and no
+/// ExecProof.
+#[test]
+fn destiny_costs_eight_messages_a_batch_for_each_other_replica() {
+    for replicas in [3, 7, 19] {
+        let mut messages = one_by_one(EngineKind::Destiny, replicas, 10).run().unwrap().messages;
+        messages.retain(|kind, _| !["Status", "Progress"].contains(kind));
+        // The last votes of the last batch may not have left when its client is answered.
+        let others = u64::from(replicas) - 1;
+        messages.values_mut().for_each(|count| *count = count.div_ceil(10));
+        let each =
+            [("PrePrepare", 2), ("Commit", 2), ("Collected", 2), ("Cosign", 1), ("ExecProof", 1)];
+        assert_eq!(messages, each.map(|(kind, count)| (kind, count * others)).into());
+    }
+}
+
+#[test]
+fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
+    for (engine, collector) in [(EngineKind::LinearHybster, 0), (EngineKind::Destiny, 2)] {
+        for (kind, requests) in [("Collected", 20), ("ExecProof", 300)] {
+            let incidents = vec![(Duration::ZERO, collector, Incident::Withholds(kind))];
+            let load = Setting { incidents, ..one_by_one(engine, 3, requests) }.run().unwrap();
+            assert_eq!(load.answers.len(), requests, "{engine:?}, {kind}");
+            assert!(!load.messages.contains_key("Leave"), "{engine:?}, {kind}");
+        }
+    }
+}
+
+#[test]
+fn many_lanes_send_each_batch_once_over_long_ways() {
+    let setting = Setting { requests: 60, ..Setting::worldwide(EngineKind::DqPbft, 16) };
+    let messages = setting.run().unwrap().messages;
+    let repeated = messages.get("Decided").copied().unwrap_or(0);
+    assert!(repeated * 20 < messages["PrePrepare"], "{messages:?}");
+    assert!(messages["Cosign"] < 2 * messages["PrePrepare"], "{messages:?}");
+}
