@@ -7,8 +7,8 @@
 //! ```
 //!
 //! With `--write`, `--only` replaces the lines of the bugs that it looked for. `--seeds` says how
-//! many seeds are tried at most, `--threads` on how many threads. One line a bug is printed; the
-//! exit code is 1 if one stays unfound.
+//! many seeds are tried at most, `--plans` of which deal alone, `--threads` on how many threads.
+//! One line a bug is printed; the exit code is 1 if one stays unfound.
 
 use quorate_sim::bugs::{Deal, Find, SEEDS_MAX, hunt};
 use quorate_types::bug::Bug;
@@ -55,7 +55,8 @@ and Byzantine replicas who wait for it, `twins` \
 make trouble, \
                      `copies` with bad instances of a service that runs outside, `crash-points` \
                      with a death
-right after a write, a message or an answer. *Seeds* is how many \
+right after a write, a message or an answer, `lanes` as `swarm` under `dqpbft`.
+*Seeds* is how many \
                      of them it took, with so many
 replicas in the last. `.ci/run --stage bugs` \
                      looks for all of them.
@@ -67,6 +68,7 @@ replicas in the last. `.ci/run --stage bugs` \
 struct Task {
     only: Vec<String>,
     seeds: Option<u64>,
+    deals: Vec<Deal>,
     threads: NonZero<usize>,
     write: bool,
 }
@@ -74,13 +76,15 @@ struct Task {
 impl Task {
     fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
         let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
-        let mut task = Self { only: Vec::new(), seeds: None, threads, write: false };
+        let mut task =
+            Self { only: Vec::new(), seeds: None, deals: Deal::ALL.into(), threads, write: false };
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or(format!("{word} needs a value"));
             match word.as_str() {
                 "--write" => task.write = true,
                 "--only" => task.only.push(value()?),
                 "--seeds" => task.seeds = Some(number(&value()?)?),
+                "--plans" => task.deals = vec![Deal::named(&value()?).ok_or("no such plans")?],
                 "--threads" => task.threads = number(&value()?)?,
                 _ => return Err(format!("there is no `{word}`")),
             }
@@ -113,7 +117,7 @@ impl Task {
     fn hunt_everywhere(&self, bug: Bug, most: u64) -> Option<Find> {
         let mut first = 0;
         for end in STEPS.map(|step| step.min(most)) {
-            let find = Deal::ALL.into_iter().find_map(|deal| self.step(bug, deal, first, end));
+            let find = self.deals.iter().find_map(|&deal| self.step(bug, deal, first, end));
             if find.is_some() {
                 return find;
             }
@@ -139,7 +143,7 @@ fn main() -> ExitCode {
     let task = match Task::parse(std::env::args().skip(1)) {
         Ok(task) => task,
         Err(reason) => {
-            let usage = "--only NAME, --seeds MOST, --threads COUNT, --write";
+            let usage = "--only NAME, --seeds MOST, --plans NAME, --threads COUNT, --write";
             eprintln!("{reason}\n\n{usage}");
             return ExitCode::from(2);
         }

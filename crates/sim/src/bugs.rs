@@ -13,6 +13,7 @@ use crate::{
     violation::{Check, Failure},
     world::run,
 };
+use quorate_protocol::EngineKind;
 use quorate_types::{
     Time,
     bug::{Bug, seed},
@@ -45,12 +46,21 @@ pub enum Deal {
     Instances,
     /// A quiet run in which one dies right after something that it did.
     CrashPoints,
+    /// What a swarm draws, where every replica proposes.
+    Lanes,
 }
 
 impl Deal {
     /// All of them.
-    pub const ALL: [Self; 6] =
-        [Self::Swarm, Self::Laggards, Self::Twins, Self::Disks, Self::CrashPoints, Self::Instances];
+    pub const ALL: [Self; 7] = [
+        Self::Swarm,
+        Self::Laggards,
+        Self::Twins,
+        Self::Disks,
+        Self::CrashPoints,
+        Self::Instances,
+        Self::Lanes,
+    ];
 
     /// Its name.
     #[must_use]
@@ -62,6 +72,7 @@ impl Deal {
             Self::Disks => "disks",
             Self::Instances => "copies",
             Self::CrashPoints => "crash-points",
+            Self::Lanes => "lanes",
         }
     }
 
@@ -83,6 +94,7 @@ impl Deal {
             Self::Twins => of(Mix::Twins),
             Self::Disks => of(Mix::Disks),
             Self::Instances => of(Mix::Instances),
+            Self::Lanes => of(Mix::Swarm).under(EngineKind::DqPbft),
             Self::CrashPoints => return crash_points::drawn(seed),
         };
         (plan.n, run(plan))

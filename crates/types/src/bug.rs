@@ -79,6 +79,16 @@ bugs! {
     NextPrimaryNotAwaited = "next-primary-not-awaited",
     /// A replica that starts again does not know what it voted for in this view.
     VotesForgottenAtRestart = "votes-forgotten-at-restart",
+    /// A slot is filled with what a lane proposed, before the lane has decided.
+    LaneDecisionNotAwaited = "lane-decision-not-awaited",
+    /// A reference counts although it does not name the lane's next place.
+    ReferenceOutOfTurnCounts = "reference-out-of-turn-counts",
+    /// Nobody has a lane decide on a place that a slot names.
+    NamedPlaceNotFilled = "named-place-not-filled",
+    /// When the order forgets its old records, those of the lanes go with them.
+    LaneRecordsForgotten = "lane-records-forgotten",
+    /// The lanes go on under their names after a replica lost its disk.
+    LanesOutliveLostDisk = "lanes-outlive-lost-disk",
     /// Requests that came before a replica leads are not proposed when it does.
     RequestsLostOnViewChange = "requests-lost-on-view-change",
     /// The primary drops what other gateways hand on to it.

@@ -2,7 +2,10 @@
 
 use super::{Dqbft, Instances, Out, Tagged, Timer};
 use crate::{Effect, Input, Stable, Verdict};
-use quorate_types::{Batch, Digest, ReplicaId, Slot, Time, View};
+use quorate_types::{
+    Batch, Digest, ReplicaId, Slot, Time, View,
+    bug::{Bug, seeded},
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -23,6 +26,8 @@ const PROPOSALS_MAX: usize = 4;
 /// For so long after a lane had another leader its places are named only once they are decided: who
 /// fails again then holds up nobody.
 const PROBATION: Duration = Duration::from_secs(60);
+/// It doubles each time that the owner is replaced soon after the last one, up to this.
+const PROBATION_MAX: Duration = Duration::from_secs(64 * 60);
 
 /// A proposal that a lane had for a place, whatever becomes of it.
 #[derive(Debug)]
@@ -43,8 +48,8 @@ pub(super) struct Lane<E> {
     /// The view that it is in, or on its way to, and who leads it.
     pub(super) view: View,
     pub(super) primary: Option<ReplicaId>,
-    /// Since when it has had a leader again, where it ever had another.
-    restored: Option<Time>,
+    /// When its owner got it back last, and how long the probation from then on lasts.
+    probation: Option<(Time, Duration)>,
     /// What was proposed for places that no slot has passed yet.
     proposed: BTreeMap<Slot, Vec<Proposed>>,
     /// Decided places that no slot has passed yet.
@@ -68,7 +73,7 @@ impl<E> Lane<E> {
             owner,
             view: View(0),
             primary: None,
-            restored: None,
+            probation: None,
             proposed: BTreeMap::new(),
             decided: BTreeMap::new(),
             owed: None,
@@ -122,9 +127,16 @@ impl<E> Lane<E> {
             return Some((*digest, batch.as_ref()));
         }
         let works = self.primary == Some(self.owner)
-            && self.restored.is_none_or(|since| now.since(since) >= PROBATION);
+            && self.probation.is_none_or(|(since, lasts)| now.since(since) >= lasts);
         let newest = self.proposed.get(&number).filter(|_| works)?.last()?;
         newest.is_good.then_some((newest.digest, Some(&newest.batch)))
+    }
+
+    /// R8. Earlier faults are forgiven once the lane has worked for as long again.
+    fn begin_probation(&mut self, now: Time) {
+        let doubled = self.probation.map(|(since, lasts)| (since, lasts.saturating_mul(2)));
+        let recent = doubled.filter(|(since, doubled)| now.since(*since) < *doubled);
+        self.probation = Some((now, recent.map_or(PROBATION, |it| it.1.min(PROBATION_MAX))));
     }
 
     /// Whether there may be anything to name.
@@ -143,6 +155,13 @@ impl<E> Lane<E> {
 }
 
 impl<E: Instances> Lane<E> {
+    fn enter(&mut self, now: Time, view: View, primary: ReplicaId) {
+        (self.view, self.primary) = (view, Some(primary));
+        if primary == self.owner && view > self.engine.first_view() {
+            self.begin_probation(now);
+        }
+    }
+
     /// It was started from records, of which nobody knows how old they are.
     pub(super) fn started(&mut self) {
         let high = self.engine.high().max(self.engine.assigned());
@@ -212,8 +231,7 @@ impl<E: Instances> Dqbft<E> {
                 lane.decided.insert(slot, (digest, command));
             }
             Effect::Enter { view, primary, .. } => {
-                (lane.view, lane.primary) = (view, Some(primary));
-                lane.restored = (view > lane.engine.first_view()).then_some(now);
+                lane.enter(now, view, primary);
                 self.anew |= owner == me;
             }
             Effect::Leave { to, .. } => (lane.view, lane.primary) = (to, None),
@@ -266,6 +284,7 @@ impl<E: Instances> Dqbft<E> {
                 inputs.push_back((self.state.instance(owner), Input::Renew { below }));
             }
         }
-        out.push(Effect::Forget { below: oldest });
+        let below = if seeded(Bug::LaneRecordsForgotten) { below } else { oldest };
+        out.push(Effect::Forget { below });
     }
 }

@@ -25,8 +25,8 @@
 //! - **R7** Who leads a lane has it decide on every place that a decided slot names, with a no-op
 //!   where there is nothing else, also on what it learns after its view began.
 //! - **R8** The order's primary names a lane's proposals only while the owner leads, and for a
-//!   minute after it was replaced only decisions: who fails again holds up nobody. That is the
-//!   primary's own choice, to which no vote is bound.
+//!   minute after it was replaced only decisions, twice as long each time: who fails again holds up
+//!   nobody. That is the primary's own choice, to which no vote is bound.
 //! - **R9** A proposal counts for R6 only with its whole batch, judged good.
 //! - What the instances of an outside service answered is no client's request: the order's primary
 //!   proposes it in a slot of its own, without a lane, and the replica judges it.

@@ -4,6 +4,7 @@ use super::{Dqbft, Instances, Out, RETIRED_MAX, Retired, Tagged, Timer};
 use crate::{Effect, Input, Stable, Verdict};
 use quorate_types::{
     Batch, Digest, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis, View,
+    bug::{Bug, seeded},
     lanes::generation_of,
 };
 use std::{collections::VecDeque, sync::Arc};
@@ -139,9 +140,15 @@ impl<E: Instances> Dqbft<E> {
         for reference in references(named) {
             let Some(position) = next_place(&mut lanes, reference) else { continue };
             let owner = self.state.owner(reference.instance)?;
-            let (digest, batch) =
-                self.lanes.get(owner.position())?.decided.get(&reference.number)?;
+            let lane = self.lanes.get(owner.position())?;
             *position = reference.number;
+            if seeded(Bug::LaneDecisionNotAwaited)
+                && let Some(batch) = lane.known(reference.number, &reference.digest)
+            {
+                batches.extend(batch);
+                continue;
+            }
+            let (digest, batch) = lane.decided.get(&reference.number)?;
             match *digest == reference.digest {
                 true => batches.extend(batch),
                 false => misses_own |= owner == self.config.me && batch.is_some(),
@@ -155,7 +162,7 @@ impl<E: Instances> Dqbft<E> {
         items.retain(|item| match item {
             Item::Rejoin(rejoin) if lanes.knows(rejoin.replica, &rejoin.nonce) => false,
             Item::Rejoin(rejoin) => {
-                match self.order.outlives_disks() {
+                match self.order.outlives_disks() || seeded(Bug::LanesOutliveLostDisk) {
                     true => lanes.let_in(rejoin.replica, &rejoin.nonce),
                     false => lanes.begin_anew(rejoin.replica, &rejoin.nonce),
                 }
@@ -186,7 +193,8 @@ impl<E: Instances> Dqbft<E> {
     pub(super) fn fill_named(&mut self, at: Moment, out: &mut Out<E>) {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
-        if lane.primary == Some(self.config.me) && lane.engine.assigned() < through {
+        let leads = lane.primary == Some(self.config.me);
+        if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
             self.tell(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }
@@ -353,5 +361,6 @@ pub(super) fn references(named: Option<&Batch>) -> impl Iterator<Item = &Referen
 /// The lane's position, where the reference names the place right after it (R2).
 fn next_place<'a>(lanes: &'a mut Lanes, reference: &Reference) -> Option<&'a mut Slot> {
     let owner = lanes.owner(reference.instance)?;
-    lanes.positions.get_mut(owner.position()).filter(|it| it.next() == reference.number)
+    let position = lanes.positions.get_mut(owner.position());
+    position.filter(|it| it.next() == reference.number || seeded(Bug::ReferenceOutOfTurnCounts))
 }

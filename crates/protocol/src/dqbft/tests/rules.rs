@@ -37,7 +37,7 @@ fn a_byzantine_replica_stops_nobody() {
 }
 
 #[test]
-fn who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
+fn r5_who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
     for seed in 0..6 {
         let mut network = Network::new(Cluster::new(4), seed, Weather::FAIR);
         network.byzantine.insert(ReplicaId(3));
@@ -77,38 +77,85 @@ fn a_lane_goes_back_to_its_owner_after_a_while() {
 }
 
 #[test]
-fn a_slot_that_names_something_out_of_turn_is_refused() {
-    let cluster = Cluster::new(4);
-    let mut engine = cluster.dqbft(ReplicaId(1));
-    let mut out = Outbox::new();
-    let start = Input::Start { records: Vec::new(), stable: Stable::genesis() };
-    engine.handle(Time(0).into(), start, &mut out);
-    let lanes = Lanes::new(cluster.committee);
-    let named = |number, digest| {
-        let instance = lanes.instance(ReplicaId(2));
-        let reference = Reference { instance, number: Slot(number), digest };
-        let items = vec![Item::Reference(reference)];
-        let batch = Arc::new(Batch { time: UnixMillis(0), items });
-        Question { view: View(0), digest: Digest([1; 32]), batch, timely: true }
-    };
-    let digest = Digest([2; 32]);
-    // R6: what its lane never had is not voted for; it may still come.
-    assert_eq!(engine.verdict(Slot(1), &named(1, digest)), None);
-    engine.lanes[2].decided.insert(Slot(1), (digest, None));
-    assert_eq!(engine.verdict(Slot(1), &named(1, digest)), Some(Verdict::Accepted));
-    assert_eq!(engine.verdict(Slot(1), &named(1, Digest([3; 32]))), None);
-    // R3: out of turn, and above a slot that is not known.
-    assert_eq!(engine.verdict(Slot(1), &named(2, digest)), Some(Verdict::Refused));
-    assert_eq!(engine.verdict(Slot(2), &named(1, digest)), None);
-    engine.proposed.insert(Slot(1), Some(named(1, digest).batch));
-    assert_eq!(engine.verdict(Slot(2), &named(1, digest)), Some(Verdict::Refused));
-    // R2: what is out of turn all the same executes as nothing, and moves nothing.
-    let joined = engine.join(Some(&named(2, digest).batch)).unwrap();
-    assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(0)));
-    // R1: what is in turn waits for the lane, whose decision alone counts.
-    assert_eq!(engine.join(Some(&named(1, Digest([3; 32])).batch)).unwrap().command, None);
-    engine.lanes[2].decided.clear();
-    assert!(engine.join(Some(&named(1, digest).batch)).is_none());
+fn r1_only_the_lanes_decision_says_what_a_reference_stands_for() {
+    let (mut engine, reference) = told_of_a_proposal();
+    approve(&mut engine, reference);
+    let named = question(reference).batch;
+    assert!(engine.join(Some(&named)).is_none(), "a proposal is no decision");
+    let batch = Some(Arc::new(Cluster::new(4).command(1)));
+    engine.lanes[2].decided.insert(Slot(1), (reference.digest, batch.clone()));
+    assert_eq!(engine.join(Some(&named)).unwrap().command, batch);
+    // Another batch, or a no-op.
+    for decided in [batch, None] {
+        engine.lanes[2].decided.insert(Slot(1), (Digest([3; 32]), decided));
+        let joined = engine.join(Some(&named)).unwrap();
+        assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
+    }
+}
+
+#[test]
+fn r2_a_place_that_is_named_twice_or_behind_a_hole_executes_as_nothing() {
+    let (mut engine, reference) = told_of_a_proposal();
+    let decided = (reference.digest, Some(Arc::new(Cluster::new(4).command(1))));
+    engine.lanes[2].decided.extend([1, 3].map(|number| (Slot(number), decided.clone())));
+    engine.state = engine.join(Some(&question(reference).batch)).unwrap().lanes;
+    for number in [Slot(1), Slot(3)] {
+        let joined = engine.join(Some(&question(Reference { number, ..reference }).batch)).unwrap();
+        assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
+    }
+}
+
+#[test]
+fn r3_a_fresh_slot_that_names_something_out_of_turn_is_refused() {
+    let (mut engine, reference) = told_of_a_proposal();
+    approve(&mut engine, reference);
+    let (first, second) =
+        (question(reference), question(Reference { number: Slot(2), ..reference }));
+    assert_eq!(engine.verdict(Slot(1), &first), Some(Verdict::Accepted));
+    assert_eq!(engine.verdict(Slot(1), &second), Some(Verdict::Refused));
+    assert_eq!(engine.verdict(Slot(2), &first), None, "the slot below is not known");
+    engine.proposed.insert(Slot(1), Some(first.batch.clone()));
+    assert_eq!(engine.verdict(Slot(2), &first), Some(Verdict::Refused));
+}
+
+#[test]
+fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
+    for fresh in [true, false] {
+        let (mut engine, reference) = told_of_a_proposal();
+        let Question { view, digest, batch, .. } =
+            question(Reference { number: Slot(5), ..reference });
+        let (instance, slot, proposal) = (0, Slot(3), Some(batch));
+        let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
+        let (late, mut inputs) = (Time(0).plus(Duration::from_secs(60)), VecDeque::new());
+        engine.lift_of_order(late.into(), judge, &mut inputs, &mut Outbox::new());
+        let accepted =
+            matches!(inputs.front(), Some((0, Input::Verdict { verdict: Verdict::Accepted, .. })));
+        assert_eq!(accepted, !fresh);
+    }
+}
+
+#[test]
+fn r8_probation_doubles_and_binds_no_vote() {
+    let (mut engine, reference) = told_of_a_proposal();
+    approve(&mut engine, reference);
+    let second = |count| Time(0).plus(Duration::from_secs(count));
+    assert!(engine.lanes[2].to_name(second(0), Slot(1)).is_some());
+    // The last comes after a long time without a fault.
+    for (view, from, until) in [(4, 0, 60), (8, 100, 220), (12, 300, 540), (16, 9_000, 9_060)] {
+        let (primary, view) = (ReplicaId(2), View(view));
+        let entered = (reference.instance, Effect::Enter { view, primary, proposer: primary });
+        engine.lift_of_lane(second(from), entered, &mut VecDeque::new(), &mut Outbox::new());
+        assert!(engine.lanes[2].to_name(second(until - 1), Slot(1)).is_none());
+        assert!(engine.lanes[2].to_name(second(until), Slot(1)).is_some());
+        assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
+    }
+}
+
+fn approve(engine: &mut Dqbft<Pbft<Batch>>, reference: Reference) {
+    let Reference { instance, number: slot, digest } = reference;
+    let (view, verdict) = (View(0), Verdict::Accepted);
+    let input = Input::Verdict { instance, slot, view, digest, verdict };
+    engine.handle(Time(0).into(), input, &mut Outbox::new());
 }
 
 /// An engine that has just started, and a lane's first proposal as its leader sent it.
@@ -139,13 +186,12 @@ fn question(reference: Reference) -> Question {
 fn r6_and_r9_a_proposal_is_ordered_once_it_was_judged_whatever_its_lane_decides() {
     let (mut engine, reference) = told_of_a_proposal();
     assert_eq!(engine.verdict(Slot(1), &question(reference)), None);
-    let Reference { instance, number, digest } = reference;
-    let (view, verdict) = (View(0), Verdict::Accepted);
-    let input = Input::Verdict { instance, slot: number, view, digest, verdict };
-    engine.handle(Time(0).into(), input, &mut Outbox::new());
+    approve(&mut engine, reference);
+    let other = Reference { digest: Digest([3; 32]), ..reference };
+    assert_eq!(engine.verdict(Slot(1), &question(other)), None, "its lane never had it");
     assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
     // The lane changed its view and decided on nothing: the vote stands, the entry is void.
-    engine.lanes[2].decided.insert(number, (Digest([9; 32]), None));
+    engine.lanes[2].decided.insert(reference.number, (Digest([9; 32]), None));
     assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
     let joined = engine.join(Some(&question(reference).batch)).unwrap();
     assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
