@@ -295,6 +295,11 @@ impl Loop {
         let kept = self.kept();
         self.round(Round::All);
         self.runtime.block_on(retries_give_the_first_answer(&self.world, &kept));
+        let back = Instant::now();
+        wait_for("enough answers to judge, on a slow machine too", || {
+            let probed = self.world.probes.lock().unwrap().iter().any(|probe| probe.sent >= back);
+            probed && self.world.answered() >= 250
+        });
         self.runtime.block_on(self.load.stop());
         let world = &self.world;
         assert_eq!(*world.wrong.lock().unwrap(), Vec::<String>::new(), "answers out of order");

@@ -27,6 +27,9 @@ const COUNTERS: usize = 1;
 /// How often the probe writes.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 
+/// How many of its writes are open at most: more would keep a slow machine from ever catching up.
+const PROBES_MAX: usize = 40;
+
 /// How long a client insists before it counts a request as never answered.
 const INSIST: Duration = Duration::from_secs(90);
 
@@ -147,6 +150,12 @@ impl World {
         None
     }
 
+    /// How many requests the clients were answered, the probe's and no-agreement errors aside.
+    pub(crate) fn answered(&self) -> usize {
+        let all = self.acknowledged.lock().unwrap().iter().filter(|it| it.status != 502).count();
+        all.saturating_sub(self.probes.lock().unwrap().len())
+    }
+
     /// The key that a slot stands for now: a new one each time that its history is long enough.
     fn key(&self, slot: usize) -> String {
         let calls = self.calls[slot].fetch_add(1, Relaxed);
@@ -219,16 +228,19 @@ async fn work(world: Arc<World>, n: u64, mut random: Random) {
     }
 }
 
-/// A write every 20 ms whatever becomes of the ones before, at each gateway in turn.
+/// A write every 20 ms, without waiting for the one before, at each gateway in turn.
 async fn probe(world: Arc<World>) {
     let clients: Vec<_> = (0..world.gateways.len()).map(|first| world.client(first)).collect();
     let mut every = tokio::time::interval(PROBE_EVERY);
     every.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut writes = Vec::new();
+    let mut writes: Vec<JoinHandle<()>> = Vec::new();
     for n in 0.. {
         every.tick().await;
         if world.stop.load(Relaxed) {
             break;
+        }
+        if writes.iter().filter(|write| !write.is_finished()).count() >= PROBES_MAX {
+            continue;
         }
         let (world, client) = (world.clone(), clients[n % clients.len()].clone());
         writes.push(tokio::spawn(async move {
