@@ -37,7 +37,12 @@ const KINDS: [&str; 7] = ["swarm", "twins", "disks", "copies", "kill", "fuzz", "
 struct Campaign {
     hours: f64,
     mix: Vec<String>,
+    /// Under which the simulator's seeds run.
+    engine: String,
 }
+
+/// A name of [`KINDS`], and an engine.
+type Kind<'a> = (&'a str, &'a str);
 
 /// What one kind came to.
 #[derive(Debug, Default, PartialEq)]
@@ -48,7 +53,7 @@ struct Tally {
     failures: u64,
 }
 
-/// Runs `cargo xtask campaign --hours H --mix swarm,twins,disks,copies,kill,fuzz,model`.
+/// Runs `cargo xtask campaign --hours H [--engine E] [--mix swarm,twins,..]`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
     let campaign = match Campaign::parse(arguments) {
         Ok(campaign) => campaign,
@@ -73,12 +78,13 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 impl Campaign {
     fn parse(arguments: &[String]) -> Result<Self, String> {
         let (mut hours, mut mix) = (None, vec!["swarm".to_owned()]);
-        let mut rest = arguments.iter();
+        let (mut rest, mut engine) = (arguments.iter(), "pbft".to_owned());
         while let Some(option) = rest.next() {
             let value = rest.next().ok_or_else(|| format!("{option} needs a value"))?;
             match option.as_str() {
                 "--hours" => hours = value.parse().ok().filter(|hours: &f64| *hours > 0.0),
                 "--mix" => mix = value.split(',').map(str::to_owned).collect(),
+                "--engine" => engine.clone_from(value),
                 other => return Err(format!("there is no option {other}")),
             }
         }
@@ -86,7 +92,10 @@ impl Campaign {
             return Err(format!("there is no kind {unknown}; there are {}", KINDS.join(", ")));
         }
         let hours = hours.ok_or("--hours needs a positive number")?;
-        Ok(Self { hours, mix })
+        if engine != "pbft" && mix.iter().any(|kind| ["kill", "fuzz", "model"].contains(&&**kind)) {
+            return Err("--engine is for the simulator's kinds alone".to_owned());
+        }
+        Ok(Self { hours, mix, engine })
     }
 
     fn carry_out(&self) -> Result<u64, String> {
@@ -112,13 +121,13 @@ impl Campaign {
                 "kill" => kills(&cargo, share)?,
                 "fuzz" => fuzzing(share)?,
                 "model" => model(&cargo)?,
-                _ => seeds(kind, &core, share)?,
+                _ => seeds((kind, &self.engine), &core, share)?,
             };
             if tally.count == 0 {
                 return Err(format!("{kind} ran nothing"));
             }
             failures += tally.failures;
-            write_down(&commit, &core, kind, &tally, began.elapsed())?;
+            write_down(&commit, &core, (kind, &self.engine), &tally, began.elapsed())?;
         }
         Ok(failures)
     }
@@ -156,7 +165,7 @@ fn core_hash(cargo: &str) -> Result<String, String> {
 }
 
 /// Seeds of the simulator until the time is over.
-fn seeds(kind: &str, core: &str, share: Duration) -> Result<Tally, String> {
+fn seeds(kind: Kind, core: &str, share: Duration) -> Result<Tally, String> {
     let began = Instant::now();
     let first = next_seed(&fs::read_to_string(LEDGER).unwrap_or_default(), core, kind);
     let mut tally = Tally { first, ..Tally::default() };
@@ -175,7 +184,9 @@ fn seeds(kind: &str, core: &str, share: Duration) -> Result<Tally, String> {
             "--output",
             "json",
             "--mix",
-            kind,
+            kind.0,
+            "--engine",
+            kind.1,
             "--first-seed",
             &from,
             "--seeds",
@@ -259,9 +270,9 @@ fn fuzzing(share: Duration) -> Result<Tally, String> {
 }
 
 /// The seed after all that the ledger has of this kind on this code.
-fn next_seed(ledger: &str, core: &str, kind: &str) -> u64 {
+fn next_seed(ledger: &str, core: &str, kind: Kind) -> u64 {
     let rows = ledger.lines().map(|line| line.split('\t').collect::<Vec<_>>());
-    rows.filter(|row| row.get(1) == Some(&core) && row.get(2) == Some(&kind))
+    rows.filter(|row| row.get(1) == Some(&core) && row.get(2..4) == Some(&[kind.0, kind.1]))
         .filter_map(|row| Some(row.get(4)?.parse::<u64>().ok()? + row.get(5)?.parse::<u64>().ok()?))
         .max()
         .unwrap_or(0)
@@ -271,7 +282,7 @@ fn next_seed(ledger: &str, core: &str, kind: &str) -> u64 {
 fn write_down(
     commit: &str,
     core: &str,
-    kind: &str,
+    kind: Kind,
     tally: &Tally,
     took: Duration,
 ) -> Result<(), String> {
@@ -286,22 +297,23 @@ fn write_down(
 struct Row<'a> {
     commit: &'a str,
     core: &'a str,
-    kind: &'a str,
+    kind: Kind<'a>,
     tally: &'a Tally,
     seconds: u64,
 }
 
-fn kind_of(line: &str) -> Option<&str> {
-    line.split('\t').nth(2)
+fn kind_of(line: &str) -> Option<Kind<'_>> {
+    let mut cells = line.split('\t').skip(2);
+    cells.next().zip(cells.next())
 }
 
 /// The ledger with a row added to the one of the same code and kind, and without other code's rows.
 fn added(ledger: &str, row: &Row) -> String {
-    let Row { commit, core, kind, tally, seconds } = row;
+    let Row { commit, core, kind: (kind, engine), tally, seconds } = row;
     let of_this_code = |line: &&str| line.split('\t').nth(1) == Some(core);
     let rows: Vec<&str> = ledger.lines().filter(of_this_code).collect();
     let (own, others): (Vec<&str>, Vec<&str>) =
-        rows.into_iter().partition(|line| kind_of(line) == Some(kind));
+        rows.into_iter().partition(|line| kind_of(line) == Some(row.kind));
     let column = |at: usize| {
         let cells = own.iter().filter_map(|line| line.split('\t').nth(at)?.parse::<u64>().ok());
         cells.collect::<Vec<_>>()
@@ -311,7 +323,8 @@ fn added(ledger: &str, row: &Row) -> String {
     let (count, seconds, failures) =
         (sum(5, tally.count), sum(6, *seconds), sum(7, tally.failures));
     let head = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures";
-    let new = format!("{commit}\t{core}\t{kind}\tpbft\t{first}\t{count}\t{seconds}\t{failures}");
+    let new =
+        format!("{commit}\t{core}\t{kind}\t{engine}\t{first}\t{count}\t{seconds}\t{failures}");
     let lines = [head].into_iter().chain(others).chain([new.as_str()]);
     lines.map(|line| format!("{line}\n")).collect()
 }
@@ -345,9 +358,10 @@ mod tests {
                       a\tx\tswarm\tpbft\t0\t500\t9\t0\n\
                       b\tx\tswarm\tpbft\t500\t70\t9\t1\n\
                       c\ty\tswarm\tpbft\t0\t9000\t9\t0\n";
-        assert_eq!(next_seed(ledger, "x", "swarm"), 570);
-        assert_eq!(next_seed(ledger, "x", "kill"), 0);
-        assert_eq!(next_seed(ledger, "z", "swarm"), 0);
+        assert_eq!(next_seed(ledger, "x", ("swarm", "pbft")), 570);
+        assert_eq!(next_seed(ledger, "x", ("kill", "pbft")), 0);
+        assert_eq!(next_seed(ledger, "x", ("swarm", "dqpbft")), 0);
+        assert_eq!(next_seed(ledger, "z", ("swarm", "pbft")), 0);
     }
 
     #[test]
@@ -357,11 +371,12 @@ mod tests {
                       a\tx\tdisks\tpbft\t0\t40\t3\t0\n\
                       a\ty\tswarm\tpbft\t0\t9000\t9\t0\n";
         let tally = Tally { count: 70, first: 500, failures: 0 };
-        let row = Row { commit: "b", core: "x", kind: "swarm", tally: &tally, seconds: 2 };
+        let row =
+            Row { commit: "b", core: "x", kind: ("swarm", "pbft"), tally: &tally, seconds: 2 };
         let ledger = added(ledger, &row);
         let rows: Vec<&str> = ledger.lines().skip(1).collect();
         assert_eq!(rows, ["a\tx\tdisks\tpbft\t0\t40\t3\t0", "b\tx\tswarm\tpbft\t0\t570\t11\t1"]);
-        assert_eq!(next_seed(&ledger, "x", "swarm"), 570);
+        assert_eq!(next_seed(&ledger, "x", ("swarm", "pbft")), 570);
     }
 
     #[test]
