@@ -148,6 +148,13 @@ impl Patience {
     }
 }
 
+/// How much longer than usual proposals of these sizes may take: the large ones at 8 MiB a second,
+/// and two of the largest at most.
+pub fn carriage(sizes: impl Iterator<Item = usize>) -> Duration {
+    let mebibytes: u64 = sizes.map(crate::window::padding).sum();
+    Duration::from_millis(mebibytes.min(64).saturating_mul(125))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,7 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
 use super::{Dqbft, Instances, Out, Tagged, Timer};
-use crate::{Effect, Input, Stable, Verdict};
+use crate::{Effect, Input, Stable, Verdict, window::padding};
 use quorate_types::{
     Batch, Digest, ReplicaId, Slot, Time, View,
     bug::{Bug, seeded},
@@ -56,6 +56,8 @@ pub(super) struct Lane<E> {
     pub(super) decided: BTreeMap<Slot, (Digest, Option<Arc<Batch>>)>,
     /// A decided place that waits to be named, since when, and since which slot.
     pub(super) owed: Option<(Slot, Time, Slot)>,
+    /// When the last large proposal came, and its bytes.
+    pub(super) large: Option<(Time, usize)>,
     /// How often the owner got it back, and when last.
     pub(super) returned: (u32, Time),
     /// Where the log stood when the oldest record that is needed was written: of what concerns no
@@ -77,6 +79,7 @@ impl<E> Lane<E> {
             proposed: BTreeMap::new(),
             decided: BTreeMap::new(),
             owed: None,
+            large: None,
             returned: (0, Time(0)),
             slotless: Slot(0),
             numbered: BTreeMap::new(),
@@ -91,7 +94,13 @@ impl<E> Lane<E> {
     }
 
     /// Notes a proposal that the replica is asked about.
-    fn keep_proposal(&mut self, number: Slot, (view, digest): (View, Digest), batch: Arc<Batch>) {
+    fn keep_proposal(
+        &mut self,
+        now: Time,
+        (number, view, digest): (Slot, View, Digest),
+        batch: Arc<Batch>,
+    ) {
+        self.large = Some((now, batch.bytes())).filter(|it| padding(it.1) > 0).or(self.large);
         let kept = self.proposed.entry(number).or_default();
         if let Some(known) = kept.iter_mut().find(|it| it.digest == digest) {
             known.view = view;
@@ -217,7 +226,7 @@ impl<E: Instances> Dqbft<E> {
                     Some(_) if fresh && acts => Verdict::Refused,
                     // A lane's batch gets its time from the order.
                     Some(batch) => {
-                        lane.keep_proposal(slot, (view, digest), batch.clone());
+                        lane.keep_proposal(now, (slot, view, digest), batch.clone());
                         let proposal = Some(batch);
                         let fresh = false;
                         let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };

@@ -132,8 +132,9 @@ pub trait Instances: Protocol<Command = Batch> {
     /// How much it keeps, with its bounds.
     fn held(&self) -> Vec<QueueUsage>;
 
-    /// How much longer than usual what is open may take, because it is large.
-    fn carriage(&self) -> Duration;
+    /// Says how much longer than usual its leader may take: all instances share a disk, and some
+    /// have large proposals to write.
+    fn allow(&mut self, carriage: Duration);
 
     /// Whether a replica that lost its disk cannot vote twice all the same.
     fn outlives_disks(&self) -> bool {
@@ -597,6 +598,8 @@ impl<E: Instances> Protocol for Dqbft<E> {
                 }
             }
             Input::Timer(Timer::Of(instance, timer)) => {
+                let carriage = self.carriage(at.now);
+                self.engine_mut(instance).into_iter().for_each(|engine| engine.allow(carriage));
                 self.tell(at, instance, Input::Timer(timer), out);
             }
             Input::Timer(Timer::Status) => self.on_status_timer(at, out),

@@ -1,7 +1,7 @@
 //! Who keeps others waiting, and who gets its lane back.
 
 use super::{Dqbft, Instances, Out, Timer};
-use crate::{Effect, Input, To};
+use crate::{Effect, Input, To, view_change::carriage};
 use quorate_types::{Moment, ReplicaId, Slot, Time, View};
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ const PAUSE: Duration = Duration::from_secs(3);
 const RETURN: Duration = Duration::from_secs(2);
 /// Each time within an hour it takes twice as long, at most so often.
 const RETURN_DOUBLINGS_MAX: u32 = 7;
+/// For so long a large proposal may keep replicas busy: it is written, executed and logged.
+const LARGE_LASTS: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl<E: Instances> Dqbft<E> {
@@ -21,6 +23,12 @@ impl<E: Instances> Dqbft<E> {
             }
             *last = now;
         }
+    }
+
+    /// How much longer than usual anything may take, because lanes had large proposals just now.
+    pub(super) fn carriage(&self, now: Time) -> Duration {
+        let large = self.lanes.iter().filter_map(|lane| lane.large);
+        carriage(large.filter(|(at, _)| now.since(*at) < LARGE_LASTS).map(|(_, bytes)| bytes))
     }
 
     /// Whether anything has to be looked at after a while.
@@ -53,8 +61,7 @@ impl<E: Instances> Dqbft<E> {
         let Some((owner, number)) = self.waits_for() else { return };
         let known = known.filter(|it| (it.0, it.1) == (owner, number));
         let since = known.map_or(at.now, |(.., since)| since);
-        let carriage = self.lanes.iter().map(|lane| lane.engine.carriage()).max();
-        let patience = self.config.patience.saturating_add(carriage.unwrap_or_default());
+        let patience = self.config.patience.saturating_add(self.carriage(at.now));
         let is_late = at.now.since(since) >= patience;
         self.blocked = Some((owner, number, if is_late { at.now } else { since }));
         let leads =
@@ -87,7 +94,7 @@ impl<E: Instances> Dqbft<E> {
         // A full window waits for certificates, not for the primary.
         let last = self.proposed.last_key_value().map_or(self.passed, |(slot, _)| *slot);
         let unnamed = self.unnamed().filter(|_| last < self.last_for_references());
-        let timeout = self.patience.timeout();
+        let timeout = self.patience.timeout().saturating_add(self.carriage(now));
         let leads = self.primary.is_none_or(|primary| primary == self.config.me);
         let (passed, turns) = (self.passed, self.lanes.len().saturating_mul(2));
         let turns = u64::try_from(turns).unwrap_or(u64::MAX);

@@ -242,6 +242,8 @@ pub struct Pbft<C: Clone> {
     room: Option<u32>,
 
     patience: Patience,
+    /// See [`Instances::allow`].
+    allowed: Duration,
     waiting_since: Option<Time>,
     progress_is_armed: bool,
     status_armed: Option<Duration>,
@@ -278,6 +280,7 @@ impl<C: Command> Pbft<C> {
             fill: Slot(0),
             room: None,
             patience: Patience::new(config.view_timeout),
+            allowed: Duration::ZERO,
             waiting_since: None,
             progress_is_armed: false,
             status_armed: None,
@@ -544,8 +547,8 @@ impl Instances for Pbft<Batch> {
         self.held()
     }
 
-    fn carriage(&self) -> Duration {
-        self.carriage()
+    fn allow(&mut self, carriage: Duration) {
+        self.allowed = carriage;
     }
 
     fn outlives_disks(&self) -> bool {

@@ -5,7 +5,7 @@ use super::{
     Body, Command, Out, Pbft, Timer,
     message::{Fetch, Payload, PrePrepare, Stage, Status},
 };
-use crate::{Effect, To, window::padding};
+use crate::{Effect, To, view_change::carriage};
 use quorate_types::{
     Digest, ReplicaId, Slot, Tally, Time, View,
     bug::{Bug, seeded},
@@ -220,13 +220,11 @@ impl<C: Command> Pbft<C> {
         }
     }
 
-    /// How long disks may take for the large proposals that are open: at 8 MiB a second, and for
-    /// two of the largest at most.
-    pub(super) fn carriage(&self) -> Duration {
+    /// How long disks may take for the large proposals that are open.
+    fn carriage(&self) -> Duration {
         let open = self.slots.range(self.window.committed().next()..);
         let commands = open.filter_map(|(_, state)| state.preprepare(&self.noop)?.command);
-        let mebibytes = commands.map(|it| padding(borsh::object_length(&it).unwrap_or(0)));
-        Duration::from_millis(mebibytes.sum::<u64>().min(64).saturating_mul(125))
+        carriage(commands.map(|it| borsh::object_length(&it).unwrap_or(0))).max(self.allowed)
     }
 
     fn suspects(&self) -> bool {
