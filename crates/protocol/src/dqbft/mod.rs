@@ -141,6 +141,11 @@ pub trait Instances: Protocol<Command = Batch> {
         false
     }
 
+    /// Whether it has had a view. With trusted counters the first one needs every replica.
+    fn has_begun(&self) -> bool {
+        true
+    }
+
     /// The first view in which anything is proposed, where nothing goes wrong.
     fn first_view(&self) -> View {
         View(0)
@@ -220,6 +225,10 @@ pub enum Timer<T> {
 
 type Out<E> = Outbox<Dqbft<E>>;
 
+/// A cluster survives no lost disk before its lanes have begun, and does not look ready until then.
+/// It waits so long at most: a Byzantine replica can keep a lane from beginning.
+const FOUNDING: Duration = Duration::from_secs(15);
+
 /// How many generations of lanes are kept beside the present one.
 const RETIRED_MAX: usize = 4;
 
@@ -274,6 +283,8 @@ pub struct Dqbft<E: Instances> {
     told: Option<(View, ReplicaId, ReplicaId)>,
     /// Whether everything that waits must be proposed again.
     anew: bool,
+    /// Until when it waits for every lane to have had a view, where the log was empty at the start.
+    founding: Option<Time>,
     statuses: Statuses<E::Message>,
     /// Whether an instance did anything that others may wait for. Most votes lead to nothing.
     stirred: bool,
@@ -309,6 +320,7 @@ impl<E: Instances> Dqbft<E> {
             turn: 0,
             told: None,
             anew: false,
+            founding: None,
             statuses: Statuses::default(),
             stirred: false,
             config,
@@ -438,6 +450,7 @@ impl<E: Instances> Dqbft<E> {
         for Tagged { instance, record } in records {
             self.saved.entry(instance).or_default().push(record);
         }
+        self.founding = (stable.slot == Slot(0)).then(|| at.now.plus(FOUNDING));
         self.heard.fill((at.now, at.now));
         self.stand_at(&stable);
         let records = self.saved.remove(&0).unwrap_or_default();
@@ -507,7 +520,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// Says who takes this replica's requests, and who leads the order.
     fn announce(&mut self, out: &mut Out<E>) {
-        let now = match (self.primary, self.proposer()) {
+        let now = match (self.primary.filter(|_| self.founding.is_none()), self.proposer()) {
             (Some(primary), Some(proposer)) => Some((self.view, primary, proposer)),
             _ => None,
         };
@@ -546,6 +559,8 @@ impl<E: Instances> Dqbft<E> {
         while self.pass_on(at, out) || self.answer(at, out) || self.name(at, out) {}
         self.fill_named(at, out);
         self.keep_watch(out);
+        let has_begun = |lane: &Lane<E>| lane.engine.has_begun();
+        self.founding.take_if(|until| at.now >= *until || self.lanes.iter().all(has_begun));
         self.announce(out);
         self.send_statuses(out);
     }

@@ -555,6 +555,10 @@ impl Instances for Pbft<Batch> {
         self.trusted.is_some()
     }
 
+    fn has_begun(&self) -> bool {
+        self.trusted.as_ref().is_none_or(|trusted| trusted.base.is_some())
+    }
+
     fn first_view(&self) -> View {
         match &self.trusted {
             Some(_) => View(u64::try_from(self.config.committee.n()).unwrap_or(1)),

@@ -63,6 +63,13 @@ fn seeds_with_collectors_of_votes_violate_nothing_and_end() {
     seeds(EngineKind::Destiny, 0..40);
 }
 
+/// In these a disk is lost soon after all replicas are ready.
+#[test]
+fn who_is_ready_has_had_a_view_in_every_lane() {
+    seeds(EngineKind::Destiny, 87..88);
+    seeds(EngineKind::Destiny, 192..193);
+}
+
 /// Power fails everywhere, and with it all counters. One machine stays dark: the others cannot
 /// know what it voted for, and wait for it.
 #[test]
