@@ -194,8 +194,8 @@ impl PbftConfig {
         self.status_busy.checked_div(2).unwrap_or_default()
     }
 
-    /// After so long, what a peer lacks of a slot counts as lost. Every replica helps in every lane,
-    /// so that in a large cluster help that comes too soon would crowd out the work.
+    /// After so long, what a peer lacks of a slot counts as lost. Every replica helps in every
+    /// lane, so in a large cluster help that comes too soon would crowd out the work.
     fn loss_after(&self) -> Duration {
         let lanes = if self.instance == 0 { 0 } else { self.committee.n() };
         self.pause().saturating_mul(u32::try_from(lanes / 4).unwrap_or(u32::MAX).clamp(1, 4))

@@ -61,8 +61,12 @@ fn r5_who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
 #[test]
 fn a_lane_goes_back_to_its_owner_after_a_while() {
     let mut network = Network::new(Cluster::new(4), 5, Weather::FAIR);
-    network.submit(0..40);
-    network.run_for(Duration::from_millis(3));
+    // Its first proposals are lost, and leave a hole that only another leader can fill.
+    for (cut_off, commands) in [(true, 0..8), (false, 8..16)] {
+        network.node_mut(2).cut_off = cut_off;
+        network.submit(commands);
+        network.run_for(Duration::from_millis(20));
+    }
     network.crash(ReplicaId(2));
     network.submit(40..60);
     network.run_for(Duration::from_secs(8));
