@@ -251,6 +251,10 @@ codes! {
         "The instances of the service gave an answer that is longer than `limits.body_bytes_max`, \
          or those of one slot took more than 48 MiB together (8 MiB on chains of the first rules). \
          This answer is ordered and proven.";
+    ANSWERS_TOO_LARGE = 503 "answers-too-large":
+        "So many large contents were read at one moment that the answers of one slot had 256 MiB \
+         before this one. This answer is ordered and proven; ask again under another \
+         Idempotency-Key.";
     ANSWER_MALFORMED = 503 "answer-malformed":
         "The service's answer was ordered and proven, but cannot be written as an HTTP response: a \
          field holds bytes that HTTP forbids. This is a defect of the service.";

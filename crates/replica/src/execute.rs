@@ -6,6 +6,7 @@
 
 use crate::{
     answers::{self, says},
+    bodies::LARGE_BYTES,
     config::Config,
     deploy,
     order::Ordered,
@@ -529,6 +530,7 @@ impl Execution {
             (_, _, true, _) => replay_table_full(),
             _ => self.serve(request, index, time, answers),
         };
+        let response = self.within_slot(request, response, fresh);
         let answered = reused || late || repeated.is_some();
         let executed = !(answered || full);
         let (exchange, digest) = self.exchange(request, response);
@@ -553,6 +555,22 @@ impl Execution {
         fresh.push(Fresh { kind: EntryKind::Exchange(digest), exchange: Some(exchange) });
         self.record.next_index = index.next();
         Outcome { request: request.clone(), index, fresh: true }
+    }
+
+    /// A short request may read a large body, and a slot is written and read again as a whole.
+    fn within_slot(&self, request: &Request, response: Response, before: &[Fresh]) -> Response {
+        let is_bounded = self.rules.version >= ChainRules::V2 && request.method == "GET";
+        let earlier = before.iter().flat_map(|it| &it.exchange).map(|it| it.response.body.len());
+        if is_bounded
+            && response.body.len() > LARGE_BYTES
+            && earlier.sum::<usize>() >= SLOT_ANSWERS_BYTES_MAX
+        {
+            let detail =
+                "too many large answers were asked for at once; ask again under another key";
+            return Response::problem(503, "answers-too-large", detail)
+                .with_field("retry-after", "1");
+        }
+        response
     }
 
     /// Whether the same request may come again under other credentials.
@@ -650,6 +668,9 @@ impl fmt::Debug for Execution {
 
 /// Where a service that runs outside has its chain of outcomes in the service's map.
 const CHAIN: &[u8] = b"outcomes";
+
+/// Bytes of answers in one slot from which on no further large one is given.
+const SLOT_ANSWERS_BYTES_MAX: usize = 256 << 20;
 
 /// The seed that a service sees, as `proof.md` defines it.
 #[must_use]

@@ -281,3 +281,15 @@ fn a_signed_request_does_not_expire_by_entries() {
     let ordered = ordered(&execution, 2, Index(1), &signed(1, GENESIS.seconds()));
     assert_eq!(status(&execution.execute(ordered), 0), 201);
 }
+
+#[test]
+fn a_slot_gives_no_more_large_answers_than_fit_and_small_ones_still() {
+    let rules = Rules { body_max: 32 << 20, ..Rules::from(&config()) };
+    let mut execution = Execution::genesis(Box::new(Kv), rules);
+    slot(&mut execution, 1, &[put(0, "large", &"x".repeat(32 << 20)), put(1, "small", "x")]);
+    let get = |number, key| Request { method: "GET".to_owned(), ..put(number, key, "") };
+    let reads: Vec<_> = (2..11).map(|it| get(it, "large")).chain([get(11, "small")]).collect();
+    let executed = slot(&mut execution, 2, &reads);
+    let statuses = executed.fresh.iter().flat_map(|it| &it.exchange).map(|it| it.response.status);
+    assert_eq!(statuses.collect::<Vec<_>>(), [&[200; 8][..], &[503, 200]].concat());
+}
