@@ -50,6 +50,10 @@ pub struct Link {
     pub salt: Salt,
     /// What came of it.
     pub leaf: Digest,
+    /// Whether it is a record at all, and one whose time counts.
+    pub is_timed: bool,
+    /// How many bytes the records before it have, counted from anywhere.
+    offset: u64,
 }
 
 /// What an execution gave.
@@ -126,10 +130,32 @@ impl Chain {
         self.links.range(usize::try_from(behind).unwrap_or(usize::MAX).min(self.links.len())..)
     }
 
+    /// How many bytes the records have from a place on.
+    #[must_use]
+    pub fn bytes_from(&self, next: u64) -> u64 {
+        self.links_from(next).next().map_or(0, |first| self.offset() - first.offset)
+    }
+
+    fn offset(&self) -> u64 {
+        self.links.back().map_or(0, |last| last.offset + last.bytes.len() as u64)
+    }
+
     /// The record at a place.
     #[must_use]
     pub fn link(&self, place: u64) -> Option<&Link> {
         self.links.get(usize::try_from(place.checked_sub(self.start.0.next)?).ok()?)
+    }
+
+    /// Whether a record took this forced request already.
+    #[must_use]
+    pub fn has_forced(&self, entry: Index) -> bool {
+        let mut links = self.links.iter().rev();
+        links.any(|link| link.is_timed && link.forced.as_ref().is_some_and(|it| it.0 == entry))
+    }
+
+    /// Fills the next place with a record that the replicas did not execute, for its time.
+    pub fn pass(&mut self, bytes: Bytes) {
+        self.push_decoded(bytes, None, None);
     }
 
     /// Executes the next record. `forced` is the request that it only names.
@@ -171,7 +197,17 @@ impl Chain {
         self.bytes += bytes.len();
         let end = record.map_or(0, |record| record.end);
         let leaf = executed.outcome.leaf();
-        self.links.push_back(Link { bytes, forced, after, end, salt, leaf });
+        let offset = self.offset();
+        self.links.push_back(Link {
+            offset,
+            bytes,
+            forced,
+            after,
+            end,
+            salt,
+            leaf,
+            is_timed: timed.is_some(),
+        });
         executed
     }
 
@@ -190,7 +226,10 @@ impl Chain {
         self.later = None;
         self.bytes = 0;
         for link in links {
-            self.push(link.bytes, link.forced);
+            match link.is_timed {
+                true => _ = self.push(link.bytes, link.forced),
+                false => self.pass(link.bytes),
+            }
         }
         let request = |link: Link| match Record::decode(&link.bytes).ok()?.asked {
             Asked::Here(request) => Some(request),

@@ -5,13 +5,22 @@ use crate::{
     port::Derived,
     record::{Asked, Record},
 };
-use quorate_proof::receipt::BatchProof;
+use quorate_proof::{passing::FIRST_ANSWER, receipt::BatchProof};
 use quorate_types::{Exchange, Index, Request, Wire as _};
 
 /// The forced requests that an entry executed, which stand in entries before it.
 #[must_use]
 pub fn overdue_entries(exchange: &Exchange) -> Vec<Index> {
     overdue(exchange).map(|(_, overdue)| overdue.entries).unwrap_or_default()
+}
+
+/// The request of an entry, if it joined the queue of forced requests there.
+#[must_use]
+pub fn queued(exchange: &Exchange) -> Option<Request> {
+    let Exchange { request, response } = exchange;
+    let is_first = response.field(FIRST_ANSWER).is_none();
+    let joined = response.status == 202 && is_first && !request.path.starts_with(PREFIX);
+    joined.then(|| Request::clone(request))
 }
 
 fn overdue(exchange: &Exchange) -> Option<(u64, Overdue)> {
@@ -39,7 +48,7 @@ pub fn derive(
         let records = batch.records.into_iter().map(|bytes| {
             let asked = Record::decode(&bytes).map(|record| record.asked);
             let named = match asked {
-                Ok(Asked::Forced(of)) => forced(of).map(|request| (of, request)),
+                Ok(Asked::Forced(of)) if of < entry => forced(of).map(|request| (of, request)),
                 _ => None,
             };
             (bytes, named)

@@ -115,10 +115,7 @@ impl Executor {
     /// What is wrong with a client's signature, where it made one.
     fn signature_fault(&self, time: UnixMillis, request: &Request) -> Option<Response> {
         let signature = request.signature.as_ref()?;
-        let base = signature_base(request, &self.authority, signature).ok();
-        let holds =
-            |base: String| Strict.check(&signature.key, base.as_bytes(), &signature.signature);
-        if !base.is_some_and(holds) {
+        if !signature_holds(request, &self.authority) {
             let detail = "the signature is not that client's over this request";
             return Some(Response::problem(401, "signature-wrong", detail));
         }
@@ -166,6 +163,14 @@ impl Executor {
         let digest = exchange_digest(&request.salt, &text);
         (response, digest)
     }
+}
+
+/// Whether a client's signature is over this request, where it made one.
+pub(crate) fn signature_holds(request: &Request, authority: &str) -> bool {
+    request.signature.as_ref().is_none_or(|signature| {
+        let base = signature_base(request, authority, signature);
+        base.is_ok_and(|base| Strict.check(&signature.key, base.as_bytes(), &signature.signature))
+    })
 }
 
 impl std::fmt::Debug for Executor {

@@ -23,6 +23,8 @@ pub const WINDOW_MS: u64 = 10_000;
 pub const FORCED_MS: u64 = 12_000;
 /// How much longer than the lease others wait who do not have the pair's records.
 pub const GRACE_MS: u64 = 10_000;
+/// How far the time of a record may be ahead of the agreed time.
+pub const AHEAD_MS_MAX: u64 = 10_000;
 
 /// A sequencer and its standby.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]

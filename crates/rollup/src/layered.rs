@@ -10,7 +10,7 @@ mod stored;
 use crate::{
     execute::{At, Executor},
     keys::Keys,
-    layer::{Layer, Skip, Step},
+    layer::{AHEAD_MS_MAX, Layer, Skip, Step},
     message::{
         Answer, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Batch, Evidence, OVERDUE, Overdue, PREFIX,
         Signed, sealers,
@@ -23,9 +23,6 @@ use quorate_proof::{
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
-
-/// How far the time of a record may be ahead of the agreed time.
-const AHEAD_MS_MAX: u64 = 10_000;
 
 /// The user's service as layer 2 has it executed.
 #[derive(Debug)]

@@ -10,6 +10,7 @@
 //! | `follow` | the standby: records of the leader, and seals for them |
 //! | `post` | what is sent to the base layer, and what its answers change |
 //! | `settle` | what is final, and what never will be |
+//! | `vouch` | what it makes sure of before it signs |
 //! | `kept` | what lies on the disk, and how a member goes on from it |
 
 mod follow;
@@ -17,6 +18,7 @@ mod kept;
 mod order;
 mod post;
 mod settle;
+mod vouch;
 
 pub use kept::{Checkpoint, Kept};
 
@@ -34,7 +36,7 @@ use quorate_proof::{
     Policy,
     receipt::{FinalReceipt, LayerMember, Seal, Word},
 };
-use quorate_types::{Index, Refusal, Request, Signature};
+use quorate_types::{Digest, Index, Refusal, Request, Signature};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -89,6 +91,8 @@ struct Peer {
     /// When it was heard last.
     heard: u64,
     leading: bool,
+    /// The newest epoch that it spoke of.
+    epoch: u64,
     /// How far its records go.
     next: Option<u64>,
     /// Whether its tail was asked for.
@@ -148,6 +152,13 @@ pub struct Member {
     offers: VecDeque<Request>,
     /// The last seal as standby, which binds until its hold is over.
     bound: Option<Seal>,
+    /// The last epoch in which it seals nothing any more; none before the base layer was read.
+    spent: Option<u64>,
+    /// Forced requests that the other member named: asked for, and as the base layer told them.
+    vouching: BTreeSet<Index>,
+    vouched: BTreeMap<Index, Request>,
+    /// Since when answers wait for nothing but the standby's seal.
+    unsealed: Option<u64>,
 }
 
 /// What became of a request.
@@ -197,6 +208,9 @@ impl Member {
                 self.greet(out);
             }
             Input::Based { post, answer, proof } => self.based(post, &answer, *proof, out),
+            Input::Fetched(entry, request) if self.vouching.remove(&entry) => {
+                self.vouch(entry, request, out);
+            }
             Input::Fetched(entry, request) => self.fetched(entry, request, out),
             Input::Looked(size) => self.looked(size, out),
             Input::BaseRead(derived, answer) => self.adopt(derived, &answer, out),
@@ -206,6 +220,7 @@ impl Member {
         self.seal_stored(out);
         self.cut(out);
         self.answer_ready(out);
+        self.answer_final(out);
         self.post_next(out);
     }
 
@@ -230,11 +245,7 @@ impl Member {
             paired: self.is_paired(),
             soft: self.chain.tip().next,
             settled: self.settled,
-            unposted_bytes: self
-                .chain
-                .links_from(self.settled)
-                .map(|it| it.bytes.len() as u64)
-                .sum(),
+            unposted_bytes: self.chain.bytes_from(self.settled),
             age_ms: self.age_ms(),
         }
     }
@@ -285,6 +296,10 @@ impl Member {
         let leading = self.role == Role::Leading;
         let (epoch, next) = (self.layer.epoch, self.chain.tip().next);
         out.push(Effect::Tell(PeerMessage::Hello { epoch, leading, next }));
+        if self.is_paired() && !self.may_seal() {
+            // To pair again begins an epoch in which the standby may seal.
+            self.agree(epoch, 0, Digest::ZERO, out);
+        }
     }
 
     fn is_silent(&self) -> bool {
@@ -295,6 +310,11 @@ impl Member {
     fn look_around(&mut self, out: &mut Vec<Effect>) {
         if self.peer.up && self.now.saturating_sub(self.peer.greeted) >= HELLO_MS {
             self.greet(out);
+        }
+        let is_struck = self.layer.leader.is_none() && self.peer.epoch <= self.layer.epoch;
+        if is_struck {
+            // Whatever a convicted member says, it does not lead.
+            self.peer.leading = false;
         }
         match self.role {
             Role::Looking(since) if !self.reading => self.look_for_leader(since, out),
@@ -338,8 +358,11 @@ impl Member {
 
     /// It no longer leads, or no longer wants to.
     fn step_down(&mut self, out: &mut Vec<Effect>) {
-        self.role = Role::Looking(self.now);
+        if self.role != Role::Broken {
+            self.role = Role::Looking(self.now);
+        }
         self.groups.clear();
+        self.unsealed = None;
         self.peer.follows = false;
         self.refuse_all(out);
     }

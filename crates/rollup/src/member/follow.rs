@@ -4,12 +4,12 @@ use super::{Kept, Member, Role, not_leading, order::Group, order::root};
 use crate::{
     answers::{Answered, Sealed},
     layer::Step,
-    message::{Evidence, Signed},
+    message::{Answer, Evidence, Signed},
     port::{Copied, Effect, PeerMessage},
     record::{Asked, Record, chained},
 };
 use quorate_proof::{
-    SignatureCheck as _, Strict,
+    Strict,
     receipt::{BatchProof, Seal, Word},
 };
 use quorate_types::{Digest, Signature};
@@ -26,10 +26,15 @@ impl Member {
     pub(super) fn follow(&mut self, out: &mut Vec<Effect>) {
         self.step_down(out);
         self.role = Role::Following;
+        self.hand_over_offers(out);
         self.want(out);
     }
 
     pub(super) fn want(&mut self, out: &mut Vec<Effect>) {
+        if self.reading || !self.vouching.is_empty() {
+            // It asks when it has the base layer's answer.
+            return;
+        }
         let tip = self.chain.tip();
         out.push(Effect::Tell(PeerMessage::Want { next: tip.next, chain: tip.chain }));
     }
@@ -40,6 +45,7 @@ impl Member {
         out: &mut Vec<Effect>,
     ) {
         (self.peer.leading, self.peer.next) = (leading, Some(next));
+        self.peer.epoch = epoch;
         if !leading {
             return;
         }
@@ -47,8 +53,6 @@ impl Member {
             // The base layer decided while this member was cut off.
             self.step_down(out);
             self.read_base(out);
-        } else if self.role == Role::Following {
-            self.layer.epoch = self.layer.epoch.max(epoch);
         }
     }
 
@@ -106,7 +110,10 @@ impl Member {
             hold: end,
             synced: self.settings.synced,
         };
-        let signature = self.sign(&seal, Word::Seal);
+        let signature = match self.role {
+            Role::Leading => self.sign(&seal, Word::Seal),
+            _ => self.settings.key.sign(self.tail_text(&seal).as_bytes()),
+        };
         Some(Copied { before: before.chain, first: from, records, forced, seal, signature })
     }
 
@@ -134,7 +141,15 @@ impl Member {
 
     /// Takes records back, and has their requests ordered again.
     pub(super) fn take_back(&mut self, next: u64, out: &mut Vec<Effect>) {
+        if next >= self.chain.tip().next {
+            return;
+        }
         let Some(undone) = self.chain.rewind(next) else { return };
+        // Places are filled anew in another epoch only: else this would be two orders in one.
+        self.spent = self.spent.map(|_| self.layer.epoch);
+        if self.role == Role::Leading {
+            self.role = Role::Claiming;
+        }
         self.answers.rewind(next);
         self.seals.retain(|sealed| sealed.seal.next <= next);
         self.ages.retain(|(place, _)| *place <= next);
@@ -147,16 +162,16 @@ impl Member {
             return;
         }
         out.push(Effect::Note(format!("{} requests are ordered again", undone.len())));
-        if self.role == Role::Leading {
-            // Places are filled anew in another epoch only: else this would be two orders in one.
-            self.role = Role::Claiming;
-        }
+        self.offers.extend(undone);
         if self.role == Role::Following {
-            let offers = undone.chunks(OFFERS_MAX).map(|part| PeerMessage::Offer(part.to_vec()));
-            out.extend(offers.map(Effect::Tell));
-        } else {
-            self.offers.extend(undone);
+            self.hand_over_offers(out);
         }
+    }
+
+    fn hand_over_offers(&mut self, out: &mut Vec<Effect>) {
+        let offers = Vec::from(std::mem::take(&mut self.offers));
+        let parts = offers.chunks(OFFERS_MAX).map(|part| PeerMessage::Offer(part.to_vec()));
+        out.extend(parts.map(Effect::Tell));
     }
 
     /// What not all have sealed goes into new groups.
@@ -176,12 +191,10 @@ impl Member {
             Role::Looking(_) => true,
             _ => false,
         };
-        if !takes {
-            return;
-        }
-        let key = self.settings.members.get(usize::from(self.other())).map(|member| member.key);
-        let text = seal.text(Word::Seal, self.origin());
-        if !key.is_some_and(|key| Strict.check(&key, text.as_bytes(), &copied.signature)) {
+        let count = copied.records.len() as u64;
+        let is_whole =
+            seal.first == copied.first && seal.first.checked_add(count) == Some(seal.next);
+        if !takes || !is_whole || !self.is_signed(&copied) {
             return;
         }
         let Some(mut leaves) = self.known_part(&copied) else {
@@ -194,7 +207,10 @@ impl Member {
             return;
         };
         let known = leaves.len();
-        self.layer.epoch = self.layer.epoch.max(seal.epoch);
+        if !self.vouches(&copied, known, out) {
+            return;
+        }
+        self.peer.epoch = self.peer.epoch.max(seal.epoch);
         leaves.extend(self.execute_copied(&copied, known));
         let after = self.chain.point(seal.next).map(|point| point.chain);
         if (after, root(&leaves)) != (Some(seal.chain), seal.outcomes) {
@@ -227,7 +243,7 @@ impl Member {
 
     /// The outcomes of those records of a copy that this member has, too. `None` where it has
     /// others, or lacks some before them.
-    fn known_part(&self, copied: &Copied) -> Option<Vec<Digest>> {
+    pub(super) fn known_part(&self, copied: &Copied) -> Option<Vec<Digest>> {
         let mut point = self.chain.point(copied.first)?;
         if point.chain != copied.before {
             return None;
@@ -271,8 +287,15 @@ impl Member {
         if self.role != Role::Following {
             return;
         }
-        while self.groups.front().is_some_and(|group| group.written <= self.persisted) {
+        let (persisted, epoch) = (self.persisted, self.layer.epoch);
+        // An epoch that the base layer has not told yet is asked for first.
+        let is_due = |group: &Group| group.written <= persisted && group.sealed.seal.epoch <= epoch;
+        let stands = self.may_seal() && self.is_paired() && self.layer.leader == Some(self.other());
+        while self.groups.front().is_some_and(is_due) {
             let Some(Group { mut sealed, .. }) = self.groups.pop_front() else { break };
+            if !stands || sealed.seal.epoch < epoch {
+                continue;
+            }
             let signature = self.sign(&sealed.seal, Word::Seal);
             sealed.by.push((self.settings.me, signature));
             self.bound = Some(sealed.seal);
@@ -296,9 +319,10 @@ impl Member {
 
     /// The other member says that a batch is final, and proves it.
     pub(super) fn told_settled(&mut self, proof: BatchProof, out: &mut Vec<Effect>) {
-        if let Ok((answer, _)) = proof.verify(&self.settings.policy, &Strict) {
-            self.cursor = self.cursor.max(proof.facts.index.next());
-            self.settle((answer.first, answer.count, answer.outcomes), proof, out);
+        if proof.verify(&self.settings.policy, &Strict).is_ok()
+            && let Some(answer) = Answer::parse(&proof.answer)
+        {
+            self.proven(&answer, proof, out);
         }
     }
 }

@@ -31,6 +31,8 @@ pub enum Kept {
     Settled(Box<BatchProof>, Index),
     /// A record that the base layer executed behind this point.
     Base(Point, Bytes, Option<(Index, Request)>),
+    /// The same, where it executed nothing since the record's time was too far ahead.
+    Passed(Point, Bytes),
 }
 
 /// A final state, from which the writes after it lead on.
@@ -98,8 +100,14 @@ impl Member {
             forced: BTreeSet::new(),
             offers: VecDeque::new(),
             bound: None,
+            spent: None,
+            vouching: BTreeSet::new(),
+            vouched: BTreeMap::new(),
+            unsealed: None,
         };
         kept.into_iter().for_each(|kept| member.recall(kept));
+        // Nothing of that was written now.
+        member.written = 0;
         member
     }
 
@@ -113,6 +121,11 @@ impl Member {
         match kept {
             Kept::Group(copied) => {
                 let Some(copied) = self.behind_checkpoint(*copied) else { return };
+                // Records that were sealed again do not undo those behind them.
+                if let Some(known) = self.known_part(&copied) {
+                    self.execute_copied(&copied, known.len());
+                    return;
+                }
                 self.take_back(copied.first, &mut Vec::new());
                 self.offers.clear();
                 if self.chain.tip().chain == copied.before {
@@ -120,6 +133,9 @@ impl Member {
                 }
             }
             Kept::Seal(seal, by) => {
+                if seal.first < self.chain.start().0.next {
+                    return;
+                }
                 let leaves = self.chain.links_from(seal.first).map(|link| link.leaf);
                 let count = usize::try_from(seal.next - seal.first).unwrap_or(0);
                 let sealed = Arc::new(Sealed { seal, leaves: leaves.take(count).collect(), by });
@@ -131,6 +147,13 @@ impl Member {
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
                     let batch = (answer.first, answer.count, answer.outcomes);
                     self.settle(batch, *proof, &mut Vec::new());
+                }
+            }
+            Kept::Passed(before, bytes) => {
+                self.take_back(before.next, &mut Vec::new());
+                self.offers.clear();
+                if self.chain.tip() == before {
+                    self.chain.pass(bytes);
                 }
             }
             Kept::Base(before, bytes, forced) => {

@@ -11,7 +11,7 @@ use quorate_proof::{
     Frontier,
     receipt::{Seal, SoftReceipt, Word},
 };
-use quorate_types::{Digest, Index, Refusal, Request, Signature, UnixMillis};
+use quorate_types::{Digest, Index, Refusal, Request, Signature};
 use std::sync::Arc;
 
 /// How old the oldest record that is not final may be when another is ordered.
@@ -19,6 +19,9 @@ const AGE_MS_MAX: u64 = 6_000;
 
 /// How many records may wait to become final.
 const TAIL_MAX: u64 = 100_000;
+
+/// How many bytes they may have.
+const TAIL_BYTES_MAX: u64 = 256 << 20;
 
 /// How long ago the base layer may have answered last when a time is promised.
 const LEARNED_MS_MAX: u64 = 8_000;
@@ -73,7 +76,8 @@ impl Member {
         }
         let waiting = self.chain.tip().next.saturating_sub(self.settled);
         let unheard = self.now.saturating_sub(self.learned.max(self.unchanged));
-        if self.age_ms() < AGE_MS_MAX && waiting < TAIL_MAX && unheard < LEARNED_MS_MAX {
+        let has_room = waiting < TAIL_MAX && self.chain.bytes_from(self.settled) < TAIL_BYTES_MAX;
+        if self.age_ms() < AGE_MS_MAX && has_room && unheard < LEARNED_MS_MAX {
             return None;
         }
         let detail = format!(
@@ -92,9 +96,7 @@ impl Member {
 
     /// Gives the next place to a request, and executes it.
     fn order(&mut self, asked: Asked, forced: Option<(Index, Request)>) -> u64 {
-        let passed = self.now.saturating_sub(self.learned);
-        let time = UnixMillis(self.layer.seen.0.saturating_add(passed));
-        let time = time.max(self.chain.tip().time);
+        let time = self.agreed_time().max(self.chain.tip().time);
         // Forced requests that are not known here must not overtake a promise.
         let known = self.layer.clock.saturating_add(FORCED_MS);
         let end = self.clock().saturating_add(WINDOW_MS).min(known);
@@ -118,11 +120,7 @@ impl Member {
             None if self.answers.at(place).is_some() => {
                 self.tickets.entry(place).or_default().push(ticket);
             }
-            None => {
-                let detail = "the request took effect, and its answer is no longer kept here";
-                let refusal = Refusal::new(410, "layer2-answered-before", detail);
-                out.push(Effect::Answer(ticket, Err(refusal)));
-            }
+            None => out.push(Effect::Answer(ticket, Err(answered_before()))),
         }
     }
 
@@ -140,6 +138,8 @@ impl Member {
     /// A forced request is here: it takes the next place.
     pub(super) fn fetched(&mut self, entry: Index, request: Option<Request>, _: &mut Vec<Effect>) {
         match request.filter(|_| self.role == Role::Leading) {
+            // The leader before this one may have taken it.
+            Some(_) if self.chain.has_forced(entry) => {}
             Some(request) => _ = self.order(Asked::Forced(entry), Some((entry, request))),
             None => _ = self.forced.remove(&entry),
         }
@@ -228,9 +228,13 @@ impl Member {
 
     /// Answers the groups that are where they must be.
     pub(super) fn answer_ready(&mut self, out: &mut Vec<Effect>) {
+        if self.role != Role::Leading {
+            return;
+        }
         let is_ready = |member: &Self, group: &Group| {
             let stored = group.written <= member.persisted;
-            let in_time = group.sealed.seal.end >= member.layer.clock;
+            let Seal { end, next, .. } = group.sealed.seal;
+            let in_time = end >= member.layer.clock || next <= member.settled;
             stored && in_time && (!member.is_paired() || group.sealed.by.len() > 1)
         };
         while self.groups.front().is_some_and(|group| is_ready(self, group)) {
@@ -249,7 +253,42 @@ impl Member {
                 }
             }
             self.seals.push_back(sealed);
+            self.unsealed = None;
         }
+        let waits = self.groups.front().is_some_and(|group| group.written <= self.persisted);
+        if waits && self.is_paired() {
+            self.unsealed.get_or_insert(self.now);
+        } else if self.groups.is_empty() {
+            self.unsealed = None;
+        }
+    }
+
+    /// Answers who still waits at a place that is final: it needs nobody else's seal any more.
+    pub(super) fn answer_final(&mut self, out: &mut Vec<Effect>) {
+        while self.role == Role::Leading
+            && let Some(entry) = self.tickets.first_entry().filter(|it| *it.key() < self.settled)
+        {
+            let (place, tickets) = entry.remove_entry();
+            let answer = self.final_answer(place).map(Box::new).ok_or_else(answered_before);
+            out.extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
+        }
+    }
+
+    fn final_answer(&self, place: u64) -> Option<SoftAnswer> {
+        let link = self.chain.link(place)?;
+        let seal = Seal {
+            epoch: self.layer.epoch,
+            first: place,
+            next: link.after.next,
+            chain: link.after.chain,
+            outcomes: link.leaf,
+            clock: self.layer.clock.min(link.end),
+            end: link.end,
+            hold: link.end,
+            synced: self.settings.synced,
+        };
+        let sealed = Sealed { seal, leaves: vec![link.leaf], by: Vec::new() };
+        self.promised(place, &sealed, (self.sign(&seal, Word::Promise), Vec::new()))
     }
 
     /// An answer that was given before, with a promise of this member.
@@ -283,6 +322,11 @@ impl Member {
         };
         Some(SoftAnswer { id: answered.id, response: answered.response.clone(), receipt })
     }
+}
+
+fn answered_before() -> Refusal {
+    let detail = "the request took effect, and its answer is no longer kept here";
+    Refusal::new(410, "layer2-answered-before", detail)
 }
 
 /// The root over outcomes.

@@ -6,7 +6,7 @@
 use super::{Member, Role};
 use crate::{
     answers::Sealed,
-    layer::{SLOT_MS_MAX, Skip, Step},
+    layer::{AHEAD_MS_MAX, Layer, SLOT_MS_MAX, Skip, Step},
     message::{Answer, Batch, Signed},
     port::{Effect, PeerMessage},
 };
@@ -32,6 +32,9 @@ const PAUSE_MS: u64 = 100;
 
 /// How long a standby is left alone that the base layer did not admit.
 const REFUSED_MS: u64 = 10_000;
+
+/// How long answers wait for the seal of a standby that is not silent.
+const UNSEALED_MS_MAX: u64 = 2_000;
 
 /// From so many records on a batch is followed by another after this time at the earliest: under
 /// load, fewer and larger ones leave the replicas more of their time.
@@ -66,8 +69,20 @@ impl Member {
                 self.post_step(step, Vec::new(), out);
             }
             Role::Leading => self.post_as_leader(out),
-            Role::Following if self.age_ms() > UNPOSTED_MS_MAX => self.post_batch(out),
+            Role::Following => self.post_as_standby(out),
             _ => {}
+        }
+    }
+
+    fn post_as_standby(&mut self, out: &mut Vec<Effect>) {
+        let is_late = self.age_ms() > UNPOSTED_MS_MAX;
+        if is_late {
+            self.post_batch(out);
+        }
+        let is_stale = is_late && self.now.saturating_sub(self.learned) > UNPOSTED_MS_MAX;
+        if self.post.is_none() && (is_stale || self.peer.epoch > self.layer.epoch) {
+            self.post_after = self.now + PAUSE_MS;
+            self.post_step(Step::Tick, Vec::new(), out);
         }
     }
 
@@ -81,19 +96,31 @@ impl Member {
             out.push(Effect::Note("the standby is silent: going on alone".to_owned()));
             return self.post_step(Step::Drop, Vec::new(), out);
         }
-        if !self.is_paired() && self.peer.follows && !self.is_silent() {
+        let waited = self.unsealed.map_or(0, |since| self.now.saturating_sub(since));
+        if self.is_paired() && waited > UNSEALED_MS_MAX {
+            out.push(Effect::Note("the standby seals nothing: going on alone".to_owned()));
+            self.peer.asked = self.now + REFUSED_MS;
+            return self.post_step(Step::Drop, Vec::new(), out);
+        }
+        if self.is_paired() {
+            self.post_batch(out);
+        }
+        let is_welcome = self.peer.follows && !self.is_silent() && self.peer.asked <= self.now;
+        if self.post.is_none() && is_welcome {
             let agreed = self.peer.agreed.take().filter(|(of, _)| *of == epoch);
             if let Some((_, signature)) = agreed {
                 let other = self.other();
                 return self.post_step(Step::Pair(other), vec![(other, signature)], out);
             }
-            if self.now.saturating_sub(self.peer.asked) > PAUSE_MS {
+            if !self.is_paired() && self.now.saturating_sub(self.peer.asked) > PAUSE_MS {
                 self.peer.asked = self.now;
                 let (next, chain) = (0, Digest::ZERO);
                 out.push(Effect::Tell(PeerMessage::Pair { epoch, next, chain }));
             }
         }
-        self.post_batch(out);
+        if !self.is_paired() {
+            self.post_batch(out);
+        }
         // Every slot moves the layer's clock by little: who waits for it has to ask for slots.
         let waits = self.chain.tip().next > self.settled;
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
@@ -141,6 +168,11 @@ impl Member {
         let Some(sealed) = best.or(smallest) else { return };
         let Some(before) = self.chain.point(first) else { return };
         let (seal, signatures) = (sealed.seal, sealed.by.clone());
+        let latest = self.layer.seen.0.saturating_add(AHEAD_MS_MAX);
+        if self.chain.point(seal.next).is_some_and(|point| point.time.0 > latest) {
+            // The replicas might pass over records that were executed here: their time comes first.
+            return;
+        }
         let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
         let records = self.chain.links_from(first).take(count);
         let records = records.map(|link| link.bytes.clone()).collect();
@@ -185,10 +217,21 @@ impl Member {
     }
 
     /// Takes over how the base layer stands.
-    pub(super) fn learn(&mut self, answer: &Answer) {
-        if answer.layer.seen >= self.layer.seen {
-            self.layer = answer.layer.clone();
-            self.learned = self.now;
+    pub(super) fn learn(&mut self, answer: &Answer, out: &mut Vec<Effect>) {
+        let age = |layer: &Layer| (layer.seen, layer.epoch, layer.next);
+        if age(&answer.layer) < age(&self.layer) {
+            return;
+        }
+        let epoch = std::mem::replace(&mut self.layer, answer.layer.clone()).epoch;
+        self.learned = self.now;
+        if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
+            out.push(Effect::Note("another member leads now".to_owned()));
+            self.step_down(out);
+            self.read_base(out);
+        } else if self.role == Role::Leading && self.layer.epoch != epoch {
+            // The standby seals in the newest epoch alone.
+            self.reopen();
+            self.seal_again(out);
         }
     }
 
@@ -201,22 +244,20 @@ impl Member {
         out: &mut Vec<Effect>,
     ) {
         let Some(post) = self.post.take_if(|post| post.number == number) else { return };
-        let epoch = self.layer.epoch;
-        self.learn(answer);
+        self.learn(answer, out);
         self.size = self.size.max(proof.facts.index.next().0);
-        if !answer.overdue.entries.is_empty() {
-            // The replicas executed forced requests themselves: they stand before the tail.
+        let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
+        if reached > self.settled {
+            // The other member posted, or the replicas executed forced requests themselves.
             self.read_base(out);
         }
         match (post.what, answer.skipped) {
             (What::Batch { first, next }, None) => {
-                self.cursor = self.cursor.max(proof.facts.index.next());
-                let batch = (first, next - first, answer.outcomes);
                 if next - first >= LARGE {
                     self.post_after = post.since + PACE_MS;
                 }
                 out.push(Effect::Tell(PeerMessage::Settled(Box::new(proof.clone()))));
-                self.settle(batch, proof, out);
+                self.proven(answer, proof, out);
             }
             (What::Batch { .. }, Some(skip)) => self.batch_skipped(skip, out),
             (What::Step(Step::Lead), None) => self.lead(out),
@@ -231,19 +272,12 @@ impl Member {
                 }
             }
         }
-        let deposed = self.layer.leader != Some(self.settings.me);
-        if self.role == Role::Leading && deposed {
-            out.push(Effect::Note("another member leads now".to_owned()));
-            self.step_down(out);
-            self.read_base(out);
-        } else if self.role == Role::Leading && self.layer.epoch != epoch {
-            self.seal_again(out);
-        }
         self.fetch_forced(out);
     }
 
     fn lead(&mut self, out: &mut Vec<Effect>) {
-        if !matches!(self.role, Role::Claiming) {
+        let is_chosen = self.layer.leader == Some(self.settings.me) && self.may_seal();
+        if self.role != Role::Claiming || !is_chosen {
             return;
         }
         self.role = Role::Leading;
@@ -252,6 +286,7 @@ impl Member {
         self.forced.clear();
         out.push(Effect::Note(format!("leading in epoch {}", self.layer.epoch)));
         self.greet(out);
+        self.seal_again(out);
     }
 
     fn batch_skipped(&mut self, skip: Skip, out: &mut Vec<Effect>) {

@@ -3,14 +3,29 @@
 use super::{Checkpoint, Kept, Member, Role, order::root};
 use crate::{
     chain::Point,
+    layer::AHEAD_MS_MAX,
     message::Answer,
     port::{Derived, Effect},
-    record::chained,
+    record::{Record, chained},
 };
 use quorate_proof::receipt::BatchProof;
 use quorate_types::{Digest, Salt, UnixMillis};
 
 impl Member {
+    /// The replicas executed a batch. Where that is not what comes next here, the log tells more.
+    pub(super) fn proven(&mut self, answer: &Answer, proof: BatchProof, out: &mut Vec<Effect>) {
+        let (next, chain) = (answer.layer.next, answer.layer.chain);
+        if next <= self.settled {
+            return;
+        }
+        if answer.first > self.settled || self.chain.point(next).is_none_or(|it| it.chain != chain)
+        {
+            return self.read_base(out);
+        }
+        self.cursor = self.cursor.max(proof.facts.index.next());
+        self.settle((answer.first, answer.count, answer.outcomes), proof, out);
+    }
+
     /// A batch is final: (the first place, how many, the root over their outcomes).
     pub(super) fn settle(
         &mut self,
@@ -72,12 +87,18 @@ impl Member {
     /// Takes over what the base layer executed, and gives up what it never will.
     pub(super) fn adopt(&mut self, derived: Vec<Derived>, answer: &Answer, out: &mut Vec<Effect>) {
         self.reading = false;
+        let tip = self.chain.tip();
         for derived in derived {
             if !self.adopt_entry(derived, out) {
                 return;
             }
         }
-        self.learn(answer);
+        if self.role == Role::Leading && self.chain.tip() != tip {
+            self.reopen();
+        }
+        self.learn(answer, out);
+        // Before this start it may have sealed what its disk does not hold.
+        self.spent.get_or_insert(self.layer.epoch);
         let (next, chain) = (answer.layer.next, answer.layer.chain);
         match self.chain.point(next) {
             Some(point) if point.chain == chain => self.settled_through(next, out),
@@ -88,8 +109,10 @@ impl Member {
         if self.is_void() {
             self.take_back(self.settled, out);
         }
-        if let Role::Looking(_) = self.role {
-            self.role = Role::Looking(self.now);
+        match self.role {
+            Role::Looking(_) => (self.role, self.peer.wanted) = (Role::Looking(self.now), false),
+            Role::Following => self.want(out),
+            _ => {}
         }
     }
 
@@ -102,6 +125,8 @@ impl Member {
     fn adopt_entry(&mut self, derived: Derived, out: &mut Vec<Effect>) -> bool {
         let Derived { entry, records, first, proof } = derived;
         let count = records.len() as u64;
+        let latest =
+            proof.as_ref().map_or(u64::MAX, |it| it.facts.time.0.saturating_add(AHEAD_MS_MAX));
         for (place, (bytes, forced)) in (first..).zip(records) {
             if place < self.chain.start().0.next {
                 continue;
@@ -116,6 +141,12 @@ impl Member {
                 continue;
             }
             self.take_back(place, out);
+            if Record::decode(&bytes).is_ok_and(|record| record.time.0 > latest) {
+                self.persist(&Kept::Passed(before, bytes.clone()), out);
+                self.chain.pass(bytes);
+                continue;
+            }
+            let forced = forced.filter(|(entry, _)| !self.chain.has_forced(*entry));
             self.persist(&Kept::Base(before, bytes.clone(), forced.clone()), out);
             self.chain.push(bytes, forced);
         }

@@ -5,7 +5,8 @@
 
 use super::warn_of;
 use crate::{
-    derive::{derive, executed, overdue_entries},
+    derive::{derive, executed, overdue_entries, queued},
+    execute::signature_holds,
     layer::Step,
     message::{Answer, PREFIX, Signed},
     port::Derived,
@@ -172,8 +173,7 @@ impl Base {
             if !texts.contains_key(&index) {
                 texts = self.entries(endpoint, index, entries.end).await?;
             }
-            let text = texts.get(&index).ok_or_else(|| Unread("a short bundle".to_owned()))?;
-            let entry = Entry::parse(text).map_err(|error| Unread(error.to_string()))?;
+            let entry = entry_at(&texts, index)?;
             let EntryKind::Exchange(digest) = entry.kind else { continue };
             let exchange = self.exchange(endpoint, index).await?;
             let overdue = overdue_entries(&exchange);
@@ -182,14 +182,38 @@ impl Base {
             }
             let proof = self.proven(endpoint, &entry, (&digest, &exchange)).await?;
             let mut forced = BTreeMap::new();
-            for of in overdue.into_iter().chain(named(&exchange)) {
-                let exchange = self.exchange(endpoint, of.0).await?;
-                forced.insert(of, Request::clone(&exchange.request));
+            for of in overdue.into_iter().chain(named(&exchange)).filter(|of| of.0 < index) {
+                let request = self.queued_at(endpoint, of.0, entries.end).await?;
+                forced.extend(request.map(|request| (of, request)));
             }
             let find = |of: Index| forced.get(&of).cloned();
             derived.extend(derive(Index(index), &exchange, find, Some(proof)));
         }
         Ok(derived)
+    }
+
+    /// The request that joined the forced queue at an entry of a log of this size, by its proof.
+    async fn queued_at(
+        &self,
+        endpoint: &Endpoint,
+        index: u64,
+        size: u64,
+    ) -> Result<Option<Request>, Unread> {
+        let texts = self.entries(endpoint, index, size).await?;
+        let entry = entry_at(&texts, index)?;
+        let EntryKind::Exchange(digest) = entry.kind else {
+            return self.proof_of(endpoint, &entry).await.map(|_| None);
+        };
+        let exchange = self.exchange(endpoint, index).await?;
+        self.proven(endpoint, &entry, (&digest, &exchange)).await?;
+        Ok(queued(&exchange))
+    }
+
+    async fn proof_of(&self, endpoint: &Endpoint, entry: &Entry) -> Result<String, Unread> {
+        let proof = self.fetch(endpoint, &format!("proof/{}", entry.index)).await?;
+        let proof = String::from_utf8_lossy(&proof).into_owned();
+        let verified = verify_proof_text(&self.policy, &Strict, entry, &proof);
+        verified.map(|_| proof).map_err(|error| Unread(error.to_string()))
     }
 
     /// The proof of an exchange that a gateway showed.
@@ -200,17 +224,19 @@ impl Base {
         (digest, exchange): (&Digest, &Exchange),
     ) -> Result<BatchProof, Unread> {
         let (request, response) = (&exchange.request, &exchange.response);
-        let coverage = Coverage::default();
+        let coverage = response.field("quorate-covers").and_then(|it| Coverage::parse(it).ok());
+        let coverage = coverage.unwrap_or_default();
         let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
         let base = fields.base(&self.policy.origin().name, request, response);
         let base = base.map_err(|error| Unread(error.to_string()))?;
-        if exchange_digest(&request.salt, &base) != *digest {
+        // The digest covers further fields by way of the response, and no client's signature.
+        let is_whole = fields.check_request(request).is_ok()
+            && fields.response(request, response.clone()) == *response
+            && signature_holds(request, &self.policy.origin().name);
+        if !is_whole || exchange_digest(&request.salt, &base) != *digest {
             return Err(Unread(format!("{endpoint} shows another exchange than was agreed")));
         }
-        let proof = self.fetch(endpoint, &format!("proof/{}", entry.index)).await?;
-        let proof = String::from_utf8_lossy(&proof).into_owned();
-        verify_proof_text(&self.policy, &Strict, entry, &proof)
-            .map_err(|error| Unread(error.to_string()))?;
+        let proof = self.proof_of(endpoint, entry).await?;
         let Entry { index, epoch, time, state, .. } = *entry;
         let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
         let answer = String::from_utf8_lossy(&response.body).into_owned();
@@ -253,6 +279,12 @@ impl Base {
         }
         Ok(texts)
     }
+}
+
+fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, Unread> {
+    let entry = texts.get(&index).and_then(|text| Entry::parse(text).ok());
+    let entry = entry.filter(|entry| entry.index.0 == index);
+    entry.ok_or_else(|| Unread(format!("the bundle lacks entry {index}")))
 }
 
 /// The forced requests that a batch took.

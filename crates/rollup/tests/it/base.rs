@@ -11,7 +11,7 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     Layered,
-    derive::derive,
+    derive::{derive, queued},
     message::{Answer, PREFIX},
     port::Derived,
 };
@@ -20,7 +20,10 @@ use quorate_types::{
     Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, ReplicaId, Request, Response,
     Salt, UnixMillis,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock, Mutex},
+};
 
 /// NAME/quorate/CHAIN/MODEL of every test.
 pub(crate) const ORIGIN: &str = "dev.localhost/quorate/0123456789abcdef/bft";
@@ -30,7 +33,10 @@ const GENESIS: u64 = 1_760_000_000_000;
 
 /// A key that is the same in every run.
 pub(crate) fn key(role: Role, number: u8) -> SecretKey {
-    SecretKey::from_seed(role, &sha256(&[role as u8, number]).0)
+    static KEYS: Mutex<BTreeMap<[u8; 2], SecretKey>> = Mutex::new(BTreeMap::new());
+    let name = [role as u8, number];
+    let make = || SecretKey::from_seed(role, &sha256(&name).0);
+    KEYS.lock().unwrap().entry(name).or_insert_with(make).clone()
 }
 
 /// The members of layer 2.
@@ -67,12 +73,13 @@ pub(crate) struct Base {
 
 impl Base {
     pub(crate) fn new() -> Self {
+        static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(policy()));
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Self {
             service: Layered::new(Box::new(Kv), members(), ORIGIN),
             state: State::new(),
-            policy: Arc::new(policy()),
+            policy: POLICY.clone(),
             time: UnixMillis(GENESIS),
             log,
             exchanges: BTreeMap::new(),
@@ -95,10 +102,13 @@ impl Base {
         let response = fields.response(&request, response);
         let exchange = fields.base("dev.localhost", &request, &response).unwrap();
         let digest = exchange_digest(&request.salt, &exchange);
-        let state = self.state.root();
+        let state = Digest::ZERO;
         let (epoch, time) = (Epoch(0), self.time);
         let entry = Entry { index, epoch, time, state, kind: EntryKind::Exchange(digest) };
-        let proof = self.prove(&entry);
+        let path = self.log.append(&[entry.leaf()]).remove(0);
+        // Signatures take most of a seed's time, and members look at those of batches alone.
+        let is_batch = request.path.ends_with("/batch");
+        let proof = if is_batch { self.prove(&entry, &path) } else { String::new() };
         let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
         let answer = String::from_utf8_lossy(&response.body).into_owned();
         let proof = BatchProof { facts, exchange, answer, proof };
@@ -112,8 +122,7 @@ impl Base {
         self.log.size()
     }
 
-    fn prove(&mut self, entry: &Entry) -> String {
-        let path = self.log.append(&[entry.leaf()]).remove(0);
+    fn prove(&self, entry: &Entry, path: &[Digest]) -> String {
         let head = Head { size: self.log.size(), root: self.log.root() };
         let text = head_text(ORIGIN, &head);
         let message = cosignature_message(&text, entry.time.seconds());
@@ -125,7 +134,7 @@ impl Base {
             .collect();
         let log = (ReplicaId(0), key(Role::Log, 0).sign(text.as_bytes()));
         let checkpoint = checkpoint_text(&self.policy, &head, entry.time, Some(log), &cosignatures);
-        proof_text(entry.index, &path, &checkpoint)
+        proof_text(entry.index, path, &checkpoint)
     }
 
     /// Orders a message of layer 2.
@@ -152,7 +161,7 @@ impl Base {
     pub(crate) fn read(&self, from: Index) -> Vec<Derived> {
         let forced = |entry: Index| {
             let (exchange, _) = self.exchanges.get(&entry.0)?;
-            Some(Request::clone(&exchange.request))
+            queued(exchange)
         };
         let entries = self.exchanges.range(from.0..);
         let derived = entries.flat_map(|(index, (exchange, proof))| {

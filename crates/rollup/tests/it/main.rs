@@ -6,3 +6,4 @@ mod derivation;
 mod net;
 mod receipts;
 mod rules;
+mod swarm;

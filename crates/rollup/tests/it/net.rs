@@ -3,7 +3,11 @@
 use crate::base::{Base, key, members};
 use quorate_crypto::Role;
 use quorate_proof::{ReceivedResponse, SentRequest, content_digest};
-use quorate_proof::{Strict, receipt::verify_final};
+use quorate_proof::{
+    Strict,
+    receipt::{BatchAnswer, outcome_of, verify_final},
+    tree::root_from_path,
+};
 use quorate_rollup::{
     layer::Step,
     member::{Checkpoint, Fate, Kept, Member, Role as Doing, Settings},
@@ -47,14 +51,20 @@ pub(crate) struct Net {
     /// Whether the base layer answers.
     pub(crate) base_up: bool,
     pub(crate) link_up: bool,
+    /// How long a post may be on its way.
+    pub(crate) post_ms_max: u64,
     machines: [Machine; 2],
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
-    rng: Rng,
+    pub(crate) rng: Rng,
     pub(crate) asked: BTreeMap<Ticket, Asked>,
     pub(crate) notes: Vec<String>,
     /// How often evidence held.
     pub(crate) convicted: usize,
+    /// Messages between the members that are lost.
+    pub(crate) loses: fn(&PeerMessage) -> bool,
+    /// The order that each member sealed in each epoch: the digest at each place.
+    sealed: BTreeMap<(usize, u64, u64), Digest>,
 }
 
 impl Net {
@@ -80,6 +90,9 @@ impl Net {
             asked: BTreeMap::new(),
             notes: Vec::new(),
             convicted: 0,
+            post_ms_max: 20,
+            loses: |_| false,
+            sealed: BTreeMap::new(),
         };
         net.boot(0);
         net.boot(1);
@@ -88,6 +101,10 @@ impl Net {
 
     pub(crate) fn member(&self, number: usize) -> &Member {
         self.machines[number].member.as_ref().expect("it runs")
+    }
+
+    pub(crate) fn runs(&self, number: usize) -> bool {
+        self.machines[number].member.is_some()
     }
 
     /// Starts a member from its disk.
@@ -149,6 +166,39 @@ impl Net {
         let key = format!("\"{:032x}\"", u128::from_be_bytes(self.rng.bytes()));
         request.fields.push(("idempotency-key".to_owned(), key));
         self.send(number, request)
+    }
+
+    /// Sends a request to the base layer; tells the path of its answer.
+    pub(crate) fn force(&mut self, path: &str) -> String {
+        let mut request = drive::request("PUT", path, "forced");
+        request.salt = Salt(self.rng.bytes());
+        self.base.order(self.now, request).0.field("location").unwrap().to_owned()
+    }
+
+    /// The status of a `GET` at the base layer.
+    pub(crate) fn base_status(&mut self, path: &str) -> u16 {
+        self.base.order(self.now, drive::request("GET", path, "")).0.status
+    }
+
+    /// Lets time pass until something holds, a minute at most.
+    #[track_caller]
+    pub(crate) fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
+        let began = self.now;
+        while !holds(self) {
+            let statuses = || [0, 1].map(|it| self.runs(it).then(|| self.member(it).status()));
+            assert!(self.now - began < 60_000, "never {what}: {:?} {:#?}", statuses(), self.notes);
+            self.run(200);
+        }
+    }
+
+    /// Whether a pair stands, and all that it ordered is final.
+    pub(crate) fn is_calm(&mut self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        let [one, other] = [leader, 1 - leader].map(|it| self.member(it).status());
+        one.paired
+            && other.role == Doing::Following
+            && one.epoch == other.epoch
+            && [one.settled, other.soft, other.settled] == [one.soft; 3]
     }
 
     pub(crate) fn send(&mut self, number: usize, request: Request) -> Ticket {
@@ -234,6 +284,7 @@ impl Net {
     fn carry_out(&mut self, number: usize, effects: Vec<Effect>) {
         let start = self.machines[number].start;
         for effect in effects {
+            self.check_seal(number, &effect);
             match effect {
                 Effect::Answer(ticket, answer) => {
                     let asked = self.asked.get_mut(&ticket).expect("it was asked");
@@ -248,7 +299,7 @@ impl Net {
                 }
                 Effect::Tell(message) => self.tell(1 - number, message),
                 Effect::Post { post, path, body } => {
-                    let after = 5 + self.rng.below(20);
+                    let after = 5 + self.rng.below(self.post_ms_max);
                     let body = body.to_vec();
                     self.schedule(after, Event::Post { from: number, start, post, path, body });
                 }
@@ -273,18 +324,31 @@ impl Net {
         }
     }
 
+    /// No member ever signs what would convict it.
+    fn check_seal(&mut self, number: usize, effect: &Effect) {
+        let seal = match effect {
+            Effect::Answer(_, Ok(answer)) => answer.receipt.seal,
+            Effect::Tell(PeerMessage::Ack { seal, .. }) => *seal,
+            Effect::Tell(PeerMessage::Copy(copied)) if self.leads(number) => copied.seal,
+            _ => return,
+        };
+        let first = self.sealed.entry((number, seal.epoch, seal.next)).or_insert(seal.chain);
+        assert_eq!(*first, seal.chain, "s{number} sealed two orders: {:#?}", self.notes);
+    }
+
+    fn leads(&self, number: usize) -> bool {
+        self.runs(number) && self.member(number).status().role == Doing::Leading
+    }
+
     fn tell(&mut self, to: usize, message: PeerMessage) {
-        if self.link_up && self.machines.iter().all(|machine| machine.member.is_some()) {
+        if self.link_up && self.runs(0) && self.runs(1) && !(self.loses)(&message) {
             self.input(to, 1, Input::Heard(message));
         }
     }
 
     /// Which member leads.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let leads = |machine: &Machine| {
-            machine.member.as_ref().is_some_and(|it| it.status().role == Doing::Leading)
-        };
-        self.machines.iter().position(leads)
+        (0..2).find(|number| self.leads(*number))
     }
 
     /// The soft answers that were given.
@@ -298,7 +362,7 @@ impl Net {
     /// Every soft answer of a pair is final, at its place, and what was promised.
     pub(crate) fn check_promises(&self) -> usize {
         let leader = self.leader().expect("somebody leads");
-        let mut kept = 0;
+        let (mut kept, mut verified) = (0, None);
         for (asked, answer) in self.soft() {
             if answer.receipt.second.is_none() {
                 continue;
@@ -309,9 +373,18 @@ impl Net {
             };
             assert_eq!(receipt.place, answer.receipt.place, "it moved: {:#?}", self.notes);
             let exchange = exchange(&asked.request, answer);
-            let verdict =
-                verify_final(&self.base.policy, &Strict, (&exchange.0, &exchange.1), &receipt);
-            assert_eq!(verdict.map(|it| it.verdict.signers), Ok(3));
+            // The signatures of one batch are checked, and the way to the root of each.
+            let exchange = (&exchange.0, &exchange.1);
+            let policy = &self.base.policy;
+            let signers = verified.get_or_insert_with(|| {
+                verify_final(policy, &Strict, exchange, &receipt).unwrap().verdict.signers
+            });
+            assert_eq!(*signers, 3);
+            let at = (receipt.place, receipt.time, receipt.salt);
+            let leaf = outcome_of(policy, exchange, at).unwrap().0.leaf();
+            let batch = BatchAnswer::parse(&receipt.batch.answer).unwrap();
+            let root = root_from_path(&leaf, at.0 - batch.first, batch.count, &receipt.path);
+            assert_eq!(root, Some(batch.outcomes));
             kept += 1;
         }
         kept

@@ -1,0 +1,91 @@
+//! Seeds that draw faults: members die, their link breaks, the base layer stands still, a standby's
+//! seals get lost, and clients force requests. `QUORATE_LAYER2_SEEDS=FIRST..END` runs others.
+
+use crate::net::Net;
+use quorate_rollup::{member::Fate, port::PeerMessage, record::RequestId};
+use std::panic::catch_unwind;
+
+#[test]
+fn a_thousand_plans_of_faults_break_no_promise_and_convict_nobody() {
+    let seeds = std::env::var("QUORATE_LAYER2_SEEDS").unwrap_or_else(|_| "0..1000".to_owned());
+    let (first, end) = seeds.split_once("..").expect("FIRST..END");
+    let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
+    let failed: Vec<_> =
+        seeds.filter(|seed| catch_unwind(|| run(*seed)).is_err()).take(5).collect();
+    assert!(failed.is_empty(), "seeds that failed: {failed:?}");
+}
+
+fn run(seed: u64) {
+    let mut net = Net::new(seed);
+    net.post_ms_max = 250;
+    net.until("a pair", Net::is_calm);
+    let mut forced = Vec::new();
+    for _ in 0..5 {
+        let anybody = usize::from(net.rng.below(2) == 1);
+        for _ in 0..net.rng.below(3) {
+            net.put(net.leader().unwrap_or(anybody));
+        }
+        let pause = net.rng.below(10);
+        net.run(pause);
+        fault(&mut net, anybody, &mut forced);
+        let longest = if net.rng.below(2) == 0 { 300 } else { 2_500 };
+        let pause = net.rng.below(longest);
+        net.run(pause);
+    }
+    heal(&mut net);
+    net.until("a pair again", Net::is_calm);
+    for path in forced {
+        net.until("a forced answer", |net| matches!(net.base_status(&path), 201 | 204));
+    }
+    // Who got no answer asks again. Every request is final in the end, the void ones too.
+    let unanswered = net.asked.values().filter(|it| !matches!(it.answer, Some(Ok(_))));
+    let mut again: Vec<_> = unanswered.map(|it| it.request.clone()).collect();
+    net.until("an answer for all", |net| {
+        let leader = net.leader().unwrap_or(0);
+        let tickets: Vec<_> = again.drain(..).map(|it| net.send(leader, it)).collect();
+        net.until("a word", |net| tickets.iter().all(|it| net.asked[it].answer.is_some()));
+        let asked = tickets.iter().map(|it| &net.asked[it]);
+        let refused = asked.filter(|it| matches!(&it.answer, Some(Err(no)) if no.status == 503));
+        again.extend(refused.map(|it| it.request.clone()));
+        again.is_empty()
+    });
+    net.until("all final", |net| {
+        let mut ids = net.asked.values().map(|it| RequestId::of(&it.request));
+        ids.all(|id| matches!(net.member(0).fate(&id), Fate::Final(_))) && net.is_calm()
+    });
+    net.check_promises();
+    assert_eq!(net.convicted, 0, "{:#?}", net.notes);
+}
+
+fn fault(net: &mut Net, member: usize, forced: &mut Vec<String>) {
+    let drawn = net.rng.below(8);
+    net.notes.push(format!("{} fault {drawn} at s{member}", net.now));
+    match drawn {
+        0 | 1 if net.runs(member) => net.kill(member),
+        0..=2 => {
+            net.kill(member);
+            net.boot(member);
+        }
+        3 => {
+            net.link_up = !net.link_up;
+            net.connect();
+        }
+        4 => net.base_up = !net.base_up,
+        5 => net.loses = |message| matches!(message, PeerMessage::Ack { .. }),
+        6 if net.base_up => forced.push(net.force("/kv/forced")),
+        _ => heal(net),
+    }
+}
+
+fn heal(net: &mut Net) {
+    net.base_up = true;
+    net.loses = |_| false;
+    if !std::mem::replace(&mut net.link_up, true) {
+        net.connect();
+    }
+    for member in 0..2 {
+        if !net.runs(member) {
+            net.boot(member);
+        }
+    }
+}
