@@ -1,6 +1,6 @@
 //! What was answered, for retries and for receipts; bounded, the oldest go first.
 
-use crate::record::RequestId;
+use crate::{accusation::Computed, record::RequestId};
 use quorate_proof::{
     Frontier,
     receipt::{BatchProof, FinalReceipt, Seal},
@@ -128,11 +128,24 @@ impl Answers {
         }
     }
 
+    fn batch_of(&self, place: u64) -> Option<&Settled> {
+        let behind = self.settled.partition_point(|batch| batch.first <= place);
+        self.settled.get(behind.checked_sub(1)?)
+    }
+
+    /// The quorum's outcome at a place, as long as its final receipt is kept.
+    #[must_use]
+    pub fn computed(&self, place: u64) -> Option<Computed> {
+        let batch = self.batch_of(place)?;
+        let position = place - batch.first;
+        let leaf = *batch.leaves.get(usize::try_from(position).ok()?)?;
+        Some(Computed { leaf, path: path(&batch.leaves, position), batch: batch.proof.clone() })
+    }
+
     /// The final receipt of a place; none before the quorum's proof is there, or long after.
     #[must_use]
     pub fn final_receipt(&self, place: u64) -> Option<FinalReceipt> {
-        let behind = self.settled.partition_point(|batch| batch.first <= place);
-        let batch = self.settled.get(behind.checked_sub(1)?)?;
+        let batch = self.batch_of(place)?;
         let position = place - batch.first;
         let (time, salt) = *batch.facts.get(usize::try_from(position).ok()?)?;
         let path = path(&batch.leaves, position);

@@ -8,6 +8,7 @@ mod forced;
 mod stored;
 
 use crate::{
+    accusation::Accusation,
     execute::{At, Executor},
     keys::Keys,
     layer::{AHEAD_MS_MAX, Layer, Skip, Step},
@@ -18,18 +19,19 @@ use crate::{
     record::{Asked, Record, RequestId, chained},
 };
 use quorate_proof::{
-    Frontier,
+    Frontier, Policy,
     receipt::{LayerMember, Outcome},
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
+use std::sync::Arc;
 
 /// The user's service as layer 2 has it executed.
 #[derive(Debug)]
 pub struct Layered {
     executor: Executor,
     members: Vec<LayerMember>,
-    origin: String,
+    policy: Arc<Policy>,
     /// The table as it was after the last request: it lies in the state, too, from where it is read
     /// again whenever that is another state than it was.
     keys: Option<(Digest, Keys)>,
@@ -45,12 +47,11 @@ struct Turn<'a> {
 }
 
 impl Layered {
-    /// Wraps a service of the chain with this origin, `NAME/quorate/CHAIN/MODEL`.
+    /// Wraps a service of the chain with this policy, which names these members.
     #[must_use]
-    pub fn new(service: Box<dyn Service>, members: Vec<LayerMember>, origin: &str) -> Self {
-        let authority = origin.split('/').next().unwrap_or_default();
-        let executor = Executor::new(service, authority);
-        Self { executor, members, origin: origin.to_owned(), keys: None }
+    pub fn new(service: Box<dyn Service>, members: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
+        let executor = Executor::new(service, &policy.origin().name);
+        Self { executor, members, policy, keys: None }
     }
 
     fn answer(&mut self, turn: &mut Turn<'_>, request: &Request) -> Response {
@@ -108,7 +109,7 @@ impl Layered {
         if (batch.seal.next, batch.seal.chain) != (next, chain) {
             return Err(Skip::Malformed);
         }
-        let by = sealers(&self.members, &self.origin, &batch.seal, &batch.signatures);
+        let by = sealers(&self.members, self.policy.origin_text(), &batch.seal, &batch.signatures);
         if by.is_empty() {
             return Err(Skip::Unsigned);
         }
@@ -182,11 +183,11 @@ impl Layered {
         let skipped = |skip| Answer { skipped: Some(skip), ..Answer::default() };
         let Ok(signed) = Signed::from_wire(body, 4096) else { return skipped(Skip::Malformed) };
         // Anybody who waits may move the clock.
-        if signed.step != Step::Tick && !signed.holds(&self.members, &self.origin) {
+        if signed.step != Step::Tick && !signed.holds(&self.members, self.policy.origin_text()) {
             return skipped(Skip::Unsigned);
         }
         let by = match signed.step {
-            Step::Tick if !signed.holds(&self.members, &self.origin) => u8::MAX,
+            Step::Tick if !signed.holds(&self.members, self.policy.origin_text()) => u8::MAX,
             _ => signed.member,
         };
         let at = (signed.epoch, signed.next, &signed.chain);
@@ -195,8 +196,14 @@ impl Layered {
     }
 
     fn convict(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
+        if let Ok(accusation) = Accusation::from_wire(body, BATCH_BYTES_MAX)
+            && accusation.check(&self.policy).is_ok()
+        {
+            turn.layer.strike(accusation.member);
+            return Answer::default();
+        }
         match Evidence::from_wire(body, 4096) {
-            Ok(evidence) if evidence.holds(&self.members, &self.origin) => {
+            Ok(evidence) if evidence.holds(&self.members, self.policy.origin_text()) => {
                 turn.layer.strike(evidence.member);
                 Answer::default()
             }

@@ -10,11 +10,13 @@
 //! | [`layered`] | the base layer's side: a service around the user's |
 //! | [`chain`] | the records that a member has, and the state that they lead to |
 //! | [`answers`] | what was answered, for retries and receipts |
+//! | [`accusation`] | evidence that a client makes of its soft receipt |
 //! | [`port`] | what goes into a member, and what comes out |
 //! | [`member`] | sequencer and standby, without IO |
 //! | [`derive`](mod@derive) | from the base layer's log to the order of layer 2 |
 //! | [`run`] | a member with sockets and a disk |
 
+pub mod accusation;
 pub mod answers;
 pub mod chain;
 pub mod derive;

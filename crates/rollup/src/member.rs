@@ -23,6 +23,7 @@ mod vouch;
 pub use kept::{Checkpoint, Kept};
 
 use crate::{
+    accusation::Computed,
     answers::{Answers, Sealed},
     chain::Chain,
     layer::{Layer, Step},
@@ -233,6 +234,12 @@ impl Member {
             None if place < self.settled => Fate::Unknown,
             None => Fate::Pending(place),
         }
+    }
+
+    /// The quorum's outcome at a place, where that is known here.
+    #[must_use]
+    pub fn computed(&self, place: u64) -> Option<Computed> {
+        self.answers.computed(place)
     }
 
     /// How the member stands.

@@ -12,6 +12,7 @@ pub mod disk;
 pub mod link;
 
 use crate::{
+    accusation::Computed,
     member::{Fate, Member, MemberStatus, Settings},
     message::Evidence,
     port::{Effect, Input, SoftAnswer},
@@ -65,6 +66,7 @@ pub(crate) enum Event {
     Ask(Box<Request>, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>),
     Fate(RequestId, oneshot::Sender<Fate>),
     WaitFinal(RequestId, oneshot::Sender<FinalReceipt>),
+    Computed(u64, oneshot::Sender<Option<Computed>>),
     Status(oneshot::Sender<MemberStatus>),
     /// The disk refuses: nothing may be said any more.
     Failed(DiskFailure),
@@ -94,6 +96,11 @@ impl Handle {
     /// The final receipt of a request that was answered softly, as soon as it is there.
     pub async fn wait_final(&self, id: RequestId) -> Option<FinalReceipt> {
         self.question(|reply| Event::WaitFinal(id, reply)).await
+    }
+
+    /// The quorum's outcome at a place, where the member knows it.
+    pub async fn computed(&self, place: u64) -> Option<Computed> {
+        self.question(|reply| Event::Computed(place, reply)).await.flatten()
     }
 
     /// How the member stands; none while it stops.
@@ -196,6 +203,10 @@ impl Running {
                     Fate::Final(receipt) => _ = reply.send(*receipt),
                     _ => self.waiting.push((id, reply)),
                 }
+                return Ok(());
+            }
+            Event::Computed(place, reply) => {
+                let _ = reply.send(self.member.computed(place));
                 return Ok(());
             }
             Event::Status(reply) => {

@@ -1,4 +1,7 @@
 //! `quorate evidence`: what a replica holds against others, and what its operator has seen to.
+//! A client makes evidence against a sequencer with it.
+
+mod accuse;
 
 use crate::{
     console::Console,
@@ -21,6 +24,8 @@ enum Action {
     List(List),
     /// Mark evidence as seen to: it stays on record, and is no longer told as news
     Ack(Ack),
+    /// Make evidence against a sequencer from a soft answer that was saved
+    Accuse(accuse::Accuse),
 }
 
 #[derive(clap::Args)]
@@ -60,6 +65,7 @@ impl Evidence {
     /// Does it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
+            Action::Accuse(accuse) => accuse.run(console),
             Action::List(List { place }) => list(&place.evidence()?, console),
             Action::Ack(Ack { place, replica, charge }) => {
                 let mut chosen = place.evidence()?;

@@ -9,7 +9,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
 use quorate_proof::{
-    Strict, parse_request, parse_response,
+    ReceivedResponse, SentRequest, Strict, parse_request, parse_response,
     receipt::{FinalReceipt, verify_final},
     write_response,
 };
@@ -70,10 +70,7 @@ impl Receipt {
         let receipt = FinalReceipt::parse(&text).map_err(wrong)?;
         let policy = &trusted.policy;
         if let Some(dir) = &self.save {
-            let verdict = add_to(dir, &receipt, policy).map_err(|error| match error {
-                Unadded::File(failure) => failure,
-                Unadded::Receipt(error) => wrong(error),
-            })?;
+            let verdict = add_to(dir, &receipt, policy)?;
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);
             say(console, &report);
         } else {
@@ -115,9 +112,16 @@ impl Receipt {
     }
 }
 
-enum Unadded {
-    File(Failure),
-    Receipt(quorate_proof::receipt::ReceiptError),
+/// The exchange that `quorate curl --save` wrote into a folder.
+pub(super) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), Failure> {
+    let (request, response) = (dir.join("request.http"), dir.join("response.http"));
+    let read = |path: &Path| fs::read(path).map_err(|error| Failure::file(path, &error));
+    let within = |path: &Path, error: quorate_proof::SavedError| {
+        Failure::not_verified(error.code(), format!("{}: {error}", path.display()))
+    };
+    let sent = parse_request(&read(&request)?).map_err(|error| within(&request, error))?;
+    let received = parse_response(&read(&response)?, &sent.method);
+    Ok((sent, received.map_err(|error| within(&response, error))?))
 }
 
 /// Checks a receipt with a saved exchange, and puts it into the response.
@@ -125,24 +129,18 @@ fn add_to(
     dir: &Path,
     receipt: &FinalReceipt,
     policy: &quorate_proof::Policy,
-) -> Result<quorate_proof::receipt::FinalVerdict, Unadded> {
-    let (request, response) = (dir.join("request.http"), dir.join("response.http"));
-    let read =
-        |path: &Path| fs::read(path).map_err(|error| Unadded::File(Failure::file(path, &error)));
-    let within = |path: &Path, error: quorate_proof::SavedError| {
-        let message = format!("{}: {error}", path.display());
-        Unadded::File(Failure::not_verified(error.code(), message))
-    };
-    let sent = parse_request(&read(&request)?).map_err(|error| within(&request, error))?;
-    let received = parse_response(&read(&response)?, &sent.method);
-    let mut received = received.map_err(|error| within(&response, error))?;
-    let verdict = verify_final(policy, &Strict, (&sent, &received), receipt);
-    let verdict = verdict.map_err(Unadded::Receipt)?;
+) -> Result<quorate_proof::receipt::FinalVerdict, Failure> {
+    let (sent, mut received) = read_saved(dir)?;
+    let verdict = verify_final(policy, &Strict, (&sent, &received), receipt).map_err(|error| {
+        Failure::not_verified(error.code(), &error)
+            .hint("`quorate evidence accuse` finds out whether the sequencer lied")
+    })?;
+    let response = dir.join("response.http");
     received.fields.retain(|(name, _)| !name.eq_ignore_ascii_case("quorate-final"));
     let value = format!(":{}:", STANDARD.encode(receipt.text()));
     received.fields.push(("quorate-final".to_owned(), value));
     fs::write(&response, write_response(&received, &sent.method))
-        .map_err(|error| Unadded::File(Failure::file(&response, &error)))?;
+        .map_err(|error| Failure::file(&response, &error))?;
     Ok(verdict)
 }
 

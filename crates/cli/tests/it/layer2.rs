@@ -6,13 +6,19 @@ use crate::{
     running::{Dev, gateway, pid, wait_for},
 };
 use quorate_crypto::{Role, SecretKey};
-use quorate_proof::receipt::{LayerMember, Seal, Word, layer_lines};
+use quorate_proof::{
+    Policy, Strict, parse_request, parse_response,
+    receipt::{LayerMember, Seal, Word, layer_lines, outcome_of, verify_soft},
+    write_response,
+};
 use quorate_rollup::message::Evidence;
 use quorate_types::Digest;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
+    fs,
     net::TcpListener,
+    path::Path,
     sync::atomic::{AtomicU16, Ordering},
     time::{Duration, Instant},
 };
@@ -90,7 +96,48 @@ fn an_answer_is_soft_at_once_and_final_a_moment_later() {
 
     let run = person.run(&["receipt", "--from", &sequencer(&ready, 0), &"0".repeat(32)]).exits(1);
     assert!(run.stderr.contains("error[not-found]"), "{run:?}");
+    a_client_convicts_a_sequencer_that_lied(&person, &ready);
     assert_eq!(dev.stop(), Some(0));
+}
+
+/// Saves the answer `b` once more as `lie`, with another status, as its sequencer would sign that.
+/// Tells who that is.
+fn falsify(person: &Person, ready: &Value) -> String {
+    let policy = fs::read_to_string(ready["policy"].as_str().unwrap()).unwrap();
+    let policy = Policy::parse(&policy).unwrap();
+    let read = |name| fs::read(person.path(name)).unwrap();
+    let sent = parse_request(&read("b/request.http")).unwrap();
+    let mut received = parse_response(&read("b/response.http"), &sent.method).unwrap();
+    let mut receipt = verify_soft(&policy, &Strict, &sent, &received).unwrap().receipt;
+    received.status = 403;
+    let at = (receipt.place, receipt.time, receipt.salt);
+    receipt.seal.outcomes = outcome_of(&policy, (&sent, &received), at).unwrap().0.leaf();
+    let key = Path::new(ready["dir"].as_str().unwrap()).join(&receipt.promise.0).join("client.key");
+    let text = receipt.seal.text(Word::Promise, policy.origin_text());
+    receipt.promise.1 = SecretKey::read(&key, Role::Client).unwrap().sign(text.as_bytes());
+    receipt.second = None;
+    received.fields.iter_mut().find(|(name, _)| name == "quorate-soft").unwrap().1 =
+        receipt.value();
+    fs::create_dir(person.path("lie")).unwrap();
+    fs::write(person.path("lie/request.http"), read("b/request.http")).unwrap();
+    fs::write(person.path("lie/response.http"), write_response(&received, &sent.method)).unwrap();
+    receipt.promise.0
+}
+
+fn a_client_convicts_a_sequencer_that_lied(person: &Person, ready: &Value) {
+    put(person, ready, (0, 1), "b");
+    let (name, policy) = (falsify(person, ready), ready["policy"].as_str().unwrap());
+    let (from, gateway) =
+        (format!("{},{}", sequencer(ready, 0), sequencer(ready, 1)), gateway(ready, 0));
+    let accuse =
+        ["evidence", "accuse", "--policy", policy, "--from", &from, "--gateways", &gateway];
+    person.run(&[&accuse[..], &["b"]].concat()).fails(1, "evidence-none");
+    for (more, charge) in [("b", "two-answers"), ("--submit", "false-answer")] {
+        person.run(&[&accuse[..], &["lie", more]].concat()).exits(0);
+        let file = format!("lie/evidence-{name}.json");
+        let said = person.run(&["verify", "--policy", policy, "--evidence", &file]).exits(0).stdout;
+        assert!(said.starts_with(&format!("convicted: sequencer {name} of {charge}: ")), "{said}");
+    }
 }
 
 #[test]

@@ -18,8 +18,8 @@ impl Config {
                 Ok(match self.layer2() {
                     [] => service,
                     members => {
-                        let origin = self.policy().origin_text();
-                        Box::new(Layered::new(service, members.to_vec(), origin))
+                        let policy = self.policy().clone().into();
+                        Box::new(Layered::new(service, members.to_vec(), policy))
                     }
                 })
             }

@@ -79,6 +79,10 @@ impl Member {
         if is_late {
             self.post_batch(out);
         }
+        // A leader that goes on alone may never tell what it posted.
+        if !self.is_paired() {
+            self.look(out);
+        }
         let is_stale = is_late && self.now.saturating_sub(self.learned) > UNPOSTED_MS_MAX;
         if self.post.is_none() && (is_stale || self.peer.epoch > self.layer.epoch) {
             self.post_after = self.now + PAUSE_MS;
@@ -129,7 +133,13 @@ impl Member {
         }
         if self.now.saturating_sub(self.learned) >= pause {
             self.post_step(Step::Tick, Vec::new(), out);
-        } else if self.now.saturating_sub(self.learned.max(self.looked)) >= LOOK_EVERY_MS {
+        } else {
+            self.look(out);
+        }
+    }
+
+    fn look(&mut self, out: &mut Vec<Effect>) {
+        if self.now.saturating_sub(self.learned.max(self.looked)) >= LOOK_EVERY_MS {
             self.looked = self.now;
             out.push(Effect::Look);
         }
@@ -140,7 +150,7 @@ impl Member {
     pub(super) fn looked(&mut self, size: Option<u64>, out: &mut Vec<Effect>) {
         if size == Some(self.size) {
             self.unchanged = self.looked;
-        } else if self.role == Role::Leading && self.post.is_none() {
+        } else if matches!(self.role, Role::Leading | Role::Following) && self.post.is_none() {
             self.post_step(Step::Tick, Vec::new(), out);
         }
     }

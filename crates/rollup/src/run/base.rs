@@ -5,10 +5,11 @@
 
 use super::warn_of;
 use crate::{
+    accusation::Accusation,
     derive::{derive, executed, overdue_entries, queued},
     execute::signature_holds,
     layer::Step,
-    message::{Answer, PREFIX, Signed},
+    message::{Answer, Batch, PREFIX, Signed},
     port::Derived,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use quorate_client::{Authorities, Call, Client, Endpoint, Options};
 use quorate_ledger::tile::{TILE_WIDTH, TileKind, TilePath};
 use quorate_proof::{
-    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, Strict,
+    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, Strict, content_digest,
     exchange_digest, receipt::BatchProof, verify_checkpoint, verify_proof_text,
 };
 use quorate_types::{
@@ -59,6 +60,24 @@ impl Base {
         let options = Options { authorities, deadline: DEADLINE, ..Options::default() };
         let client = Client::new(Arc::clone(&policy), endpoints.clone(), options);
         Self { client, endpoints: Arc::new(endpoints), policy }
+    }
+
+    /// The batch that a proof is about, from the first gateway that shows it.
+    pub async fn batch(&self, proof: &BatchProof) -> Option<Batch> {
+        for endpoint in self.endpoints.iter() {
+            let Ok(exchange) = self.exchange(endpoint, proof.facts.index.0).await else { continue };
+            let content = content_digest(&exchange.request.body);
+            let is_it = proof.exchange.contains(&format!("\n\"content-digest\";req: {content}\n"));
+            if let Some(batch) = executed(&exchange).filter(|_| is_it) {
+                return Some(batch);
+            }
+        }
+        None
+    }
+
+    /// Shows evidence to the replicas, however long that takes. Whether they struck the accused.
+    pub async fn accuse(&self, accusation: &Accusation) -> bool {
+        self.post("convict", accusation.to_wire().into()).await.0.skipped.is_none()
     }
 
     /// Has something ordered, however long that takes.

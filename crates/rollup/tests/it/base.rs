@@ -11,8 +11,8 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     Layered,
-    derive::{derive, queued},
-    message::{Answer, PREFIX},
+    derive::{derive, executed, queued},
+    message::{Answer, Batch, PREFIX},
     port::Derived,
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
@@ -77,7 +77,7 @@ impl Base {
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Self {
-            service: Layered::new(Box::new(Kv), members(), ORIGIN),
+            service: Layered::new(Box::new(Kv), members(), POLICY.clone()),
             state: State::new(),
             policy: POLICY.clone(),
             time: UnixMillis(GENESIS),
@@ -91,7 +91,7 @@ impl Base {
         self.time = UnixMillis((GENESIS + now).max(self.time.0 + 1));
         if self.log.size().is_multiple_of(3) {
             // A replica that was started again has nothing but the state.
-            self.service = Layered::new(Box::new(Kv), members(), ORIGIN);
+            self.service = Layered::new(Box::new(Kv), members(), self.policy.clone());
         }
         let index = Index(self.log.size());
         let seed = Digest::ZERO;
@@ -115,6 +115,11 @@ impl Base {
         let kept = Exchange { request: Arc::new(request), response: response.clone() };
         self.exchanges.insert(index.0, (kept, proof.clone()));
         (response, proof)
+    }
+
+    /// The batch that a proof is about.
+    pub(crate) fn batch(&self, proof: &BatchProof) -> Batch {
+        executed(&self.exchanges[&proof.facts.index.0].0).unwrap()
     }
 
     /// How many entries the log has.

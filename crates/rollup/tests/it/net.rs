@@ -64,7 +64,7 @@ pub(crate) struct Net {
     /// Messages between the members that are lost.
     pub(crate) loses: fn(&PeerMessage) -> bool,
     /// The order that each member sealed in each epoch: the digest at each place.
-    sealed: BTreeMap<(usize, u64, u64), Digest>,
+    pub(crate) sealed: BTreeMap<(usize, u64, u64), Digest>,
 }
 
 impl Net {

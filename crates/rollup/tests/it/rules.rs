@@ -12,7 +12,7 @@ use quorate_service::drive;
 use quorate_types::Digest;
 
 /// A pair that answers.
-fn pair(seed: u64) -> Net {
+pub(crate) fn pair(seed: u64) -> Net {
     let mut net = Net::new(seed);
     net.run(3_000);
     let leader = net.leader().unwrap_or_else(|| panic!("nobody leads: {:#?}", net.notes));

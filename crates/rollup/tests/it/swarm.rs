@@ -1,7 +1,7 @@
 //! Seeds that draw faults: members die, their link breaks, the base layer stands still, a standby's
 //! seals get lost, and clients force requests. `QUORATE_LAYER2_SEEDS=FIRST..END` runs others.
 
-use crate::net::Net;
+use crate::{accusations::accuse, net::Net};
 use quorate_rollup::{member::Fate, port::PeerMessage, record::RequestId};
 use std::panic::catch_unwind;
 
@@ -54,6 +54,13 @@ fn run(seed: u64) {
         ids.all(|id| matches!(net.member(0).fate(&id), Fate::Final(_))) && net.is_calm()
     });
     net.check_promises();
+    for (asked, answer) in net.soft().filter(|(_, it)| it.receipt.second.is_none()) {
+        if !matches!(net.member(0).fate(&answer.id), Fate::Final(it) if it.time == answer.receipt.time)
+        {
+            let accusations = accuse(&net, &asked.request, answer);
+            assert!(accusations.iter().all(|it| it.check(&net.base.policy).is_err()));
+        }
+    }
     assert_eq!(net.convicted, 0, "{:#?}", net.notes);
 }
 

@@ -25,7 +25,7 @@ fn as_ordered(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Serv
         .map_err(|error| Failure::not_verified(error.code(), &error))?;
     Ok(match members.is_empty() {
         true => service,
-        false => Box::new(Layered::new(service, members, policy.origin_text())),
+        false => Box::new(Layered::new(service, members, policy.clone().into())),
     })
 }
 

@@ -58,6 +58,11 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "The request was executed long ago, and the sequencer no longer keeps its answer. Nothing \
          was executed again.",
     ),
+    (
+        "evidence-not-taken",
+        "The evidence against a sequencer holds and was written, but the replicas did not answer in \
+         time, or refused it. See how they are (`quorate status`), and submit it again.",
+    ),
     ("layer2-stopped", "The loop of a sequencer ended. Its log says why; start it again."),
     (
         "sequencer-config",

@@ -8,7 +8,7 @@ use quorate_rollup::{
     record::RequestId,
     run::Handle,
 };
-use quorate_types::{Refusal, Request};
+use quorate_types::{Refusal, Request, Wire as _};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -43,6 +43,13 @@ impl Front {
                 Ok(page(202, JSON, body.to_string()))
             }
         }
+    }
+
+    async fn outcome(&self, place: &str) -> Result<SequencerPage, Refusal> {
+        let unknown = || codes::NOT_FOUND.refusal("no proof of that place is known here");
+        let computed = self.member.computed(place.parse().map_err(|_| unknown())?).await;
+        let body = computed.ok_or_else(unknown)?.to_wire().into();
+        Ok(SequencerPage { status: 200, content_type: "application/octet-stream", body })
     }
 
     async fn status(&self) -> Result<MemberStatus, Refusal> {
@@ -112,7 +119,7 @@ impl quorate_gateway::Sequencer for Front {
                 );
                 Refusal::new(504, "layer2-not-final", detail)
             })?;
-            if receipt.place != answer.receipt.place {
+            if (receipt.place, receipt.time) != (answer.receipt.place, answer.receipt.time) {
                 // The first answer became void, and the request was ordered again: this is another.
                 answer = self.member.ask(request).await?;
             }
@@ -125,6 +132,7 @@ impl quorate_gateway::Sequencer for Front {
     async fn page(&self, path: &str) -> Result<SequencerPage, Refusal> {
         match path.split_once('/') {
             Some(("receipt", id)) => self.receipt(id).await,
+            Some(("outcome", place)) => self.outcome(place).await,
             None if path == "policy" => Ok(page(200, TEXT, self.policy.text().to_owned())),
             None if path == "status" => self.status_page().await,
             None if path == "readyz" => self.ready().await,

@@ -24,7 +24,6 @@ use quorate_protocol::{
     },
 };
 use quorate_replica::{double_report_holds, message::Cosign, wrong_result_holds};
-use quorate_rollup::message::TWO_ORDERS;
 use quorate_types::{ReplicaId, Report, StableCertificate, Wire as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -76,7 +75,7 @@ impl Conviction {
     fn line(&self) -> String {
         let Self { replica, name, charge, deed, .. } = self;
         let development = if self.development { " (development keys)" } else { "" };
-        if *charge == TWO_ORDERS {
+        if layer2::CHARGES.contains(charge) {
             return format!("convicted: sequencer {name} of {charge}: {deed}{development}");
         }
         format!("convicted: r{replica} ({name}) of {charge}: {deed}{development}")
@@ -174,8 +173,13 @@ fn judge(
     let [first, second] = messages.as_slice() else {
         return Err(malformed("it holds other than two messages"));
     };
-    if document.evidence.charge == TWO_ORDERS {
-        return layer2::judge(document.id, [first.clone(), second.clone()], policy);
+    if layer2::CHARGES.contains(&document.evidence.charge.as_str()) {
+        return layer2::judge(
+            document.id,
+            &document.evidence.charge,
+            &[first.clone(), second.clone()],
+            policy,
+        );
     }
     let accused = ReplicaId(document.id);
     let witness = policy.witnesses().get(accused.position());

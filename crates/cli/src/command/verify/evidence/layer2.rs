@@ -1,38 +1,64 @@
-//! Evidence against a sequencer: two orders of the same places, both under its signature.
+//! Evidence against a sequencer: what it signed contradicts itself, or the quorum.
 
 use super::{Conviction, malformed};
 use crate::failure::Failure;
 use quorate_proof::{Policy, receipt::layer_members};
-use quorate_rollup::message::{Evidence, TWO_ORDERS};
+use quorate_rollup::{
+    accusation::{Accusation, Contradiction, FALSE_ANSWER, TWO_ANSWERS},
+    message::{Evidence, TWO_ORDERS},
+};
 
-/// Whom two messages of this charge convict.
+/// What a sequencer can be charged with.
+pub(super) const CHARGES: [&str; 3] = [TWO_ORDERS, TWO_ANSWERS, FALSE_ANSWER];
+
+/// Whom two messages of one of these charges convict.
 pub(super) fn judge(
     member: u16,
-    messages: [Vec<u8>; 2],
+    charge: &str,
+    messages: &[Vec<u8>; 2],
     policy: &Policy,
 ) -> Result<Conviction, Failure> {
     let wrong = |reason: String| Failure::not_verified("evidence-wrong", reason);
     let members = layer_members(policy.text())
         .map_err(|error| Failure::not_verified(error.code(), &error))?;
-    let evidence = Evidence::of_messages(member, &messages)
-        .ok_or_else(|| malformed("a message in it is no seal"))?;
     let accused = members.get(usize::from(member));
     let accused = accused.ok_or_else(|| wrong(format!("the policy has no sequencer {member}")))?;
-    if !evidence.holds(&members, policy.origin_text()) {
-        let reason = format!("{} did not sign two orders of the same places", accused.name);
-        return Err(wrong(reason));
-    }
-    let seal = &evidence.seals[0].0;
+    let (charge, deed) = if charge == TWO_ORDERS {
+        let evidence = Evidence::of_messages(member, messages)
+            .ok_or_else(|| malformed("a message in it is no seal"))?;
+        if !evidence.holds(&members, policy.origin_text()) {
+            let reason = format!("{} did not sign two orders of the same places", accused.name);
+            return Err(wrong(reason));
+        }
+        let (next, epoch) = (evidence.seals[0].0.next, evidence.seals[0].0.epoch);
+        (TWO_ORDERS, format!("it signed two orders of the places before {next} in epoch {epoch}"))
+    } else {
+        let accusation = Accusation::of_messages(member, messages)
+            .filter(|accusation| accusation.charge() == charge)
+            .ok_or_else(|| malformed(format!("its messages are not those of {charge}")))?;
+        accusation.check(policy).map_err(|reason| wrong(reason.to_string()))?;
+        (accusation.charge(), described(&accusation))
+    };
     Ok(Conviction {
         convicted: true,
         replica: member,
         name: accused.name.clone(),
-        charge: TWO_ORDERS,
-        deed: format!(
-            "it signed two orders of the places before {} in epoch {}",
-            seal.next, seal.epoch
-        ),
+        charge,
+        deed,
         origin: policy.origin_text().to_owned(),
         development: policy.is_development(),
     })
+}
+
+fn described(accusation: &Accusation) -> String {
+    let (place, epoch) = (accusation.statement.place, accusation.statement.seal.epoch);
+    match &accusation.contradiction {
+        Contradiction::Own(_) => {
+            format!("it signed two outcomes for place {place} in epoch {epoch}")
+        }
+        Contradiction::Quorum(computed, _) => format!(
+            "it signed another outcome for place {place} than the quorum computed in entry {}",
+            computed.batch.facts.index
+        ),
+    }
 }

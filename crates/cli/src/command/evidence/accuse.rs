@@ -1,0 +1,183 @@
+//! `quorate evidence accuse`: evidence against a sequencer, from what a client saved.
+
+use crate::{
+    command::{block_on, curl::parse_url, receipt::read_saved},
+    console::Console,
+    failure::{Exit, Failure},
+    http, trust,
+};
+use quorate_client::{Authorities, Endpoint};
+use quorate_proof::{Policy, receipt::layer_members};
+use quorate_rollup::{
+    accusation::{Accusation, Computed, Contradiction, Statement, Tie, Unfounded},
+    run::base::Base,
+};
+use quorate_types::Wire as _;
+use serde_json::json;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Arguments.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate evidence accuse --policy policy.txt x      # against what the quorum computed\n  \
+    quorate evidence accuse --policy policy.txt x y    # against another soft answer\n  \
+    quorate verify --policy policy.txt --evidence x/evidence-s0.json\n\n\
+    A file is written for each signer of the receipt whose lie is proven. Exit 1 with\n\
+    evidence-none says why there is none.")]
+pub(super) struct Accuse {
+    /// The folder into which `quorate curl --save` wrote the soft answer
+    answer: PathBuf,
+    /// That of another soft answer for the same place; nothing is then asked of the network
+    other: Option<PathBuf>,
+    /// The policy to believe; else $QUORATE_POLICY
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
+    /// Sequencers to ask for the quorum's outcome, separated by commas; one honest one is enough
+    #[arg(long, value_name = "URL,..", value_delimiter = ',')]
+    #[arg(default_value = "http://127.0.0.1:7404,http://127.0.0.1:7405")]
+    from: Vec<String>,
+    /// Gateways of replicas, separated by commas
+    #[arg(long, value_name = "URL,..", value_delimiter = ',')]
+    #[arg(default_value = "http://127.0.0.1:7400,http://127.0.0.1:7401")]
+    gateways: Vec<String>,
+    /// Show the evidence to the replicas, which never count the convicted sequencer again
+    #[arg(long)]
+    submit: bool,
+    /// Give up waiting for an answer after so many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 25)]
+    max_time: u32,
+}
+
+impl Accuse {
+    /// Makes the evidence, and writes it beside the answer.
+    pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let given = trust::PolicyArgument { policy: self.policy.clone(), ..Default::default() };
+        let path = given.given().ok_or_else(|| {
+            Failure::usage("policy-needed", "there is no policy to judge by")
+                .hint("name it by --policy or $QUORATE_POLICY")
+        })?;
+        let policy = Arc::new(trust::read_policy(&path)?);
+        block_on(async {
+            let gateways = endpoints(&self.gateways)?;
+            let base = Base::new(Arc::clone(&policy), gateways, Authorities::of_system());
+            let mut accusations = self.accusations(&policy, &base).await?;
+            let reason = accusations.first().and_then(|it| it.check(&policy).err());
+            accusations.retain(|it| it.check(&policy).is_ok());
+            if accusations.is_empty() {
+                let reason = reason.map_or("nobody signed both".to_owned(), |it| it.to_string());
+                return Err(Failure::failed(
+                    "evidence-none",
+                    format!("no lie is proven: {reason}"),
+                ));
+            }
+            for accusation in &accusations {
+                self.keep(accusation, (&policy, &base), console).await?;
+            }
+            Ok(Exit::Done)
+        })?
+    }
+
+    /// One for each signer, whether it holds or not.
+    async fn accusations(&self, policy: &Policy, base: &Base) -> Result<Vec<Accusation>, Failure> {
+        let own = statements(&self.answer, policy)?;
+        if let Some(other) = &self.other {
+            let others = statements(other, policy)?;
+            let both = own.into_iter().filter_map(|(member, statement)| {
+                let (_, other) = others.iter().find(|(by, _)| *by == member)?;
+                let contradiction = Contradiction::Own(other.clone());
+                Some(Accusation { member, statement, contradiction })
+            });
+            return Ok(both.collect());
+        }
+        let mut all = Vec::new();
+        for (member, statement) in own {
+            let computed = self.computed(statement.place, policy).await?;
+            let with = |tie| {
+                let contradiction = Contradiction::Quorum(computed.clone(), tie);
+                Accusation { member, statement: statement.clone(), contradiction }
+            };
+            let mut accusation = with(Tie::Records(Vec::new()));
+            if accusation.check(policy) == Err(Unfounded::Untied) {
+                let batch = base.batch(&computed.batch).await.ok_or_else(|| {
+                    let entry = computed.batch.facts.index;
+                    Failure::failed("not-found", format!("no gateway shows entry {entry}"))
+                        .hint("name gateways of replicas by --gateways")
+                })?;
+                accusation = with(Tie::in_batch(&batch, member, &statement, policy));
+            }
+            all.push(accusation);
+        }
+        Ok(all)
+    }
+
+    /// Waits until a sequencer proves the quorum's outcome at a place.
+    async fn computed(&self, place: u64, policy: &Policy) -> Result<Computed, Failure> {
+        let (from, until) = (endpoints(&self.from)?, Instant::now() + self.patience());
+        let path = format!("/.well-known/quorate/outcome/{place}");
+        loop {
+            for endpoint in &from {
+                if let Ok(page) = http::get(endpoint, &path).await
+                    && let Ok(computed) = Computed::from_wire(&page.body, 1 << 20)
+                    && computed.check(place, policy).is_ok()
+                {
+                    return Ok(computed);
+                }
+            }
+            if Instant::now() > until {
+                let message = format!("no sequencer proves what stands at place {place}");
+                return Err(Failure::failed("layer2-not-final", message)
+                    .hint("name both sequencers by --from"));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn keep(
+        &self,
+        accusation: &Accusation,
+        (policy, base): (&Policy, &Base),
+        console: &Console,
+    ) -> Result<(), Failure> {
+        let members = layer_members(policy.text()).unwrap_or_default();
+        let name = members.get(usize::from(accusation.member)).map_or("", |it| &it.name);
+        let file = self.answer.join(format!("evidence-{name}.json"));
+        fs::write(&file, accusation.json()).map_err(|error| Failure::file(&file, &error))?;
+        let (charge, struck) = (accusation.charge(), self.submit);
+        if struck && timeout(self.patience(), base.accuse(accusation)).await != Ok(true) {
+            let message = format!("the replicas did not take {}", file.display());
+            return Err(Failure::failed("evidence-not-taken", message)
+                .hint("name gateways of replicas by --gateways"));
+        }
+        if console.is_json() {
+            console
+                .json(&json!({ "name": name, "charge": charge, "file": file, "struck": struck }));
+        } else {
+            let then = if struck { "; the replicas never count it again" } else { "" };
+            console.line(format_args!("{charge} by sequencer {name}: {}{then}", file.display()));
+        }
+        Ok(())
+    }
+
+    fn patience(&self) -> Duration {
+        Duration::from_secs(self.max_time.into())
+    }
+}
+
+fn endpoints(urls: &[String]) -> Result<Vec<Endpoint>, Failure> {
+    urls.iter().map(|url| Ok(parse_url(url)?.endpoint)).collect()
+}
+
+fn statements(dir: &Path, policy: &Policy) -> Result<Vec<(u8, Statement)>, Failure> {
+    let (sent, received) = read_saved(dir)?;
+    Statement::of_answer(policy, &sent, &received)
+        .map_err(|error| Failure::not_verified(error.code(), format!("{}: {error}", dir.display())))
+}

@@ -1,0 +1,245 @@
+//! Evidence that a client makes of its soft receipt. The policy alone decides whether it holds.
+//!
+//! | charge | a member signed an outcome at a place, and |
+//! |---|---|
+//! | `two-answers` | another one at that place, in the same epoch |
+//! | `false-answer` | the quorum executed the very order that it signed, with another outcome there |
+//!
+//! A receipt that became void is no evidence: places are filled anew in later epochs, and an honest
+//! member may lose its tail. So a false answer needs a [`Tie`] between the receipt and the batch.
+
+use crate::{
+    message::{Answer, BATCH_BYTES_MAX, Batch, sealers, signers},
+    record::chained,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use quorate_proof::{
+    Policy, ReceivedResponse, SentRequest, Strict,
+    receipt::{BatchProof, ReceiptError, Seal, Word, layer_members, outcome_of, verify_soft},
+    tree::root_from_path,
+};
+use quorate_types::{Digest, Signature, Wire as _};
+
+/// The charge of two outcomes for one place in one epoch.
+pub const TWO_ANSWERS: &str = "two-answers";
+
+/// The charge of an outcome that is not the quorum's.
+pub const FALSE_ANSWER: &str = "false-answer";
+
+/// A member's word for the outcome at one place. It shows neither request nor response.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct Statement {
+    /// The place.
+    pub place: u64,
+    /// The outcome's hash.
+    pub leaf: Digest,
+    /// From it to the seal's root.
+    pub path: Vec<Digest>,
+    /// What was signed.
+    pub seal: Seal,
+    /// As what.
+    pub word: Word,
+    /// The member's signature.
+    pub signature: Signature,
+}
+
+/// The quorum's outcome at one place. It shows neither request nor response.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct Computed {
+    /// The outcome's hash.
+    pub leaf: Digest,
+    /// From it to the batch's root.
+    pub path: Vec<Digest>,
+    /// The batch.
+    pub batch: BatchProof,
+}
+
+/// What shows that a batch has the order that a statement is about.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub enum Tie {
+    /// The accused sealed the batch in the statement's epoch, which has one order.
+    Seal(Box<Seal>, Signature),
+    /// These records lead from the end of the statement's seal to the end of the batch.
+    Records(Vec<Bytes>),
+}
+
+/// What contradicts a statement.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub enum Contradiction {
+    /// Another one by the same member.
+    Own(Statement),
+    /// The quorum.
+    Quorum(Computed, Tie),
+}
+
+/// See the module.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct Accusation {
+    /// The accused, by its position in the policy.
+    pub member: u8,
+    /// What it said.
+    pub statement: Statement,
+    /// Why that is a lie.
+    pub contradiction: Contradiction,
+}
+
+/// Why an accusation convicts nobody.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum Unfounded {
+    /// A signature or a path of a statement is wrong.
+    #[error("the accused did not sign this outcome")]
+    Unsigned,
+    /// The proof of the batch, or the path to it, is wrong.
+    #[error("no quorum proves this outcome at this place")]
+    Unproven,
+    /// Nothing is contradicted.
+    #[error("both outcomes are the same")]
+    Same,
+    /// Two statements that do not exclude each other.
+    #[error("the receipts are not about the same place in the same epoch")]
+    Apart,
+    /// The batch may have other records.
+    #[error("the promise is void, and nothing shows that the quorum executed the promised order")]
+    Untied,
+}
+
+impl Statement {
+    /// What the signers of an answer's soft receipt said, each with its position in the policy.
+    ///
+    /// # Errors
+    /// [`ReceiptError`] where the receipt does not hold.
+    pub fn of_answer(
+        policy: &Policy,
+        sent: &SentRequest,
+        received: &ReceivedResponse,
+    ) -> Result<Vec<(u8, Self)>, ReceiptError> {
+        let receipt = verify_soft(policy, &Strict, sent, received)?.receipt;
+        let (place, seal) = (receipt.place, receipt.seal);
+        let (outcome, _) =
+            outcome_of(policy, (sent, received), (place, receipt.time, receipt.salt))?;
+        let members = layer_members(policy.text())?;
+        let signed = [(Word::Promise, Some(receipt.promise)), (Word::Seal, receipt.second)];
+        let statements = signed.into_iter().filter_map(|(word, by)| {
+            let (name, signature) = by?;
+            let (member, _) = (0..).zip(&members).find(|(_, member)| member.name == name)?;
+            let (leaf, path) = (outcome.leaf(), receipt.path.clone());
+            Some((member, Self { place, leaf, path, seal, word, signature }))
+        });
+        Ok(statements.collect())
+    }
+
+    fn check(&self, member: u8, policy: &Policy) -> Result<(), Unfounded> {
+        let Seal { first, next, outcomes, .. } = self.seal;
+        let within = self.place.checked_sub(first).zip(next.checked_sub(first));
+        let root = within.and_then(|(at, size)| root_from_path(&self.leaf, at, size, &self.path));
+        let members = layer_members(policy.text()).unwrap_or_default();
+        let text = self.seal.text(self.word, policy.origin_text());
+        let is_signed = !signers(&members, &text, &[(member, self.signature)]).is_empty();
+        (is_signed && root == Some(outcomes)).then_some(()).ok_or(Unfounded::Unsigned)
+    }
+}
+
+impl Computed {
+    /// What the replicas answered to the batch, if they prove this outcome at this place.
+    ///
+    /// # Errors
+    /// [`Unfounded::Unproven`].
+    pub fn check(&self, place: u64, policy: &Policy) -> Result<Answer, Unfounded> {
+        let (batch, _) = self.batch.verify(policy, &Strict).map_err(|_| Unfounded::Unproven)?;
+        let at = place.checked_sub(batch.first).ok_or(Unfounded::Unproven)?;
+        let root = root_from_path(&self.leaf, at, batch.count, &self.path);
+        let answer = Answer::parse(&self.batch.answer).filter(|_| root == Some(batch.outcomes));
+        answer.ok_or(Unfounded::Unproven)
+    }
+}
+
+impl Tie {
+    /// The best that a batch offers for a member's statement: a seal shows nobody's requests.
+    #[must_use]
+    pub fn in_batch(batch: &Batch, member: u8, statement: &Statement, policy: &Policy) -> Self {
+        let mut signatures = batch.signatures.iter().map(|(_, signature)| *signature);
+        let signature = signatures.find(|it| is_sealed(&batch.seal, (member, *it), policy));
+        if let Some(signature) = signature.filter(|_| batch.seal.epoch == statement.seal.epoch) {
+            return Self::Seal(Box::new(batch.seal), signature);
+        }
+        let sealed = usize::try_from(statement.seal.next.saturating_sub(batch.first));
+        Self::Records(batch.records.iter().skip(sealed.unwrap_or(usize::MAX)).cloned().collect())
+    }
+}
+
+fn is_sealed(seal: &Seal, by: (u8, Signature), policy: &Policy) -> bool {
+    let members = layer_members(policy.text()).unwrap_or_default();
+    !sealers(&members, policy.origin_text(), seal, &[by]).is_empty()
+}
+
+impl Accusation {
+    /// [`TWO_ANSWERS`] or [`FALSE_ANSWER`].
+    #[must_use]
+    pub fn charge(&self) -> &'static str {
+        match self.contradiction {
+            Contradiction::Own(_) => TWO_ANSWERS,
+            Contradiction::Quorum(..) => FALSE_ANSWER,
+        }
+    }
+
+    /// Checks that it proves a lie.
+    ///
+    /// # Errors
+    /// [`Unfounded`].
+    pub fn check(&self, policy: &Policy) -> Result<(), Unfounded> {
+        let Self { member, statement, contradiction } = self;
+        statement.check(*member, policy)?;
+        match contradiction {
+            Contradiction::Own(other) => {
+                other.check(*member, policy)?;
+                if (other.place, other.seal.epoch) != (statement.place, statement.seal.epoch) {
+                    return Err(Unfounded::Apart);
+                }
+                (other.leaf != statement.leaf).then_some(()).ok_or(Unfounded::Same)
+            }
+            Contradiction::Quorum(computed, tie) => {
+                let answer = computed.check(statement.place, policy)?;
+                if computed.leaf == statement.leaf {
+                    return Err(Unfounded::Same);
+                }
+                self.is_tied(tie, &answer.layer.chain, policy)
+                    .then_some(())
+                    .ok_or(Unfounded::Untied)
+            }
+        }
+    }
+
+    fn is_tied(&self, tie: &Tie, executed: &Digest, policy: &Policy) -> bool {
+        let promised = &self.statement.seal;
+        match tie {
+            Tie::Seal(seal, signature) => {
+                (seal.epoch, &seal.chain) == (promised.epoch, executed)
+                    && is_sealed(seal, (self.member, *signature), policy)
+            }
+            Tie::Records(records) => {
+                records.iter().fold(promised.chain, |chain, it| chained(&chain, it)) == *executed
+            }
+        }
+    }
+
+    /// The form in which `quorate verify --evidence` takes it.
+    #[must_use]
+    pub fn json(&self) -> String {
+        let messages = [self.statement.to_wire(), self.contradiction.to_wire()];
+        let messages = messages.map(|message| STANDARD.encode(message));
+        let evidence = serde_json::json!({ "charge": self.charge(), "messages": messages });
+        serde_json::json!({ "id": self.member, "evidence": evidence }).to_string() + "\n"
+    }
+
+    /// The accusation of a member by two messages; `None` where they are none.
+    #[must_use]
+    pub fn of_messages(member: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
+        Some(Self {
+            member: u8::try_from(member).ok()?,
+            statement: Statement::from_wire(first, 4096).ok()?,
+            contradiction: Contradiction::from_wire(second, 2 * BATCH_BYTES_MAX).ok()?,
+        })
+    }
+}
