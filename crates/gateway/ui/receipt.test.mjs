@@ -38,6 +38,34 @@ test("a changed receipt does not hold", async () => {
   }
 });
 
+/**
+ * The text with each of its words changed in turn: in its first character, and left out.
+ * @param {string} text
+ * @returns {string[]}
+ */
+function mutants(text) {
+  return [...text.matchAll(/[\w+/]+/g)].flatMap(({ 0: word, index }) => {
+    const changed = (word[0] === "1" ? "2" : "1") + word.slice(1);
+    return [changed, ""].map((it) => text.slice(0, index) + it + text.slice(index + word.length));
+  });
+}
+
+test("every field of both receipts counts", async () => {
+  const [members] = /place=[^\r]*/.exec(latin(soft));
+  for (const changed of mutants(members)) {
+    const said = await judge({ response: bytes(latin(soft).replace(members, changed)) });
+    assert.doesNotMatch(said, /^(verified|soft)/, changed);
+  }
+  const encoded = final.split(":")[2];
+  const text = atob(encoded);
+  // The head's signatures are those of any proof, and have tests of their own.
+  const end = text.lastIndexOf("\n\n");
+  for (const changed of mutants(text.slice(0, end))) {
+    const whole = latin(response).replace(encoded, btoa(changed + text.slice(end)));
+    assert.doesNotMatch(await judge({ response: bytes(whole) }), /^(verified|soft)/, changed);
+  }
+});
+
 test("a receipt is about one exchange and one chain", async () => {
   const other = bytes(latin(request).replace("/kv/", "/kv/x"));
   assert.equal(await judge({ request: other }), "receipt-other");

@@ -1,5 +1,6 @@
 """python3 -m unittest discover examples/clients/python"""
 
+import base64
 import pathlib
 import re
 import unittest
@@ -24,6 +25,15 @@ def judge(policy=POLICY, request=REQUEST, response=RESPONSE):
         return reason.code
 
 
+def mutants(text: bytes) -> list[bytes]:
+    """The text with each of its words changed in turn: in its first character, and left out."""
+    return [
+        text[: word.start()] + changed + text[word.end() :]
+        for word in re.finditer(rb"[\w+/]+", text)
+        for changed in ((b"2" if word[0][:1] == b"1" else b"1") + word[0][1:], b"")
+    ]
+
+
 class Receipts(unittest.TestCase):
     def test_a_final_receipt_is_a_quorums(self):
         self.assertRegex(judge(), r"^verified: [34] of 4 replicas, entry \d+ \(development keys\)$")
@@ -40,6 +50,19 @@ class Receipts(unittest.TestCase):
                 changed = response[:at] + bytes([response[at] ^ 1]) + response[at + 1 :]
                 said = judge(response=changed)
                 self.assertFalse(said.startswith(("verified", "soft")), (at, said))
+
+    def test_every_field_of_both_receipts_counts(self) -> None:
+        members = SOFT[SOFT.index(b"place=") :]
+        for changed in mutants(members):
+            said = judge(response=RESPONSE.replace(FINAL, b"").replace(members, changed))
+            self.assertFalse(said.startswith(("verified", "soft")), changed)
+        encoded = FINAL.split(b":")[2]
+        # The head's signatures are those of any proof, and have tests of their own.
+        text, gap, signatures = base64.b64decode(encoded).rpartition(b"\n\n")
+        for changed in mutants(text):
+            whole = base64.b64encode(changed + gap + signatures)
+            said = judge(response=RESPONSE.replace(encoded, whole))
+            self.assertFalse(said.startswith(("verified", "soft")), changed)
 
     def test_a_receipt_is_about_one_exchange_and_one_chain(self):
         other = REQUEST.replace(b"/kv/", b"/kv/x", 1)
