@@ -113,6 +113,10 @@ impl<M> Inner<M> {
                 return Err(Refusal::new(409, "deploy-no-program", detail));
             }
         };
+        if !self.config.layer2().is_empty() {
+            let detail = "a chain with a layer 2 keeps the program that it began with";
+            return Err(Refusal::new(409, "deploy-no-program", detail));
+        }
         if !deploy::is_possible(self.config.rules()) {
             let detail = "this chain follows the first rules, which know no deployments";
             return Err(Refusal::new(409, "deploy-no-program", detail));

@@ -247,11 +247,12 @@ fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError>
     })
 }
 
-/// Folders of other replicas on this machine, as `quorate dev` makes them.
+/// Folders of other replicas and of sequencers on this machine, as `quorate dev` makes them.
 fn replicas_beside(folder: &Path) -> Vec<PathBuf> {
     let entries = folder.parent().and_then(|parent| fs::read_dir(parent).ok());
     let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.filter(|path| path != folder && path.join(CONFIG).exists()).collect()
+    let has_keys = |path: &Path| [CONFIG, "sequencer.toml"].iter().any(|it| path.join(it).exists());
+    paths.filter(|path| path != folder && has_keys(path)).collect()
 }
 
 /// Where the replica of a folder listens for operators, if that can be read.
