@@ -469,6 +469,7 @@ fn start_host(
     });
     let host = Host::start(host::Parts {
         instance: ServiceInstance::new(instance.at.clone(), rules),
+        layer2: host::Unbatcher::of(config.policy(), coverage),
         past: Past { reader: reader.clone(), rules: replica_rules },
         reset: instance.reset.clone(),
         saves: saves.transpose()?,

@@ -103,6 +103,9 @@ pub enum Unfounded {
     /// The batch may have other records.
     #[error("the promise is void, and nothing shows that the quorum executed the promised order")]
     Untied,
+    /// An honest member's instance may answer otherwise than those of the replicas.
+    #[error("the quorum did not confirm the answer, but a program need not be deterministic")]
+    Outside,
 }
 
 impl Statement {
@@ -203,6 +206,9 @@ impl Accusation {
                 let answer = computed.check(statement.place, policy)?;
                 if computed.leaf == statement.leaf {
                     return Err(Unfounded::Same);
+                }
+                if answer.unconfirmed.is_some() {
+                    return Err(Unfounded::Outside);
                 }
                 self.is_tied(tie, &answer.layer.chain, policy)
                     .then_some(())

@@ -7,7 +7,7 @@ use quorate_proof::{
 };
 use quorate_types::{Digest, Response, Salt, Signature, UnixMillis};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -75,6 +75,8 @@ pub struct Answers {
     bytes: usize,
     settled: VecDeque<Settled>,
     places: u64,
+    /// Final places at which the instances of the replicas did not agree with the claim.
+    unconfirmed: BTreeSet<u64>,
 }
 
 impl Answers {
@@ -126,6 +128,20 @@ impl Answers {
             let Some(oldest) = self.settled.pop_front() else { break };
             self.places -= oldest.leaves.len() as u64;
         }
+    }
+
+    /// Notes final places that have no agreed answer.
+    pub fn unconfirm(&mut self, places: impl IntoIterator<Item = u64>) {
+        self.unconfirmed.extend(places);
+        while self.unconfirmed.len() as u64 > PLACES_MAX {
+            self.unconfirmed.pop_first();
+        }
+    }
+
+    /// Whether a place is final, and has no agreed answer.
+    #[must_use]
+    pub fn is_unconfirmed(&self, place: u64) -> bool {
+        self.unconfirmed.contains(&place)
     }
 
     fn batch_of(&self, place: u64) -> Option<&Settled> {

@@ -1,18 +1,19 @@
 //! The records that a member has, and the state that they lead to.
 //!
 //! It can take records back, down to a checkpoint that is final: the state there is kept, and
-//! everything behind it is executed again.
+//! everything behind it is executed again. Where the service runs outside, no state is here, and
+//! all records are kept for its instance.
 
 use crate::{
     execute::{At, Executor},
     keys::Keys,
-    record::{Asked, Record, RequestId, chained},
+    record::{Asked, Claimed, Record, RequestId, chained},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::Outcome;
 use quorate_service::State;
-use quorate_types::{Digest, Index, Request, Response, Salt, UnixMillis};
+use quorate_types::{Call, Digest, Index, Request, Response, Salt, UnixMillis};
 use std::collections::VecDeque;
 
 /// Bytes and records after which the checkpoint moves on.
@@ -52,6 +53,8 @@ pub struct Link {
     pub leaf: Digest,
     /// Whether it is a record at all, and one whose time counts.
     pub is_timed: bool,
+    /// Whether instances of a service that runs outside are called for it.
+    is_called: bool,
     /// How many bytes the records before it have, counted from anywhere.
     offset: u64,
 }
@@ -108,6 +111,23 @@ impl Chain {
         &self.keys
     }
 
+    /// What executes its records.
+    #[must_use]
+    pub fn executor(&self) -> &Executor {
+        &self.executor
+    }
+
+    /// What an instance is called for at a place, if anything.
+    #[must_use]
+    pub fn call(&self, place: u64) -> Option<Call> {
+        let link = self.link(place).filter(|link| link.is_called)?;
+        let request = match Record::decode_claimed(&link.bytes)?.0.asked {
+            Asked::Here(request) => request,
+            Asked::Forced(_) => link.forced.clone()?.1,
+        };
+        Some(self.executor.call(At { place, time: link.after.time }, request))
+    }
+
     /// What a request asks.
     #[must_use]
     pub fn fingerprint(&self, request: &Request) -> RequestId {
@@ -160,7 +180,7 @@ impl Chain {
 
     /// Executes the next record. `forced` is the request that it only names.
     pub fn push(&mut self, bytes: Bytes, forced: Option<(Index, Request)>) -> Executed {
-        let record = Record::decode(&bytes).ok();
+        let record = self.executor.decode(&bytes);
         self.push_decoded(bytes, record.as_ref(), forced)
     }
 
@@ -168,10 +188,11 @@ impl Chain {
     pub fn push_decoded(
         &mut self,
         bytes: Bytes,
-        record: Option<&Record>,
+        record: Option<&Claimed>,
         forced: Option<(Index, Request)>,
     ) -> Executed {
         let place = self.tip.next;
+        let (record, claim) = (record.map(|it| &it.0), record.and_then(|it| it.1));
         let timed = record.filter(|record| record.time >= self.tip.time);
         let time = timed.map_or(self.tip.time, |record| record.time);
         let at = At { place, time };
@@ -183,14 +204,15 @@ impl Chain {
         let executed = match request {
             Some(request) => {
                 let tables = (&mut self.state, &mut self.keys);
-                let (outcome, response) = self.executor.execute(at, request, tables);
-                Executed { outcome, id: RequestId::of(request), response: Some(response) }
+                let (outcome, response) = self.executor.execute(at, (request, claim), tables);
+                Executed { outcome, id: RequestId::of(request), response }
             }
             None => {
                 let outcome = Executor::nothing(at, &mut self.keys);
                 Executed { outcome, id: RequestId::default(), response: None }
             }
         };
+        let is_called = request.is_some() && executed.response.is_none();
         let salt = request.map_or(Salt([0; 16]), |request| request.salt);
         let after = Point { next: place + 1, chain: chained(&self.tip.chain, &bytes), time };
         self.tip = after;
@@ -206,6 +228,7 @@ impl Chain {
             end,
             salt,
             leaf,
+            is_called,
             is_timed: timed.is_some(),
         });
         executed
@@ -231,7 +254,7 @@ impl Chain {
                 false => self.pass(link.bytes),
             }
         }
-        let request = |link: Link| match Record::decode(&link.bytes).ok()?.asked {
+        let request = |link: Link| match Record::decode_claimed(&link.bytes)?.0.asked {
             Asked::Here(request) => Some(request),
             // The base layer still has it.
             Asked::Forced(_) => None,
@@ -241,6 +264,9 @@ impl Chain {
 
     /// Moves the checkpoint on, as far as records are final. Whether it moved.
     pub fn settle(&mut self, settled: u64) -> bool {
+        if self.executor.is_outside() {
+            return false;
+        }
         if let Some((at, _)) = &self.later {
             if at.next > settled {
                 return false;

@@ -5,8 +5,9 @@ use crate::{
     port::Derived,
     record::{Asked, Record},
 };
-use quorate_proof::{passing::FIRST_ANSWER, receipt::BatchProof};
-use quorate_types::{Exchange, Index, Request, Wire as _};
+use quorate_proof::{ChainRules, passing::FIRST_ANSWER, receipt::BatchProof};
+use quorate_replica::was_called;
+use quorate_types::{Exchange, Index, Request, Response, Wire as _};
 
 /// The forced requests that an entry executed, which stand in entries before it.
 #[must_use]
@@ -21,6 +22,26 @@ pub fn queued(exchange: &Exchange) -> Option<Request> {
     let is_first = response.field(FIRST_ANSWER).is_none();
     let joined = response.status == 202 && is_first && !request.path.starts_with(PREFIX);
     joined.then(|| Request::clone(request))
+}
+
+/// Whether the instances of a service executed an entry and agreed on no answer.
+#[must_use]
+pub fn is_disputed(exchange: &Exchange) -> bool {
+    let is_question = exchange.request.path.starts_with(&format!("{PREFIX}entry/"));
+    exchange.response.status == 502 && !is_question && was_called(ChainRules::NEWEST, exchange)
+}
+
+/// A disputed exchange with what the replicas told of it later, in the answer to `entry/N`.
+#[must_use]
+pub fn resolved(exchange: &Exchange, told: &str) -> Exchange {
+    let mut lines = told.lines();
+    let count = u64::from(lines.next() == Some("executed"));
+    let mut response = Response::new(200);
+    response.body = Answer { count, ..Answer::default() }.text().into();
+    if let Some(overdue) = lines.next().filter(|line| !line.is_empty()) {
+        response = response.with_field(OVERDUE, overdue.to_owned());
+    }
+    Exchange { request: exchange.request.clone(), response }
 }
 
 fn overdue(exchange: &Exchange) -> Option<(u64, Overdue)> {
@@ -46,9 +67,9 @@ pub fn derive(
     }
     if let Some(batch) = executed(exchange) {
         let records = batch.records.into_iter().map(|bytes| {
-            let asked = Record::decode(&bytes).map(|record| record.asked);
+            let asked = Record::decode_claimed(&bytes).map(|(record, _)| record.asked);
             let named = match asked {
-                Ok(Asked::Forced(of)) if of < entry => forced(of).map(|request| (of, request)),
+                Some(Asked::Forced(of)) if of < entry => forced(of).map(|request| (of, request)),
                 _ => None,
             };
             (bytes, named)

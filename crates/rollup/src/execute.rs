@@ -2,14 +2,14 @@
 
 use crate::{
     keys::{Keys, Seen},
-    record::RequestId,
+    record::{Claimed, Record, RequestId},
 };
 use quorate_proof::{
     ChainRules, Coverage, FieldRules, SignatureCheck as _, Strict, client_signature::expires_s,
     created_s, exchange_digest, passing::FIRST_ANSWER, receipt::Outcome, sha256, signature_base,
 };
 use quorate_service::{Context, Service, State};
-use quorate_types::{Digest, Index, Request, Response, UnixMillis};
+use quorate_types::{Call, Digest, Index, Request, Response, UnixMillis};
 
 /// The largest content of a response.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -19,7 +19,8 @@ const SIGNED_WINDOW_S: u64 = 300;
 
 /// A service with what layer 2 needs to know of it.
 pub struct Executor {
-    service: Box<dyn Service>,
+    /// None where it runs outside.
+    service: Option<Box<dyn Service>>,
     authority: String,
     coverage: Coverage,
 }
@@ -33,13 +34,40 @@ pub struct At {
     pub time: UnixMillis,
 }
 
+impl At {
+    /// The outcome of an exchange here; [`Digest::ZERO`] stands for none.
+    #[must_use]
+    pub fn outcome(self, exchange: Digest) -> Outcome {
+        Outcome { place: self.place, time: self.time, exchange }
+    }
+}
+
 impl Executor {
     /// A service under the public name that all replicas serve.
     #[must_use]
     pub fn new(service: Box<dyn Service>, authority: &str) -> Self {
         let (request, response) = service.coverage();
         let coverage = Coverage { request, response };
-        Self { service, authority: authority.to_owned(), coverage }
+        Self { service: Some(service), authority: authority.to_owned(), coverage }
+    }
+
+    /// A service that runs outside: what is executed is decided here, and an instance is called
+    /// for it afterwards.
+    #[must_use]
+    pub fn outside(coverage: Coverage, authority: &str) -> Self {
+        Self { service: None, authority: authority.to_owned(), coverage }
+    }
+
+    /// Whether the service runs outside.
+    #[must_use]
+    pub fn is_outside(&self) -> bool {
+        self.service.is_none()
+    }
+
+    /// Reads a record. One with a claim is none where the service does not run outside.
+    #[must_use]
+    pub fn decode(&self, bytes: &[u8]) -> Option<Claimed> {
+        Record::decode_claimed(bytes).filter(|(_, claim)| claim.is_none() || self.is_outside())
     }
 
     /// The service's extra fields.
@@ -59,26 +87,49 @@ impl Executor {
     }
 
     /// Executes the next record, or says why not: both fill its place.
+    /// Without a response an instance is to be called, and the outcome is the claimed one.
     pub fn execute(
         &mut self,
         at: At,
-        request: &Request,
+        (request, claim): (&Request, Option<Digest>),
         (state, keys): (&mut State, &mut Keys),
-    ) -> (Outcome, Response) {
+    ) -> (Outcome, Option<Response>) {
         let (id, asked) = (RequestId::of(request), self.fingerprint(request));
         let refused = self.refusal(at, request, keys.lookup(&id), asked);
         let executed = refused.is_none();
-        let response = refused.unwrap_or_else(|| self.serve(at, request, state));
+        let response = refused.or_else(|| self.serve(at, request, state));
         keys.push(if executed { Seen { id, asked } } else { Seen::default() });
-        let (response, exchange) = self.exchange(request, response);
-        (Outcome { place: at.place, time: at.time, exchange }, response)
+        match response.map(|response| self.exchange(request, response)) {
+            Some((response, exchange)) => (at.outcome(exchange), Some(response)),
+            None => (at.outcome(claim.unwrap_or(Digest::ZERO)), None),
+        }
+    }
+
+    /// Whether the service would be asked, were this the next record.
+    #[must_use]
+    pub fn admits(&self, at: At, request: &Request, keys: &Keys) -> bool {
+        let first = keys.lookup(&RequestId::of(request));
+        self.refusal(at, request, first, self.fingerprint(request)).is_none()
+    }
+
+    /// A request as an instance is called for it.
+    #[must_use]
+    pub fn call(&self, at: At, request: Request) -> Call {
+        let seed = self.seed(at, &request);
+        Call { index: Index(at.place), time: at.time, seed, request: request.into() }
+    }
+
+    /// What an instance's answer comes to: the response, and the digest of the exchange.
+    #[must_use]
+    pub fn answered(&self, request: &Request, answer: Response) -> (Response, Digest) {
+        self.exchange(request, cleaned(answer))
     }
 
     /// Fills a place whose record holds no request that could be executed.
     #[must_use]
     pub fn nothing(at: At, keys: &mut Keys) -> Outcome {
         keys.push(Seen::default());
-        Outcome { place: at.place, time: at.time, exchange: Digest::ZERO }
+        at.outcome(Digest::ZERO)
     }
 
     fn refusal(
@@ -129,18 +180,16 @@ impl Executor {
         })
     }
 
-    fn serve(&mut self, at: At, request: &Request, state: &mut State) -> Response {
+    fn seed(&self, at: At, request: &Request) -> Digest {
         let place = at.place.to_be_bytes();
         let authority = self.authority.as_bytes();
-        let seed =
-            sha256(&[b"quorate-layer2-seed/1", &place[..], &request.salt.0, authority].concat());
+        sha256(&[b"quorate-layer2-seed/1", &place[..], &request.salt.0, authority].concat())
+    }
+
+    fn serve(&mut self, at: At, request: &Request, state: &mut State) -> Option<Response> {
+        let seed = self.seed(at, request);
         let mut context = Context::new(at.time, Index(at.place), seed, &self.authority, state);
-        let mut response = self.service.handle(&mut context, request);
-        response.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
-        if matches!(response.status, 204 | 304) {
-            response.body.clear();
-        }
-        response
+        Some(cleaned(self.service.as_mut()?.handle(&mut context, request)))
     }
 
     /// The response as clients get it, and the salted digest of the exchange. What no exchange can
@@ -163,6 +212,15 @@ impl Executor {
         let digest = exchange_digest(&request.salt, &text);
         (response, digest)
     }
+}
+
+/// A service's answer without what no service may say.
+fn cleaned(mut response: Response) -> Response {
+    response.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
+    if matches!(response.status, 204 | 304) {
+        response.body.clear();
+    }
+    response
 }
 
 /// Whether a client's signature is over this request, where it made one.

@@ -5,7 +5,10 @@
 //! longer than any that a client can make.
 
 mod forced;
+mod hosted;
 mod stored;
+
+pub use hosted::{Begun, Hosted};
 
 use crate::{
     accusation::Accusation,
@@ -16,7 +19,7 @@ use crate::{
         Answer, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Batch, Evidence, OVERDUE, Overdue, PREFIX,
         Signed, sealers,
     },
-    record::{Asked, Record, RequestId, chained},
+    record::{Asked, Claimed, Record, RequestId, chained},
 };
 use quorate_proof::{
     Frontier, Policy,
@@ -44,6 +47,8 @@ struct Turn<'a> {
     state: &'a mut State,
     now: UnixMillis,
     entry: quorate_types::Index,
+    /// What is left to an instance of a service that runs outside.
+    left: &'a mut hosted::Left,
 }
 
 impl Layered {
@@ -98,7 +103,7 @@ impl Layered {
     }
 
     /// The first match decides.
-    fn admit(&self, turn: &Turn<'_>, body: &[u8]) -> Result<(Batch, Vec<Option<Record>>), Skip> {
+    fn admit(&self, turn: &Turn<'_>, body: &[u8]) -> Result<(Batch, Vec<Option<Claimed>>), Skip> {
         let batch = Batch::from_wire(body, BATCH_BYTES_MAX).map_err(|_| Skip::Malformed)?;
         let count = batch.records.len();
         if count == 0 || count > BATCH_RECORDS_MAX {
@@ -115,18 +120,21 @@ impl Layered {
         }
         turn.layer.admits(&batch.seal, &by)?;
         turn.layer.follows(batch.first, &batch.before)?;
-        let records: Vec<_> = batch.records.iter().map(|it| Record::decode(it).ok()).collect();
-        if records.iter().flatten().any(|record| record.end < turn.layer.clock) {
+        let records: Vec<_> = batch.records.iter().map(|it| self.executor.decode(it)).collect();
+        if records.iter().flatten().any(|(record, _)| record.end < turn.layer.clock) {
             return Err(Skip::Late);
         }
         Ok((batch, records))
     }
 
-    fn run(&mut self, turn: &mut Turn<'_>, batch: &Batch, records: Vec<Option<Record>>) -> Answer {
+    fn run(&mut self, turn: &mut Turn<'_>, batch: &Batch, records: Vec<Option<Claimed>>) -> Answer {
         let mut outcomes = Frontier::new();
         for (place, record) in (batch.first..).zip(&records) {
             let outcome = self.record(turn, place, record.as_ref());
             outcomes.push(outcome.leaf());
+            if self.executor.is_outside() {
+                turn.left.outcomes.push(outcome);
+            }
         }
         turn.layer.executed(batch.seal.next, batch.seal.chain);
         let count = records.len() as u64;
@@ -134,29 +142,33 @@ impl Layered {
     }
 
     /// Executes one record. What cannot be executed fills its place, too.
-    fn record(&mut self, turn: &mut Turn<'_>, place: u64, record: Option<&Record>) -> Outcome {
+    fn record(&mut self, turn: &mut Turn<'_>, place: u64, record: Option<&Claimed>) -> Outcome {
         let latest = turn.now.0.saturating_add(AHEAD_MS_MAX);
-        let timed = record.filter(|it| it.time >= turn.layer.time && it.time.0 <= latest);
-        let Some(Record { asked, time, .. }) = timed else {
+        let timed = record.filter(|(it, _)| it.time >= turn.layer.time && it.time.0 <= latest);
+        let Some((Record { asked, time, .. }, claim)) = timed else {
             let at = At { place, time: turn.layer.time };
             return Executor::nothing(at, &mut turn.keys);
         };
         turn.layer.time = *time;
         let at = At { place, time: *time };
+        let forced;
+        let request = match asked {
+            Asked::Here(request) => request,
+            Asked::Forced(entry) => {
+                forced = turn.take_forced(*entry);
+                let Some(request) = &forced else { return Executor::nothing(at, &mut turn.keys) };
+                request
+            }
+        };
         let tables = (&mut *turn.state, &mut turn.keys);
-        match asked {
-            Asked::Here(request) => self.executor.execute(at, request, tables).0,
-            Asked::Forced(entry) => match turn.take_forced(*entry) {
-                Some(request) => self.forced_record(turn, at, &request),
-                None => Executor::nothing(at, &mut turn.keys),
-            },
+        let (outcome, response) = self.executor.execute(at, (request, *claim), tables);
+        let is_forced = matches!(asked, Asked::Forced(_));
+        if response.is_none() {
+            turn.left.calls.push_back((self.executor.call(at, request.clone()), is_forced));
         }
-    }
-
-    fn forced_record(&mut self, turn: &mut Turn<'_>, at: At, request: &Request) -> Outcome {
-        let tables = (&mut *turn.state, &mut turn.keys);
-        let (outcome, response) = self.executor.execute(at, request, tables);
-        turn.keep_answer(RequestId::of(request), response);
+        if is_forced {
+            turn.keep_answer(RequestId::of(request), response.unwrap_or_else(forced::waits));
+        }
         outcome
     }
 
@@ -169,12 +181,20 @@ impl Layered {
             if waiting.due > clock {
                 break;
             }
+            if turn.left.follows_silence {
+                turn.give_up(waiting.entry);
+                break;
+            }
             let record = Record { asked: Asked::Forced(waiting.entry), time, end: clock };
             let place = turn.layer.next;
-            self.record(turn, place, Some(&record));
+            self.record(turn, place, Some(&(record.clone(), None)));
             turn.layer.chain = chained(&turn.layer.chain, &record.encoded());
             turn.layer.next = place.saturating_add(1);
             overdue.entries.push(waiting.entry);
+            if self.executor.is_outside() {
+                // One at a time, so that it is known which one the instances do not survive.
+                break;
+            }
         }
         overdue
     }
@@ -211,10 +231,13 @@ impl Layered {
             Err(_) => Answer { skipped: Some(Skip::Malformed), ..Answer::default() },
         }
     }
-}
 
-impl Service for Layered {
-    fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
+    fn turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: &Request,
+        left: &mut hosted::Left,
+    ) -> Response {
         let (now, entry) = (cx.now(), cx.index());
         let state = cx.state();
         let mut layer = stored::layer(state);
@@ -225,12 +248,18 @@ impl Service for Layered {
         let keys = known.map_or_else(|| stored::keys(state, layer.next), |(_, keys)| keys);
         let before = layer.next;
         layer.advance(now);
-        let mut turn = Turn { layer, keys, state, now, entry };
+        let mut turn = Turn { layer, keys, state, now, entry, left };
         let response = self.answer(&mut turn, request);
         let Turn { layer, keys, state, .. } = turn;
         stored::save(state, &layer, (before, &keys));
         self.keys = Some((layer.chain, keys));
         response
+    }
+}
+
+impl Service for Layered {
+    fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
+        self.turn(cx, request, &mut hosted::Left::default())
     }
 
     fn coverage(&self) -> (Vec<String>, Vec<String>) {

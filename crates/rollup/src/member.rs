@@ -11,9 +11,11 @@
 //! | `post` | what is sent to the base layer, and what its answers change |
 //! | `settle` | what is final, and what never will be |
 //! | `vouch` | what it makes sure of before it signs |
+//! | `instance` | its instance of a service that runs outside |
 //! | `kept` | what lies on the disk, and how a member goes on from it |
 
 mod follow;
+mod instance;
 mod kept;
 mod order;
 mod post;
@@ -30,6 +32,7 @@ use crate::{
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
 };
+use instance::Source;
 use order::Group;
 use post::Post;
 use quorate_crypto::SecretKey;
@@ -116,6 +119,7 @@ pub struct Member {
     now: u64,
     chain: Chain,
     answers: Answers,
+    instance: instance::Instance,
     /// How the base layer stood when it answered last, and when that was.
     layer: Layer,
     learned: u64,
@@ -171,6 +175,8 @@ pub enum Fate {
     Pending(u64),
     /// It is final.
     Final(Box<FinalReceipt>),
+    /// It was executed, and the replicas' instances did not give the sequencer's answer.
+    Unconfirmed,
 }
 
 /// How a member stands, for operators.
@@ -199,7 +205,7 @@ impl Member {
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
         self.now = now.max(self.now);
         match input {
-            Input::Ask { ticket, request } => self.ask(ticket, request, out),
+            Input::Ask { ticket, request } => self.take(Source::Client(ticket), request, out),
             Input::Persisted(number) => {
                 self.persisted = self.persisted.max(number);
             }
@@ -215,9 +221,13 @@ impl Member {
             Input::Fetched(entry, request) => self.fetched(entry, request, out),
             Input::Looked(size) => self.looked(size, out),
             Input::BaseRead(derived, answer) => self.adopt(derived, &answer, out),
+            Input::Restarted => self.restarted(),
+            Input::Called(answer) => self.called(answer, out),
             Input::Time => {}
         }
         self.look_around(out);
+        self.take_offers(out);
+        self.drive_instance(out);
         self.seal_stored(out);
         self.cut(out);
         self.answer_ready(out);
@@ -230,6 +240,7 @@ impl Member {
     pub fn fate(&self, id: &RequestId) -> Fate {
         let Some((place, _)) = self.chain.keys().lookup(id) else { return Fate::Unknown };
         match self.answers.final_receipt(place) {
+            _ if self.answers.is_unconfirmed(place) => Fate::Unconfirmed,
             Some(receipt) => Fate::Final(Box::new(receipt)),
             None if place < self.settled => Fate::Unknown,
             None => Fate::Pending(place),
@@ -288,6 +299,7 @@ impl Member {
             PeerMessage::Differ => self.differs(out),
             PeerMessage::Copy(copied) => self.copy(copied, out),
             PeerMessage::Ack { seal, signature } => self.acked(&seal, signature),
+            PeerMessage::Doubt(seal) => self.doubted(&seal, out),
             PeerMessage::Settled(proof) => self.told_settled(*proof, out),
             PeerMessage::Pair { epoch, next, chain } => self.agree(epoch, next, chain, out),
             PeerMessage::Agree { epoch, signature } => self.peer.agreed = Some((epoch, signature)),
@@ -387,6 +399,13 @@ impl Member {
             }
         }
     }
+}
+
+/// What a client is told of [`Fate::Unconfirmed`].
+#[must_use]
+pub fn unconfirmed() -> Refusal {
+    let detail = "the request was executed, and the service's instances gave different answers";
+    Refusal::new(502, "copies-disagree", detail)
 }
 
 /// The refusal of a member that does not lead.

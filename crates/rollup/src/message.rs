@@ -201,13 +201,16 @@ pub struct Answer {
     pub overdue: Overdue,
     /// How the layer stands now; without what is not in the text.
     pub layer: Layer,
+    /// Where the service runs outside: the places of the batch at which the instances did not give
+    /// the claimed answer. They were executed, and their outcome has no exchange.
+    pub unconfirmed: Option<Vec<u64>>,
 }
 
 impl Default for Answer {
     fn default() -> Self {
         let overdue = Overdue { time: UnixMillis(0), clock: 0, entries: Vec::new() };
         let (outcomes, layer) = (Digest::ZERO, Layer::default());
-        Self { skipped: None, first: 0, count: 0, outcomes, overdue, layer }
+        Self { skipped: None, first: 0, count: 0, outcomes, overdue, layer, unconfirmed: None }
     }
 }
 
@@ -215,7 +218,11 @@ impl Answer {
     /// The text, which begins as [`quorate_proof::receipt::BatchAnswer`] reads it.
     #[must_use]
     pub fn text(&self) -> String {
-        let Self { skipped, first, count, outcomes, overdue, layer } = self;
+        let Self { skipped, first, count, outcomes, overdue, layer, unconfirmed } = self;
+        let unconfirmed = unconfirmed.as_ref().map_or(String::new(), |places| {
+            let places: String = places.iter().map(|place| format!(" {place}")).collect();
+            format!("unconfirmed{places}\n")
+        });
         let digest = |digest: &Digest| STANDARD.encode(digest.0);
         let result = match skipped {
             None => "executed".to_owned(),
@@ -231,7 +238,7 @@ impl Answer {
         format!(
             "quorate-batch/1\nresult {result}\nfirst {first}\ncount {count}\noutcomes {}\n\
              epoch {}\nleader {leader}\npair {pair}\nclock {}\nlease {}\nnotice {}\nnext {}\n\
-             chain {}\nseen {}\nwaiting{waiting}\noverdue {} {}{entries}\n",
+             chain {}\nseen {}\nwaiting{waiting}\noverdue {} {}{entries}\n{unconfirmed}",
             digest(outcomes),
             layer.epoch,
             layer.clock,
@@ -284,7 +291,9 @@ impl Answer {
             clock: parts.next()?.parse().ok()?,
             entries: parts.map(|it| it.parse().map(Index)).collect::<Result<_, _>>().ok()?,
         };
-        Some(Self { skipped, first, count, outcomes, overdue, layer })
+        let places = |line: &str| line.split_whitespace().map(str::parse).collect::<Result<_, _>>();
+        let unconfirmed = next("unconfirmed").map(places).transpose().ok()?;
+        Some(Self { skipped, first, count, outcomes, overdue, layer, unconfirmed })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchProof, Seal, SoftReceipt};
-use quorate_types::{Digest, Index, Refusal, Request, Response, Signature};
+use quorate_types::{Call, Digest, Index, Refusal, Request, Response, Signature};
 
 /// Who waits for an answer.
 pub type Ticket = u64;
@@ -45,6 +45,10 @@ pub enum Input {
     Looked(Option<u64>),
     /// What the base layer executed, which [`Effect::ReadBase`] asked for.
     BaseRead(Vec<Derived>, Box<Answer>),
+    /// The instance is at its beginning, as [`Effect::Restart`] asked.
+    Restarted,
+    /// What the instance answered to [`Effect::Call`], if anything.
+    Called(Option<Response>),
     /// Time passes.
     Time,
 }
@@ -98,6 +102,10 @@ pub enum Effect {
     ReadBase(Index),
     /// The other member signed what excludes each other: keep it, and show it to the base layer.
     Convict(Box<Evidence>),
+    /// Put the instance of a service that runs outside back to its beginning, however long it takes.
+    Restart,
+    /// Have that instance execute a request.
+    Call(Call),
     /// Something that an operator should know.
     Note(String),
     /// Requests up to this place are final.
@@ -184,4 +192,6 @@ pub enum PeerMessage {
     },
     /// Requests that the sender ordered in vain: they are still to be executed.
     Offer(Vec<Request>),
+    /// The standby has the records of this seal, and its instance did not confirm their claims.
+    Doubt(Seal),
 }

@@ -39,6 +39,25 @@ impl Record {
         self.to_wire().into()
     }
 
+    /// Its bytes with a *claim* behind them, where the service runs outside: the digest of the
+    /// exchange that the sequencer's instance gave.
+    #[must_use]
+    pub fn encoded_with(&self, claim: Option<Digest>) -> Bytes {
+        let mut bytes = self.to_wire();
+        bytes.extend(claim.iter().flat_map(|claim| claim.0));
+        bytes.into()
+    }
+
+    /// Reads a record, with its claim if it has one.
+    #[must_use]
+    pub fn decode_claimed(bytes: &[u8]) -> Option<Claimed> {
+        if let Ok(record) = Self::decode(bytes) {
+            return Some((record, None));
+        }
+        let (record, claim) = bytes.split_last_chunk()?;
+        Some((Self::decode(record).ok()?, Some(Digest(*claim))))
+    }
+
     /// Reads a record.
     ///
     /// # Errors
@@ -47,6 +66,9 @@ impl Record {
         Self::from_wire(bytes, RECORD_BYTES_MAX)
     }
 }
+
+/// A record, and the claim that stood behind it.
+pub type Claimed = (Record, Option<Digest>);
 
 /// The digest over all records through one, from that before it.
 #[must_use]

@@ -13,6 +13,7 @@ pub mod link;
 
 use crate::{
     accusation::Computed,
+    execute::Executor,
     member::{Fate, Member, MemberStatus, Settings},
     message::Evidence,
     port::{Effect, Input, SoftAnswer},
@@ -21,9 +22,7 @@ use crate::{
 use base::Base;
 use disk::{Disk, DiskFailure, Write};
 use link::Link;
-use quorate_proof::receipt::FinalReceipt;
-use quorate_service::Service;
-use quorate_types::{Refusal, Request, Wire as _};
+use quorate_types::{Call, Refusal, Request, Response, Wire as _};
 use std::{
     collections::HashMap,
     path::PathBuf,
@@ -47,7 +46,9 @@ pub struct Parts {
     /// Who it is.
     pub settings: Settings,
     /// The service.
-    pub service: Box<dyn Service>,
+    pub executor: Executor,
+    /// Where jobs for its instance go, if it runs outside. There is one at a time.
+    pub instance: Option<mpsc::Sender<InstanceJob>>,
     /// Where its records lie.
     pub data: PathBuf,
     /// The replicas' gateways.
@@ -58,6 +59,22 @@ pub struct Parts {
     pub peer: String,
 }
 
+/// What a member asks of its instance of a service that runs outside.
+#[derive(Debug)]
+pub enum InstanceJob {
+    /// Go back to the beginning, and tell when that is done.
+    Restart(oneshot::Sender<()>),
+    /// Execute a request.
+    Call {
+        /// The request.
+        call: Call,
+        /// Whether it has no place yet. Else it must get through, and has more time.
+        is_first: bool,
+        /// Dropped where there is no answer.
+        reply: oneshot::Sender<Response>,
+    },
+}
+
 /// A question, or something that happened.
 #[expect(clippy::large_enum_variant, reason = "each is handled at once")]
 #[derive(Debug)]
@@ -65,7 +82,7 @@ pub(crate) enum Event {
     Input(Input),
     Ask(Box<Request>, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>),
     Fate(RequestId, oneshot::Sender<Fate>),
-    WaitFinal(RequestId, oneshot::Sender<FinalReceipt>),
+    WaitFinal(RequestId, oneshot::Sender<Fate>),
     Computed(u64, oneshot::Sender<Option<Computed>>),
     Status(oneshot::Sender<MemberStatus>),
     /// The disk refuses: nothing may be said any more.
@@ -93,8 +110,8 @@ impl Handle {
         self.question(|reply| Event::Fate(id, reply)).await.unwrap_or(Fate::Unknown)
     }
 
-    /// The final receipt of a request that was answered softly, as soon as it is there.
-    pub async fn wait_final(&self, id: RequestId) -> Option<FinalReceipt> {
+    /// What became of a request that was answered softly, as soon as the quorum executed it.
+    pub async fn wait_final(&self, id: RequestId) -> Option<Fate> {
         self.question(|reply| Event::WaitFinal(id, reply)).await
     }
 
@@ -122,12 +139,13 @@ pub struct Running {
     events: mpsc::Receiver<Event>,
     disk: Disk,
     link: Link,
+    instance: Option<mpsc::Sender<InstanceJob>>,
     base: Base,
     inbox: mpsc::Sender<Event>,
     data: PathBuf,
     tickets: HashMap<u64, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>>,
     next_ticket: u64,
-    waiting: Vec<(RequestId, oneshot::Sender<FinalReceipt>)>,
+    waiting: Vec<(RequestId, oneshot::Sender<Fate>)>,
 }
 
 /// Starts a member: its handle, and its loop, which is to be run.
@@ -135,18 +153,19 @@ pub struct Running {
 /// # Errors
 /// [`DiskFailure`] where its folder cannot be used.
 pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
-    let Parts { settings, service, data, base, listener, peer } = parts;
+    let Parts { settings, executor, instance, data, base, listener, peer } = parts;
     let (inbox, events) = mpsc::channel(WAITING_MAX);
     let owner = disk::owner(&settings);
     let opened = Disk::open(&data, owner, settings.synced, inbox.clone())?;
     let link = Link::start(&settings, listener, peer, inbox.clone());
-    let member = Member::new(settings, service, opened.checkpoint, opened.kept);
+    let member = Member::new(settings, executor, opened.checkpoint, opened.kept);
     let running = Running {
         member,
         began: Instant::now(),
         events,
         disk: opened.disk,
         link,
+        instance,
         base,
         inbox: inbox.clone(),
         data,
@@ -200,7 +219,7 @@ impl Running {
             }
             Event::WaitFinal(id, reply) => {
                 match self.member.fate(&id) {
-                    Fate::Final(receipt) => _ = reply.send(*receipt),
+                    fate @ (Fate::Final(_) | Fate::Unconfirmed) => _ = reply.send(fate),
                     _ => self.waiting.push((id, reply)),
                 }
                 return Ok(());
@@ -261,10 +280,34 @@ impl Running {
                     let _ = inbox.send(Event::Input(Input::BaseRead(derived, answer))).await;
                 });
             }
+            Effect::Restart => {
+                self.instruct(InstanceJob::Restart, |done| done.map(|()| Input::Restarted))
+            }
+            Effect::Call(call) => {
+                let is_first = call.index.0 == self.member.status().soft;
+                let job = |reply| InstanceJob::Call { call, is_first, reply };
+                self.instruct(job, |answer| Some(Input::Called(answer)));
+            }
             Effect::Convict(evidence) => self.convict(&evidence),
             Effect::Note(note) => info!(note, "layer 2"),
             Effect::Final(_) => self.tell_final(),
         }
+    }
+
+    /// Gives the instance a job, and the member what came of it.
+    fn instruct<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(oneshot::Sender<T>) -> InstanceJob,
+        input: fn(Option<T>) -> Option<Input>,
+    ) {
+        let ((reply, done), inbox) = (oneshot::channel(), self.inbox.clone());
+        let Some(instance) = &self.instance else { return };
+        let _ = instance.try_send(job(reply));
+        tokio::spawn(async move {
+            if let Some(input) = input(done.await.ok()) {
+                let _ = inbox.send(Event::Input(input)).await;
+            }
+        });
     }
 
     /// Keeps the evidence for people, and has the base layer judge it.
@@ -279,7 +322,7 @@ impl Running {
     fn tell_final(&mut self) {
         for (id, reply) in std::mem::take(&mut self.waiting) {
             match self.member.fate(&id) {
-                Fate::Final(receipt) => _ = reply.send(*receipt),
+                fate @ (Fate::Final(_) | Fate::Unconfirmed) => _ = reply.send(fate),
                 _ if reply.is_closed() => {}
                 _ => self.waiting.push((id, reply)),
             }

@@ -21,11 +21,12 @@ use front::Front;
 use quorate_client::Authorities;
 use quorate_crypto::{Role, SecretKey};
 use quorate_gateway::{GatewayConfig, Limits, Sequenced};
-use quorate_node::config::service_named;
+use quorate_node::{Config, config::service_named, host::serve_sequencer};
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_rollup::{
+    execute::Executor,
     member::Settings,
-    run::{Parts, base::Base, start},
+    run::{InstanceJob, Parts, base::Base, start},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -34,7 +35,10 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::{net::TcpListener, sync::oneshot};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, oneshot},
+};
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -64,6 +68,10 @@ pub(crate) struct SequencerFile {
     pub(crate) data: PathBuf,
     /// The service, the same as the replicas'.
     pub(crate) service: String,
+    /// With `service = "program"`: the `quorate.toml` of a replica on this machine. The member runs
+    /// an instance of that replica's program, with the secret that all instances have in common.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) program_of: Option<PathBuf>,
     /// Where clients ask.
     pub(crate) gateway: SocketAddr,
     /// Where the other member connects.
@@ -85,7 +93,10 @@ impl SequencerFile {
             Failure::usage("sequencer-config", message)
         })?;
         let folder = path.parent().unwrap_or(Path::new("."));
-        for path in [&mut file.policy, &mut file.key, &mut file.data] {
+        for path in [&mut file.policy, &mut file.key, &mut file.data]
+            .into_iter()
+            .chain(&mut file.program_of)
+        {
             *path = folder.join(&*path);
         }
         Ok(file)
@@ -113,12 +124,9 @@ impl Sequencer {
         settings: Settings,
         program: &Program,
     ) -> Result<(), Failure> {
-        let service = || {
-            service_named(&file.service, program.services())
-                .map_err(|error| Failure::config(&self.config, &error))
-        };
-        let (request, response) = service()?.coverage();
         let policy = Arc::clone(&settings.policy);
+        let (executor, instance) = self.executor(file, &policy, program)?;
+        let coverage = executor.coverage().clone();
         let endpoints = file.replicas.iter().map(|url| Ok(parse_url(url)?.endpoint));
         let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
         let base = Base::new(Arc::clone(&policy), endpoints, Authorities::of_system());
@@ -127,7 +135,8 @@ impl Sequencer {
         let name = settings.members[usize::from(settings.me)].name.clone();
         let parts = Parts {
             settings,
-            service: service()?,
+            executor,
+            instance,
             data: file.data.clone(),
             base,
             listener,
@@ -135,7 +144,7 @@ impl Sequencer {
         };
         let (handle, running) =
             start(parts).map_err(|error| Failure::failed(error.code, error.message))?;
-        let config = gateway_config(file, &policy, Coverage { request, response });
+        let config = gateway_config(file, &policy, coverage);
         let gateway = Sequenced::new(&config, Front::new(handle, Arc::clone(&policy), name))
             .map_err(|error| Failure::usage("sequencer-config", error))?;
         let stop = self.stop()?;
@@ -143,6 +152,37 @@ impl Sequencer {
             () = gateway.serve(clients, stop) => Ok(()),
             failure = running.run() => Err(Failure::failed(failure.code, failure.message)),
         }
+    }
+
+    /// What executes requests, and the way to the instance where that is a program.
+    fn executor(
+        &self,
+        file: &SequencerFile,
+        policy: &Policy,
+        program: &Program,
+    ) -> Result<(Executor, Option<mpsc::Sender<InstanceJob>>), Failure> {
+        let authority = &policy.origin().name;
+        let Some(path) = &file.program_of else {
+            let service = service_named(&file.service, program.services())
+                .map_err(|error| Failure::config(&self.config, &error))?;
+            return Ok((Executor::new(service, authority), None));
+        };
+        let whole = |path: &Path| path.canonicalize().map_err(|error| Failure::file(path, &error));
+        let config = Config::load(&whole(path)?).map_err(|error| Failure::config(path, &error))?;
+        let home = whole(&self.config)?.with_file_name("program");
+        let found = config.program_in(home).zip(config.instance_rules());
+        let (mut plan, rules) =
+            found.filter(|_| config.policy().text() == policy.text()).ok_or_else(|| {
+                let message = format!("{} names no program of this chain", path.display());
+                Failure::usage("sequencer-config", message)
+            })?;
+        let number = config.committee().n() + usize::from(file.member);
+        plan.number = u16::try_from(number).unwrap_or(u16::MAX);
+        plan.closed.extend([whole(&file.key)?, whole(&file.data)?]);
+        let executor = Executor::outside(rules.coverage.clone(), authority);
+        let (instance, jobs) = mpsc::channel(1);
+        tokio::spawn(serve_sequencer(plan, rules, jobs));
+        Ok((executor, Some(instance)))
     }
 
     /// Completes when the process is to end.

@@ -1,10 +1,15 @@
 //! `quorate dev --layer2`: real processes, killed where it hurts.
 
+mod faults;
+mod mounts;
+mod program;
+
 use crate::{
     binary::Person,
     cluster::Cluster,
-    running::{Dev, gateway, pid, wait_for},
+    running::{Dev, SOON, gateway, wait_for},
 };
+use quorate_client::{Call, Url, plain};
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{
     Policy, Strict, parse_request, parse_response,
@@ -13,32 +18,48 @@ use quorate_proof::{
 };
 use quorate_rollup::message::Evidence;
 use quorate_types::Digest;
-use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
     fs,
     net::TcpListener,
     path::Path,
     sync::atomic::{AtomicU16, Ordering},
-    time::{Duration, Instant},
 };
 
 /// The first port of four replicas and two sequencers that nobody uses.
 fn free_ports() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let process = u16::try_from(std::process::id() % 80).unwrap();
+    let process = u16::try_from(std::process::id() % 4).unwrap();
     // Tests that run side by side look at different ones.
-    let first = 31_000 + process * 20 + NEXT.fetch_add(1, Ordering::Relaxed) % 2 * 10;
+    let first = 31_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 10 * 10;
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let bases = (first..33_000).step_by(20);
+    let bases = (process..process + 4).map(|block| first + block % 4 * 400);
     let mut free = bases.filter(|base| {
-        (0..3).flat_map(|step| (0..6).map(move |i| base + 100 * step + i)).all(is_free)
+        (0..4).flat_map(|step| (0..6).map(move |i| base + 100 * step + i)).all(is_free)
     });
     free.next().unwrap().to_string()
 }
 
 fn sequencer(ready: &Value, i: usize) -> String {
     ready["sequencers"][i]["gateway"].as_str().unwrap().to_owned()
+}
+
+/// Waits until a member leads with a standby; tells which.
+fn paired_leader(ready: &Value) -> usize {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let leads = |i: &usize| {
+        let endpoint = Url::parse(&sequencer(ready, *i)).unwrap().endpoint;
+        let page =
+            runtime.block_on(plain(&endpoint, Call::get("/.well-known/quorate/status", "?"), SOON));
+        let status = page.ok().and_then(|it| serde_json::from_slice::<Value>(&it.body).ok());
+        status.is_some_and(|it| it["role"] == "leading" && it["paired"] == true)
+    };
+    let mut leader = None;
+    wait_for("a pair", || {
+        leader = (0..2).find(leads);
+        leader.is_some()
+    });
+    leader.unwrap()
 }
 
 /// Sends a `PUT` to the sequencers, and saves the exchange.
@@ -57,8 +78,11 @@ fn put(person: &Person, ready: &Value, (first, other): (usize, usize), folder: &
 #[track_caller]
 fn settle(person: &Person, ready: &Value, folder: &str, id: &str) {
     let from = format!("{},{}", sequencer(ready, 0), sequencer(ready, 1));
-    let run = person.run(&["receipt", "--from", &from, "--save", folder, id]).exits(0);
-    assert!(run.stdout.starts_with("verified: "), "{run:?}");
+    wait_for("a final receipt", || {
+        let run = person.run(&["receipt", "--from", &from, "--save", folder, id]);
+        assert_ne!(run.exit, 3, "a promise was broken: {run:?}");
+        run.stdout.starts_with("verified: ")
+    });
     assert!(verify(person, ready, folder).starts_with("verified: "));
 }
 
@@ -76,10 +100,11 @@ fn an_answer_is_soft_at_once_and_final_a_moment_later() {
     let mut dev = Dev::start(&person, &["--layer2", "--port", &free_ports()]);
     let ready = dev.event("ready");
     let id = put(&person, &ready, (0, 1), "a");
-    assert!(verify(&person, &ready, "a").starts_with("soft: sequencer s0, final by "));
+    assert!(verify(&person, &ready, "a").starts_with("soft: sequencer s"));
     settle(&person, &ready, "a", &id);
     let url = format!("{}/kv/a", sequencer(&ready, 0));
-    let run = person.run(&["curl", "--wait", "final", &url]).exits(0);
+    let run =
+        person.run(&["curl", "--wait", "final", "--also", &sequencer(&ready, 1), &url]).exits(0);
     assert!(run.stderr.starts_with("verified: "), "{run:?}");
     assert_eq!(run.stdout, "a");
 
@@ -141,36 +166,16 @@ fn a_client_convicts_a_sequencer_that_lied(person: &Person, ready: &Value) {
 }
 
 #[test]
-fn a_killed_sequencer_is_replaced_within_seconds_and_a_killed_cluster_keeps_every_promise() {
-    let person = Person::new();
-    let port = free_ports();
-    let arguments = ["--layer2", "--dir", "cluster", "--port", &port];
-    let dev = Dev::start(&person, &arguments);
+fn layer_2_settles_on_cometbft() {
+    let Some(program) = crate::cometbft::program() else { return };
+    let (person, port) = (Person::new(), free_ports());
+    let mut dev = Dev::start(
+        &person,
+        &["--layer2", "--engine", "cometbft", "--cometbft", &program, "--port", &port],
+    );
     let ready = dev.event("ready");
-    let mut promised: Vec<_> = (0..5)
-        .map(|i| format!("before-{i}"))
-        .map(|folder| (put(&person, &ready, (0, 1), &folder), folder))
-        .collect();
-    let leader = pid(ready["sequencers"][0]["pid"].as_u64().unwrap());
-    kill_process(leader, Signal::KILL).unwrap();
-    let killed = Instant::now();
-    promised.push((put(&person, &ready, (0, 1), "after"), "after".to_owned()));
-    // Two seconds, and what a machine that also compiles adds.
-    assert!(killed.elapsed() < Duration::from_secs(10), "{:?}", killed.elapsed());
-    assert_eq!(dev.event("died")["sequencer"], "s0");
-    assert_eq!(dev.event("restarted")["sequencer"], "s0");
-
-    // Everything dies at once, with answers that are not final yet.
-    for i in 0..5 {
-        let folder = format!("last-{i}");
-        promised.push((put(&person, &ready, (1, 0), &folder), folder));
-    }
-    drop(dev);
-    let mut dev = Dev::start(&person, &arguments);
-    let ready = dev.event("ready");
-    for (id, folder) in &promised {
-        settle(&person, &ready, folder, id);
-    }
+    let id = put(&person, &ready, (0, 1), "a");
+    settle(&person, &ready, "a", &id);
     assert_eq!(dev.stop(), Some(0));
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};
 
 /// A shop that keeps its orders in a database beside its code, and says in a file who it is.
-const SHOP: &str = r#"
+pub(crate) const SHOP: &str = r#"
 import http.server, os, signal, socket, sqlite3, sys, time, urllib.parse
 
 open("pid", "w").write(str(os.getpid()))
@@ -61,7 +61,7 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Shop).serve_forever()
 "#;
 
 /// The command line that starts it. Tests run without PATH.
-fn run_line() -> String {
+pub(crate) fn run_line() -> String {
     let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
     let python = String::from_utf8(python.unwrap().stdout).unwrap();
     format!("exec {} shop.py {{port}}", python.trim())

@@ -1,6 +1,6 @@
 //! The members of layer 2, as the configuration names them.
 
-use super::{ConfigError, ConfigFile, is_outside, value};
+use super::{ConfigError, ConfigFile, PROGRAM, is_outside, value};
 use crate::member::parse_key;
 use quorate_proof::{
     ChainRules,
@@ -24,8 +24,13 @@ pub(super) fn members(file: &ConfigFile) -> Result<Vec<LayerMember>, ConfigError
     if ChainRules::of_number(file.rules) != Some(ChainRules::V2) {
         return Err(value("rules", file.rules.to_string(), "2, where the chain has a layer 2"));
     }
-    if is_outside(&file.service) {
-        let reason = "a service of the binary, such as kv: layer 2 runs no outside programs yet";
+    if let Some(entries) = file.instance.checkpoint_entries {
+        let reason = "none, where the chain has a layer 2: its instances are restored from the log";
+        return Err(value("copy.checkpoint_entries", entries.to_string(), reason));
+    }
+    if is_outside(&file.service) && file.service != PROGRAM {
+        let reason = "a service of the binary, or `program` (--run): sequencers must be able to \
+                      start their instances anew";
         return Err(value("service", file.service.clone(), reason));
     }
     // The policy must say the very same.

@@ -31,7 +31,7 @@ use tokio::time::Instant;
 const UNCOVERABLE: u16 = 0;
 
 /// How much longer than the first time a request may take that is executed again.
-const REPEATED_TIMEOUTS: u32 = 10;
+pub(super) const REPEATED_TIMEOUTS: u32 = 10;
 
 /// How an instance is called. But for the time, equal at all replicas.
 #[derive(Clone, Debug)]
@@ -144,6 +144,18 @@ impl ServiceInstance {
     /// all instances of a machine may do so at the same time: it has longer.
     pub(super) async fn repeat(&mut self, call: &Call) -> Result<Response, NoAnswer> {
         self.call_within(call, self.rules.call_timeout.saturating_mul(REPEATED_TIMEOUTS)).await
+    }
+
+    /// Has the instance execute a request of layer 2, within so many times its usual time.
+    pub(super) async fn call_for_layer2(
+        &mut self,
+        call: &Call,
+        timeouts: u32,
+    ) -> Result<Response, NoAnswer> {
+        let answer =
+            self.call_within(call, self.rules.call_timeout.saturating_mul(timeouts)).await?;
+        let fits = answer.body.len() <= self.rules.body_max;
+        Ok(if fits { answer } else { Response::new(UNCOVERABLE) })
     }
 
     async fn call_within(&mut self, call: &Call, within: Duration) -> Result<Response, NoAnswer> {

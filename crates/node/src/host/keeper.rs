@@ -6,7 +6,8 @@ use super::{
     connection::post,
     course::Course,
     figures::{InstanceFigures, InstanceState, Trouble},
-    instance::{NoAnswer, ServiceInstance},
+    instance::{NoAnswer, REPEATED_TIMEOUTS, ServiceInstance},
+    layer2::{TIMEOUTS, Unbatcher},
     program::{Program, ProgramError, ProgramPlan},
     saves::Saves,
     stumbles::Stumbles,
@@ -172,14 +173,14 @@ impl<D: Disk> Past<D> {
     }
 
     /// Whether an instance that gave this answer holds what the log leads to at a place.
-    fn judge(&self, index: Index, answer: &Response) -> Result<(), Lost> {
+    fn judge(&self, index: Index, answer: &Response, has_reads: bool) -> Result<(), Lost> {
         let recorded = self.reader.exchange(index).ok().flatten().flatten();
         let recorded = recorded.ok_or(Lost::Differs)?;
         if departure(&self.rules, answer.clone(), &recorded).is_none() {
             Ok(())
         } else if was_called(self.rules.version, &recorded) {
             Err(Lost::Differs)
-        } else if only_reads(&recorded.request) {
+        } else if has_reads && only_reads(&recorded.request) {
             Ok(())
         } else {
             Err(Lost::Alone)
@@ -197,6 +198,8 @@ impl<D: Disk> Past<D> {
 /// See the module.
 pub(super) struct Keeper<D> {
     instance: ServiceInstance,
+    /// With it every request changes what is held, whatever its method: it moves the clock.
+    layer2: Option<Unbatcher>,
     past: Past<D>,
     reset: Option<Reset>,
     /// The instance, where this replica runs it itself.
@@ -242,7 +245,7 @@ struct Served {
 impl<D: Disk> Keeper<D> {
     /// A keeper of an instance that is at its beginning.
     pub(super) fn new(
-        instance: ServiceInstance,
+        (instance, layer2): (ServiceInstance, Option<Unbatcher>),
         past: Past<D>,
         reset: Option<Reset>,
         saves: Option<Saves<D>>,
@@ -254,6 +257,7 @@ impl<D: Disk> Keeper<D> {
         };
         Self {
             instance,
+            layer2,
             past,
             reset,
             program: plan.clone().map(Program::new),
@@ -379,7 +383,9 @@ impl<D: Disk> Keeper<D> {
     /// The replica may have taken the slot from others, without a word about this instance.
     pub(super) fn check_served(&mut self) {
         let Some(served) = self.served.take() else { return };
-        let judged = |(index, answer): &(Index, Response)| self.past.judge(*index, answer);
+        let judged = |(index, answer): &(Index, Response)| {
+            self.past.judge(*index, answer, self.layer2.is_none())
+        };
         let checked = match served.answers.len() < served.calls {
             true => Err(Lost::Differs),
             false => served.answers.iter().try_for_each(judged),
@@ -530,7 +536,8 @@ impl<D: Disk> Keeper<D> {
             Ok(answer) => Ok(Some(answer)),
             Err(lost) if self.is_harmless(call, &lost) => Ok(None),
             Err(lost) => {
-                if lost.is_requests_doing() {
+                // No batch can be left out: all later ones build on it.
+                if lost.is_requests_doing() && self.layer2.is_none() {
                     self.stumbles.count(call.index, only_reads(&call.request));
                 }
                 Err(lost)
@@ -563,6 +570,7 @@ impl<D: Disk> Keeper<D> {
             return Err(Lost::Reset("the configuration says no way".to_owned()));
         };
         let mut next = BEGINNING;
+        self.layer2.iter_mut().for_each(Unbatcher::reset);
         if let (Some(program), Some(course)) = (&mut self.program, &mut self.course) {
             program.end().await;
             let version = course.start(&self.past).await;
@@ -673,12 +681,21 @@ impl<D: Disk> Keeper<D> {
             return Err(Lost::Replaced);
         }
         self.sight.calls.inc();
-        if let Some(program) = &mut self.program {
+        if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
             program.begin(call.time);
         }
-        let answered = match times {
-            Times::First => self.instance.call(call).await,
-            Times::Again => self.instance.repeat(call).await,
+        let answered = match (&mut self.layer2, times) {
+            (None, Times::First) => self.instance.call(call).await,
+            (None, Times::Again) => self.instance.repeat(call).await,
+            (Some(layer2), _) => {
+                self.touched = true;
+                for index in layer2.missed(call.index.min(self.past.end())) {
+                    self.past.item(index)?.exchange.iter().for_each(|it| layer2.pass(it));
+                }
+                let timeouts =
+                    if matches!(times, Times::First) { TIMEOUTS } else { REPEATED_TIMEOUTS };
+                layer2.call(call, (&mut self.instance, self.program.as_mut()), timeouts).await
+            }
         };
         match answered {
             Ok(answer) => {
@@ -703,7 +720,7 @@ impl<D: Disk> Keeper<D> {
     /// Whether a call that has no answer leaves the instance as it was, and at work.
     fn is_harmless(&self, call: &Call, lost: &Lost) -> bool {
         let is_late = matches!(lost, Lost::Call { none: NoAnswer::TimedOut(_), .. });
-        is_late && only_reads(&call.request) && !self.instance.is_stuck()
+        is_late && self.layer2.is_none() && only_reads(&call.request) && !self.instance.is_stuck()
     }
 
     fn publish(&self) -> bool {

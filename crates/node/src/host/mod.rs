@@ -30,6 +30,7 @@
 //! | `desk` | calls that wait, and where answers go |
 //! | `course` | which version of its program it runs, and where another one follows |
 //! | `keeper` | what the instance holds, and how it gets to hold it again |
+//! | `layer2` | instances on a chain with sequencers |
 //! | `stumbles` | requests that it does not survive |
 //! | `stored` | a snapshot of the instance's state on the disk |
 //! | `saves` | when it is taken, and how it is put back |
@@ -50,6 +51,7 @@ mod git;
 mod instance;
 mod json;
 mod keeper;
+mod layer2;
 mod listener;
 pub mod program;
 mod saves;
@@ -58,6 +60,7 @@ mod stumbles;
 
 pub use instance::{NoAnswer, Rules, ServiceInstance};
 pub use json::canonical;
+pub use layer2::{Unbatcher, serve_sequencer};
 
 pub(crate) use figures::{InstanceFigures, InstanceState};
 pub(crate) use keeper::{DEPLOY_MISSING, Past, Reset};
@@ -95,6 +98,8 @@ pub(crate) type Answered = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync
 pub(crate) struct Parts<D> {
     /// The instance.
     pub(crate) instance: ServiceInstance,
+    /// What stands before it on a chain with a layer 2.
+    pub(crate) layer2: Option<Unbatcher>,
     /// The log.
     pub(crate) past: Past<D>,
     /// How the instance is put back to its beginning, where it can be.
@@ -119,10 +124,10 @@ impl Host {
     pub(crate) fn start<D: Disk>(parts: Parts<D>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, waiting) = mpsc::channel(WORK_MAX);
-        let Parts { instance, past, reset, saves, fresh, answered } = parts;
+        let Parts { instance, layer2, past, reset, saves, fresh, answered } = parts;
         let sight = Arc::new(InstanceFigures::default());
         let desk = Desk::new(waiting, Arc::clone(&answered));
-        let mut keeper = Keeper::new(instance, past, reset, saves, Arc::clone(&sight));
+        let mut keeper = Keeper::new((instance, layer2), past, reset, saves, Arc::clone(&sight));
         if fresh {
             keeper.begin();
         } else {

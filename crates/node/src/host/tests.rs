@@ -117,6 +117,7 @@ impl Scene {
         }
         let past = Past { reader: log.reader(), rules: replica_rules() };
         let host = Host::start(Parts {
+            layer2: None,
             instance: ServiceInstance::new(Endpoint::parse(address).unwrap(), rules),
             past,
             reset,

@@ -6,6 +6,7 @@ use crate::{
     record::RequestId,
 };
 use quorate_proof::{client_of, sha256};
+use quorate_service::State;
 use quorate_types::{Index, Request, Response, Wire as _};
 
 /// The most requests that wait, and of one client.
@@ -59,18 +60,16 @@ impl Turn<'_> {
         request
     }
 
+    /// Takes a request out of the queue that no instance answers.
+    pub(super) fn give_up(&mut self, entry: Index) {
+        let Some(request) = self.take_forced(entry) else { return };
+        let detail = "too few of the service's instances answered; the forced request was given up";
+        self.keep_answer(RequestId::of(&request), Response::problem(502, "copies-silent", detail));
+    }
+
     /// Keeps an answer for its client, who asks for it on the base layer.
     pub(super) fn keep_answer(&mut self, id: RequestId, response: Response) {
-        let response = match response.body.len() <= ANSWER_BYTES_MAX {
-            true => response,
-            false => Response::problem(
-                409,
-                "answered-before",
-                "the request took effect; its answer is too long to be kept here, and a sequencer \
-                 has it",
-            ),
-        };
-        self.state.put(stored::name(&format!("answer/{id}")), response.to_wire());
+        store_answer(self.state, id, response);
         self.layer.answered.retain(|other| *other != id);
         self.layer.answered.push(id);
         if self.layer.answered.len() > ANSWERS_MAX {
@@ -96,16 +95,33 @@ impl Turn<'_> {
         if let Some(response) = stored.and_then(|it| Response::from_wire(it, it.len()).ok()) {
             return response;
         }
-        let waits = self.layer.waiting.iter().any(|it| {
+        let is_waiting = self.layer.waiting.iter().any(|it| {
             let request = self.state.get(stored::request_name(it.entry));
             let request = request.and_then(|it| Request::from_wire(it, it.len()).ok());
             request.is_some_and(|request| RequestId::of(&request).to_string() == id)
         });
-        if waits {
-            let body = "{\"state\":\"forced\"}\n";
-            return Response::new(202).with_body("application/json", body);
+        if is_waiting {
+            return waits();
         }
         let detail = "no forced request has this name, or its answer is no longer kept";
         Response::problem(404, "not-found", detail)
     }
+}
+
+/// What a client is told whose forced request has no answer yet.
+pub(super) fn waits() -> Response {
+    Response::new(202).with_body("application/json", "{\"state\":\"forced\"}\n")
+}
+
+pub(super) fn store_answer(state: &mut State, id: RequestId, response: Response) {
+    let response = match response.body.len() <= ANSWER_BYTES_MAX {
+        true => response,
+        false => Response::problem(
+            409,
+            "answered-before",
+            "the request took effect; its answer is too long to be kept here, and a sequencer \
+                 has it",
+        ),
+    };
+    state.put(stored::name(&format!("answer/{id}")), response.to_wire());
 }

@@ -6,7 +6,7 @@ use crate::{
     layer::Step,
     message::{Answer, Evidence, Signed},
     port::{Copied, Effect, PeerMessage},
-    record::{Asked, Record, chained},
+    record::{Asked, chained},
 };
 use quorate_proof::{
     Strict,
@@ -224,7 +224,7 @@ impl Member {
         }
         if self.role == Role::Following {
             let sealed = Sealed { seal, leaves, by: vec![(self.other(), copied.signature)] };
-            self.groups.push_back(Group { sealed, copied, written: self.written });
+            self.groups.push_back(Group { sealed, copied, written: self.written, since: self.now });
         }
     }
 
@@ -264,8 +264,8 @@ impl Member {
         let mut leaves = Vec::with_capacity(copied.records.len());
         for bytes in copied.records.iter().skip(known) {
             let place = self.chain.tip().next;
-            let record = Record::decode(bytes).ok();
-            let named = match record.as_ref().map(|record| &record.asked) {
+            let record = self.chain.executor().decode(bytes);
+            let named = match record.as_ref().map(|(record, _)| &record.asked) {
                 Some(Asked::Forced(of)) => copied.forced.iter().find(|(entry, _)| entry == of),
                 _ => None,
             };
@@ -291,9 +291,16 @@ impl Member {
         // An epoch that the base layer has not told yet is asked for first.
         let is_due = |group: &Group| group.written <= persisted && group.sealed.seal.epoch <= epoch;
         let stands = self.may_seal() && self.is_paired() && self.layer.leader == Some(self.other());
-        while self.groups.front().is_some_and(is_due) {
+        while let Some(Group { sealed: Sealed { seal, .. }, since, .. }) =
+            self.groups.front().filter(|it| is_due(it))
+            && let Some(is_confirmed) = self.confirms(seal.first..seal.next, *since)
+        {
             let Some(Group { mut sealed, .. }) = self.groups.pop_front() else { break };
             if !stands || sealed.seal.epoch < epoch {
+                continue;
+            }
+            if !is_confirmed {
+                out.push(Effect::Tell(PeerMessage::Doubt(sealed.seal)));
                 continue;
             }
             let signature = self.sign(&sealed.seal, Word::Seal);

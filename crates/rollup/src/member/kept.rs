@@ -1,6 +1,6 @@
 //! What a member has on its disk, and how it goes on from that.
 
-use super::{Member, Peer, Role, Settings};
+use super::{Member, Peer, Role, Settings, instance::Instance};
 use crate::{
     answers::{Answers, Sealed},
     chain::{Chain, Point},
@@ -12,7 +12,7 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
-use quorate_service::{Service, State};
+use quorate_service::State;
 use quorate_types::{Index, Request, Signature, Wire as _};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -33,6 +33,8 @@ pub enum Kept {
     Base(Point, Bytes, Option<(Index, Request)>),
     /// The same, where it executed nothing since the record's time was too far ahead.
     Passed(Point, Bytes),
+    /// The places from one to before another are final, and the instances agreed on no answer.
+    Disputed(u64, u64),
 }
 
 /// A final state, from which the writes after it lead on.
@@ -62,11 +64,10 @@ impl Member {
     #[must_use]
     pub fn new(
         settings: Settings,
-        service: Box<dyn Service>,
+        executor: Executor,
         checkpoint: Checkpoint,
         kept: impl IntoIterator<Item = Kept>,
     ) -> Self {
-        let authority = settings.policy.origin().name.clone();
         let Checkpoint { at, state, keys: (first, blocks), cursor } = checkpoint;
         let mut keys = Keys::starting_at(first * BLOCK);
         blocks.iter().for_each(|block| keys.load(block));
@@ -75,8 +76,9 @@ impl Member {
             settings,
             role: Role::Looking(0),
             now: 0,
-            chain: Chain::new(Executor::new(service, &authority), at, state, keys),
+            chain: Chain::new(executor, at, state, keys),
             answers: Answers::default(),
+            instance: Instance::default(),
             layer: Layer::default(),
             learned: 0,
             size: 0,
@@ -149,6 +151,7 @@ impl Member {
                     self.settle(batch, *proof, &mut Vec::new());
                 }
             }
+            Kept::Disputed(first, next) => self.answers.unconfirm(first..next),
             Kept::Passed(before, bytes) => {
                 self.take_back(before.next, &mut Vec::new());
                 self.offers.clear();

@@ -1,6 +1,10 @@
 //! The leader: it gives places, executes, and answers when all have the record who promise it.
 
-use super::{Member, Role, not_leading};
+use super::{
+    Member, Role,
+    instance::{Source, busy},
+    not_leading, unconfirmed,
+};
 use crate::{
     answers::{Answered, Sealed},
     layer::{FORCED_MS, WINDOW_MS},
@@ -11,7 +15,7 @@ use quorate_proof::{
     Frontier,
     receipt::{Seal, SoftReceipt, Word},
 };
-use quorate_types::{Digest, Index, Refusal, Request, Signature};
+use quorate_types::{Digest, Index, Refusal, Request, Response, Signature, UnixMillis};
 use std::sync::Arc;
 
 /// How old the oldest record that is not final may be when another is ordered.
@@ -40,32 +44,54 @@ pub(super) struct Group {
     pub(super) copied: Copied,
     /// The write that holds them.
     pub(super) written: u64,
+    /// When the group was made.
+    pub(super) since: u64,
 }
 
 impl Member {
-    /// A client asks.
-    pub(super) fn ask(&mut self, ticket: Ticket, request: Request, out: &mut Vec<Effect>) {
-        let id = RequestId::of(&request);
+    /// Takes a request in.
+    pub(super) fn take(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
+        if !self.is_to_order(source, &request, out) {
+            return;
+        }
+        match self.chain.executor().is_outside() {
+            true => self.enqueue(source, request, out),
+            false => self.order(source, request, self.next_time(), None),
+        }
+    }
+
+    /// Whether a request gets a place. A client whose request gets none is answered.
+    pub(super) fn is_to_order(
+        &mut self,
+        source: Source,
+        request: &Request,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let id = RequestId::of(request);
+        let ticket = match source {
+            Source::Client(ticket) => ticket,
+            Source::Offer => return self.chain.keys().lookup(&id).is_none(),
+            // The leader before this one may have taken it.
+            Source::Forced(entry) => return !self.chain.has_forced(entry),
+        };
         let refusal = match self.chain.keys().lookup(&id) {
             _ if self.role != Role::Leading => not_leading(),
-            Some((place, asked)) if asked == self.chain.fingerprint(&request) => {
-                return self.answer_again(ticket, place, out);
+            Some((place, asked)) if asked == self.chain.fingerprint(request) => {
+                self.answer_again(ticket, place, out);
+                return false;
             }
             Some(_) => Refusal::new(
                 422,
                 "idempotency-key-reused",
                 "another request was made under this Idempotency-Key",
             ),
-            None => match self.overload(&request) {
+            None => match self.overload(request) {
                 Some(refusal) => refusal,
-                None => {
-                    let place = self.order(Asked::Here(request), None);
-                    self.tickets.entry(place).or_default().push(ticket);
-                    return;
-                }
+                None => return true,
             },
         };
         out.push(Effect::Answer(ticket, Err(refusal)));
+        false
     }
 
     /// Intake stops well before a promise is at risk.
@@ -73,6 +99,13 @@ impl Member {
         if request.body.len() > BODY_BYTES_MAX {
             let detail = format!("a sequencer takes contents of up to {BODY_BYTES_MAX} bytes");
             return Some(Refusal::new(413, "body-too-large", detail));
+        }
+        // The replicas will put a forced request that this member cannot take before the tail.
+        let mut left =
+            self.layer.waiting.iter().filter(|it| self.instance.failed.contains(&it.entry));
+        if left.any(|it| it.due < self.clock().saturating_add(AGE_MS_MAX)) {
+            let detail = "the replicas are about to execute a forced request themselves";
+            return Some(Refusal::new(503, "layer2-behind", detail).retry_after(1));
         }
         let waiting = self.chain.tip().next.saturating_sub(self.settled);
         let unheard = self.now.saturating_sub(self.learned.max(self.unchanged));
@@ -94,53 +127,71 @@ impl Member {
         self.layer.clock.saturating_add(self.now.saturating_sub(since))
     }
 
-    /// Gives the next place to a request, and executes it.
-    fn order(&mut self, asked: Asked, forced: Option<(Index, Request)>) -> u64 {
-        let time = self.agreed_time().max(self.chain.tip().time);
+    /// The time of the next record.
+    pub(super) fn next_time(&self) -> UnixMillis {
+        self.agreed_time().max(self.chain.tip().time)
+    }
+
+    /// Gives the next place to a request, and executes it unless an instance has answered it.
+    pub(super) fn order(
+        &mut self,
+        source: Source,
+        request: Request,
+        time: UnixMillis,
+        answered: Option<(Response, Digest)>,
+    ) {
+        let (asked, forced) = match source {
+            Source::Forced(entry) => (Asked::Forced(entry), Some((entry, request))),
+            Source::Client(_) | Source::Offer => (Asked::Here(request), None),
+        };
+        let (response, claim) = answered.unzip();
         // Forced requests that are not known here must not overtake a promise.
         let known = self.layer.clock.saturating_add(FORCED_MS);
         let end = self.clock().saturating_add(WINDOW_MS).min(known);
         let record = Record { asked, time, end };
-        let (place, bytes) = (self.chain.tip().next, record.encoded());
-        let executed = self.chain.push_decoded(bytes, Some(&record), forced);
+        let (place, bytes) = (self.chain.tip().next, record.encoded_with(claim));
+        let executed = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
         let salt = self.chain.link(place).map(|link| link.salt);
-        if let (Some(response), Some(salt)) = (executed.response, salt) {
+        if let (Some(response), Some(salt)) = (executed.response.or(response), salt) {
             let answered = Answered { id: executed.id, time, salt, response, sealed: None };
             self.answers.keep(place, answered);
         }
         self.open += 1;
         self.ages.push_back((place + 1, self.now));
-        place
+        if let Source::Client(ticket) = source {
+            self.tickets.entry(place).or_default().push(ticket);
+        }
     }
 
     /// The same request again: it gets the first answer.
     fn answer_again(&mut self, ticket: Ticket, place: u64, out: &mut Vec<Effect>) {
         match self.soft_answer(place) {
-            Some(answer) => out.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
-            None if self.answers.at(place).is_some() => {
-                self.tickets.entry(place).or_default().push(ticket);
+            _ if self.answers.is_unconfirmed(place) => {
+                out.push(Effect::Answer(ticket, Err(unconfirmed())))
             }
-            None => out.push(Effect::Answer(ticket, Err(answered_before()))),
+            Some(answer) => out.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
+            None if self.is_unexecuted(place) => out.push(Effect::Answer(ticket, Err(busy()))),
+            None => self.tickets.entry(place).or_default().push(ticket),
         }
     }
 
     /// Orders what waits: requests that were ordered in vain, under their old keys.
-    pub(super) fn take_offers(&mut self) {
+    pub(super) fn take_offers(&mut self, out: &mut Vec<Effect>) {
         while self.role == Role::Leading {
             let Some(request) = self.offers.pop_front() else { break };
-            let known = self.chain.keys().lookup(&RequestId::of(&request)).is_some();
-            if !known {
-                self.order(Asked::Here(request), None);
-            }
+            self.take(Source::Offer, request, out);
         }
     }
 
     /// A forced request is here: it takes the next place.
-    pub(super) fn fetched(&mut self, entry: Index, request: Option<Request>, _: &mut Vec<Effect>) {
+    pub(super) fn fetched(
+        &mut self,
+        entry: Index,
+        request: Option<Request>,
+        out: &mut Vec<Effect>,
+    ) {
         match request.filter(|_| self.role == Role::Leading) {
-            // The leader before this one may have taken it.
-            Some(_) if self.chain.has_forced(entry) => {}
-            Some(request) => _ = self.order(Asked::Forced(entry), Some((entry, request))),
+            Some(request) => self.take(Source::Forced(entry), request, out),
             None => _ = self.forced.remove(&entry),
         }
     }
@@ -150,7 +201,6 @@ impl Member {
         if self.role != Role::Leading {
             return;
         }
-        self.take_offers();
         // What comes while the disk is busy shares the next group, and so one sync and one seal.
         while self.open > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
             self.cut_group(out);
@@ -206,7 +256,7 @@ impl Member {
             out.push(Effect::Tell(PeerMessage::Copy(copied.clone())));
         }
         let sealed = Sealed { seal, leaves, by: vec![(self.settings.me, signature)] };
-        self.groups.push_back(Group { sealed, copied, written: self.written });
+        self.groups.push_back(Group { sealed, copied, written: self.written, since: self.now });
     }
 
     /// The standby has a group.
@@ -224,6 +274,23 @@ impl Member {
         {
             group.sealed.by.push((other, signature));
         }
+    }
+
+    /// The standby does not stand for a group's outcomes. The order is sealed without them, so that
+    /// it can be posted, and the group's clients wait for the quorum.
+    pub(super) fn doubted(&mut self, seal: &Seal, out: &mut Vec<Effect>) {
+        let is_it = |group: &&mut Group| group.sealed.seal == *seal && seal.first < seal.next;
+        let bare = Seal { first: seal.next, outcomes: root(&[]), ..*seal };
+        if self.role != Role::Leading {
+            return;
+        }
+        let signature = self.sign(&bare, Word::Seal);
+        let Some(group) = self.groups.iter_mut().find(is_it) else { return };
+        let (before, first, records, forced) = (bare.chain, bare.next, Vec::new(), Vec::new());
+        group.sealed =
+            Sealed { seal: bare, leaves: Vec::new(), by: vec![(self.settings.me, signature)] };
+        let copied = Copied { before, first, records, forced, seal: bare, signature };
+        out.push(Effect::Tell(PeerMessage::Copy(copied)));
     }
 
     /// Answers the groups that are where they must be.
@@ -269,7 +336,10 @@ impl Member {
             && let Some(entry) = self.tickets.first_entry().filter(|it| *it.key() < self.settled)
         {
             let (place, tickets) = entry.remove_entry();
-            let answer = self.final_answer(place).map(Box::new).ok_or_else(answered_before);
+            let answer = match self.answers.is_unconfirmed(place) {
+                true => Err(unconfirmed()),
+                false => self.final_answer(place).map(Box::new).ok_or_else(answered_before),
+            };
             out.extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
         }
     }

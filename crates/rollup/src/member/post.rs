@@ -126,7 +126,7 @@ impl Member {
             self.post_batch(out);
         }
         // Every slot moves the layer's clock by little: who waits for it has to ask for slots.
-        let waits = self.chain.tip().next > self.settled;
+        let waits = self.chain.tip().next > self.settled || !self.instance.failed.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
         if self.post.is_some() {
             return;
@@ -321,6 +321,7 @@ impl Member {
         }
         let waiting: Vec<_> = self.layer.waiting.iter().map(|waiting| waiting.entry).collect();
         self.forced.retain(|entry| waiting.contains(entry));
+        self.instance.failed.retain(|entry| waiting.contains(entry));
         for entry in waiting {
             if self.forced.insert(entry) {
                 out.push(Effect::Fetch(entry));

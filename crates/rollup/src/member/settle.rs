@@ -2,13 +2,14 @@
 
 use super::{Checkpoint, Kept, Member, Role, order::root};
 use crate::{
-    chain::Point,
+    chain::{Link, Point},
+    execute::At,
     layer::AHEAD_MS_MAX,
     message::Answer,
     port::{Derived, Effect},
-    record::{Record, chained},
+    record::chained,
 };
-use quorate_proof::receipt::BatchProof;
+use quorate_proof::receipt::{BatchAnswer, BatchProof};
 use quorate_types::{Digest, Salt, UnixMillis};
 
 impl Member {
@@ -38,11 +39,17 @@ impl Member {
             return;
         }
         let count = usize::try_from(count).unwrap_or(usize::MAX);
+        let unconfirmed =
+            Answer::parse(&proof.answer).and_then(|it| it.unconfirmed).unwrap_or_default();
+        let leaf = |place, link: &Link| match unconfirmed.binary_search(&place) {
+            Ok(_) => At { place, time: link.after.time }.outcome(Digest::ZERO).leaf(),
+            Err(_) => link.leaf,
+        };
         let facts: Vec<(Digest, UnixMillis, Salt)> = self
             .chain
             .links_from(first)
             .take(count)
-            .map(|link| (link.leaf, link.after.time, link.salt))
+            .map(|link| (leaf(link.after.next - 1, link), link.after.time, link.salt))
             .collect();
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
         if leaves.len() != count || root(&leaves) != outcomes {
@@ -57,6 +64,8 @@ impl Member {
         }
         self.persist(&Kept::Settled(Box::new(proof.clone()), self.cursor), out);
         self.answers.settle(first, facts.into_iter(), proof);
+        self.answers.unconfirm(unconfirmed);
+        self.judge_instance(first..next, out);
         self.settled_through(next, out);
     }
 
@@ -141,7 +150,12 @@ impl Member {
                 continue;
             }
             self.take_back(place, out);
-            if Record::decode(&bytes).is_ok_and(|record| record.time.0 > latest) {
+            if self
+                .chain
+                .executor()
+                .decode(&bytes)
+                .is_some_and(|(record, _)| record.time.0 > latest)
+            {
                 self.persist(&Kept::Passed(before, bytes.clone()), out);
                 self.chain.pass(bytes);
                 continue;
@@ -152,11 +166,14 @@ impl Member {
         }
         self.cursor = self.cursor.max(entry.next());
         match proof {
-            Some(proof) if count > 0 => {
-                let outcomes = quorate_proof::receipt::BatchAnswer::parse(&proof.answer);
-                let outcomes = outcomes.map_or(Digest::ZERO, |answer| answer.outcomes);
-                self.settle((first, count, outcomes), proof, out);
-            }
+            Some(proof) if count > 0 => match BatchAnswer::parse(&proof.answer) {
+                Some(answer) => self.settle((first, count, answer.outcomes), proof, out),
+                None => {
+                    self.persist(&Kept::Disputed(first, first + count), out);
+                    self.answers.unconfirm(first..first + count);
+                    self.settled_through(first + count, out);
+                }
+            },
             _ => self.settled_through(self.settled.max(first + count), out),
         }
         self.role != Role::Broken

@@ -12,7 +12,7 @@ use crate::{
     layer::AHEAD_MS_MAX,
     message::signers,
     port::{Copied, Effect},
-    record::{Asked, Record},
+    record::Asked,
 };
 use quorate_proof::receipt::{Seal, Word};
 use quorate_types::{Index, Request, UnixMillis};
@@ -51,7 +51,8 @@ impl Member {
     pub(super) fn vouches(&mut self, copied: &Copied, known: usize, out: &mut Vec<Effect>) -> bool {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
         let (mut named, mut is_known) = (BTreeSet::new(), true);
-        for record in copied.records.iter().skip(known).filter_map(|it| Record::decode(it).ok()) {
+        for bytes in copied.records.iter().skip(known) {
+            let Some((record, _)) = self.chain.executor().decode(bytes) else { continue };
             if record.time.0 > latest {
                 self.read_base(out);
                 return false;

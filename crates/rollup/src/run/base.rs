@@ -6,7 +6,7 @@
 use super::warn_of;
 use crate::{
     accusation::Accusation,
-    derive::{derive, executed, overdue_entries, queued},
+    derive::{derive, executed, is_disputed, overdue_entries, queued, resolved},
     execute::signature_holds,
     layer::Step,
     message::{Answer, Batch, PREFIX, Signed},
@@ -195,11 +195,17 @@ impl Base {
             let entry = entry_at(&texts, index)?;
             let EntryKind::Exchange(digest) = entry.kind else { continue };
             let exchange = self.exchange(endpoint, index).await?;
-            let overdue = overdue_entries(&exchange);
-            if executed(&exchange).is_none() && overdue.is_empty() {
+            let is_idle = executed(&exchange).is_none() && overdue_entries(&exchange).is_empty();
+            if is_idle && !is_disputed(&exchange) {
                 continue;
             }
             let proof = self.proven(endpoint, &entry, (&digest, &exchange)).await?;
+            let exchange = if is_disputed(&exchange) {
+                self.resolve(index, exchange).await?
+            } else {
+                exchange
+            };
+            let overdue = overdue_entries(&exchange);
             let mut forced = BTreeMap::new();
             for of in overdue.into_iter().chain(named(&exchange)).filter(|of| of.0 < index) {
                 let request = self.queued_at(endpoint, of.0, entries.end).await?;
@@ -209,6 +215,18 @@ impl Base {
             derived.extend(derive(Index(index), &exchange, find, Some(proof)));
         }
         Ok(derived)
+    }
+
+    /// Asks the replicas what a disputed entry executed.
+    async fn resolve(&self, index: u64, exchange: Exchange) -> Result<Exchange, Unread> {
+        let answer = self.client.send(Call::get(format!("{PREFIX}entry/{index}"), "?")).await;
+        let told = answer.map_err(|error| Unread(error.to_string()))?.response;
+        match told.status {
+            200 => Ok(resolved(&exchange, &String::from_utf8_lossy(&told.body))),
+            // The service does not run outside, so the answer was its own.
+            404 => Ok(exchange),
+            status => Err(Unread(format!("entry/{index} is answered with status {status}"))),
+        }
     }
 
     /// The request that joined the forced queue at an entry of a log of this size, by its proof.
@@ -310,8 +328,8 @@ fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, Unread> 
 fn named(exchange: &Exchange) -> Vec<Index> {
     use crate::record::{Asked, Record};
     let records = executed(exchange).map(|batch| batch.records).unwrap_or_default();
-    let asked = records.iter().filter_map(|bytes| Record::decode(bytes).ok());
-    let forced = asked.filter_map(|record| match record.asked {
+    let asked = records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
+    let forced = asked.filter_map(|(record, _)| match record.asked {
         Asked::Forced(entry) => Some(entry),
         Asked::Here(_) => None,
     });

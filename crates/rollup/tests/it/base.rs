@@ -1,5 +1,6 @@
 //! A base layer in one value: one slot a request, real signatures of three replicas out of four.
 
+use crate::outside::Program;
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{
     ChainRules, Coverage, Entry, EntryKind, FieldRules, Frontier, Policy, checkpoint_text,
@@ -11,14 +12,15 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     Layered,
-    derive::{derive, executed, queued},
+    derive::{derive, executed, is_disputed, queued, resolved},
+    layered::Hosted,
     message::{Answer, Batch, PREFIX},
     port::Derived,
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{
-    Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, ReplicaId, Request, Response,
-    Salt, UnixMillis,
+    Call, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, ReplicaId, Request,
+    Response, Salt, UnixMillis,
 };
 use std::{
     collections::BTreeMap,
@@ -64,6 +66,10 @@ pub(crate) fn policy() -> Policy {
 /// See the module.
 pub(crate) struct Base {
     service: Layered,
+    /// Where the service runs outside: layer 2, and the instance behind it.
+    pub(crate) hosted: Option<(Hosted, Program)>,
+    /// Whether the instances agree on no answer to the next batch.
+    pub(crate) disputes: bool,
     pub(crate) state: State,
     pub(crate) policy: Arc<Policy>,
     pub(crate) time: UnixMillis,
@@ -72,12 +78,16 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(is_outside: bool) -> Self {
         static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(policy()));
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Self {
             service: Layered::new(Box::new(Kv), members(), POLICY.clone()),
+            hosted: is_outside.then(|| {
+                (Hosted::new(Coverage::default(), members(), POLICY.clone()), Program::new(2))
+            }),
+            disputes: false,
             state: State::new(),
             policy: POLICY.clone(),
             time: UnixMillis(GENESIS),
@@ -96,7 +106,16 @@ impl Base {
         let index = Index(self.log.size());
         let seed = Digest::ZERO;
         let mut cx = Context::new(self.time, index, seed, "dev.localhost", &mut self.state);
-        let response = self.service.handle(&mut cx, &request);
+        let mut response = match &mut self.hosted {
+            Some((hosted, program)) => {
+                let call = Call { index, time: self.time, seed, request: request.clone().into() };
+                program.execute(hosted.begin(&call, false))
+            }
+            None => self.service.handle(&mut cx, &request),
+        };
+        if request.path.ends_with("/batch") && std::mem::take(&mut self.disputes) {
+            response = Response::problem(502, "copies-disagree", "");
+        }
         let coverage = Coverage::default();
         let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
         let response = fields.response(&request, response);
@@ -147,6 +166,9 @@ impl Base {
         let mut request = drive::request("POST", &format!("{PREFIX}{path}"), body.to_vec());
         request.salt = Salt(std::array::from_fn(|at| sha256(body).0[at]));
         let (response, proof) = self.order(now, request);
+        if response.status == 502 {
+            return self.post(now, path, body);
+        }
         assert_eq!(response.status, 200, "every message has an answer");
         let text = std::str::from_utf8(&response.body).unwrap();
         (Answer::parse(text).expect("an answer has one form"), proof)
@@ -163,13 +185,19 @@ impl Base {
     }
 
     /// What was executed from an entry on.
-    pub(crate) fn read(&self, from: Index) -> Vec<Derived> {
+    pub(crate) fn read(&mut self, from: Index) -> Vec<Derived> {
+        let mut entries: Vec<_> =
+            self.exchanges.range(from.0..).map(|(index, it)| (*index, it.clone())).collect();
+        for (index, (exchange, _)) in entries.iter_mut().filter(|(_, it)| is_disputed(&it.0)) {
+            let (told, _) =
+                self.order(0, drive::request("GET", &format!("{PREFIX}entry/{index}"), ""));
+            *exchange = resolved(exchange, &String::from_utf8_lossy(&told.body));
+        }
         let forced = |entry: Index| {
             let (exchange, _) = self.exchanges.get(&entry.0)?;
             queued(exchange)
         };
-        let entries = self.exchanges.range(from.0..);
-        let derived = entries.flat_map(|(index, (exchange, proof))| {
+        let derived = entries.iter().flat_map(|(index, (exchange, proof))| {
             derive(Index(*index), exchange, forced, Some(proof.clone()))
         });
         derived.collect()

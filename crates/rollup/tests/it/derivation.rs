@@ -20,7 +20,7 @@ proptest! {
 
     #[test]
     fn rule_7_any_bytes_on_the_base_layer_are_skipped_with_a_reason(posts in posts()) {
-        let mut base = Base::new();
+        let mut base = Base::new(false);
         for (path, body) in posts {
             let before = base.state.clone();
             let (answer, _) = base.post(0, path, &body);
@@ -33,7 +33,7 @@ proptest! {
 
 #[test]
 fn what_is_no_message_of_layer_2_is_answered_too() {
-    let mut base = Base::new();
+    let mut base = Base::new(false);
     for (method, path) in [("GET", "batch"), ("POST", "other"), ("PUT", "forced/1"), ("GET", "")] {
         let request = drive::request(method, &format!("{PREFIX}{path}"), "");
         assert_eq!(base.order(0, request).0.status, 404, "{method} {path}");

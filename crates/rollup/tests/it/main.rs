@@ -5,6 +5,7 @@ mod accusations;
 mod base;
 mod derivation;
 mod net;
+mod outside;
 mod receipts;
 mod rules;
 mod swarm;

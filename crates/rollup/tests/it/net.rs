@@ -1,14 +1,18 @@
 //! Two members, their disks, their link, and clients, on virtual time that a seed drives.
 
-use crate::base::{Base, key, members};
+use crate::{
+    base::{Base, key, members},
+    outside::Program,
+};
 use quorate_crypto::Role;
-use quorate_proof::{ReceivedResponse, SentRequest, content_digest};
+use quorate_proof::{Coverage, ReceivedResponse, SentRequest, content_digest};
 use quorate_proof::{
     Strict,
     receipt::{BatchAnswer, outcome_of, verify_final},
     tree::root_from_path,
 };
 use quorate_rollup::{
+    execute::Executor,
     layer::Step,
     member::{Checkpoint, Fate, Kept, Member, Role as Doing, Settings},
     message::Signed,
@@ -54,6 +58,8 @@ pub(crate) struct Net {
     /// How long a post may be on its way.
     pub(crate) post_ms_max: u64,
     machines: [Machine; 2],
+    /// The members' instances of a service that runs outside.
+    pub(crate) programs: [Program; 2],
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
     pub(crate) rng: Rng,
@@ -69,6 +75,11 @@ pub(crate) struct Net {
 
 impl Net {
     pub(crate) fn new(seed: u64) -> Self {
+        Self::with(seed, false)
+    }
+
+    /// The same with a service that runs outside, or not.
+    pub(crate) fn with(seed: u64, is_outside: bool) -> Self {
         let mut digest = Digest::ZERO;
         digest.0[..8].copy_from_slice(&seed.to_be_bytes());
         let machine = || Machine {
@@ -80,7 +91,8 @@ impl Net {
         };
         let mut net = Self {
             now: 0,
-            base: Base::new(),
+            base: Base::new(is_outside),
+            programs: [0, 1].map(Program::new),
             base_up: true,
             link_up: true,
             machines: [machine(), machine()],
@@ -119,7 +131,11 @@ impl Net {
         let machine = &mut self.machines[number];
         machine.start += 1;
         let (checkpoint, kept) = (machine.checkpoint.clone(), machine.kept.clone());
-        let mut member = Member::new(settings, Box::new(Kv), checkpoint, kept);
+        let executor = match self.base.hosted {
+            Some(_) => Executor::outside(Coverage::default(), "dev.localhost"),
+            None => Executor::new(Box::new(Kv), "dev.localhost"),
+        };
+        let mut member = Member::new(settings, executor, checkpoint, kept);
         let mut out = Vec::new();
         member.start(self.now, &mut out);
         machine.member = Some(member);
@@ -319,6 +335,15 @@ impl Net {
                 }
                 Effect::Note(note) => self.notes.push(format!("{} s{number}: {note}", self.now)),
                 Effect::Checkpoint(checkpoint) => self.machines[number].checkpoint = *checkpoint,
+                Effect::Restart => {
+                    self.programs[number] = Program::new(number);
+                    let after = self.rng.below(900);
+                    self.input(number, after, Input::Restarted);
+                }
+                Effect::Call(call) => {
+                    let (answer, after) = (self.programs[number].call(&call), self.rng.below(5));
+                    self.input(number, after, Input::Called(answer));
+                }
                 Effect::Final(_) => {}
             }
         }

@@ -146,6 +146,8 @@ fn rule_5_intake_stops_before_a_promise_is_at_risk() {
         net.put(leader);
         net.run(40);
     }
+    // A minute in all.
+    net.run(40_000);
     let refused = net.asked.values().filter_map(|asked| asked.answer.as_ref()?.as_ref().err());
     let refused: Vec<_> = refused.collect();
     assert!(!refused.is_empty());
@@ -298,4 +300,30 @@ fn a_sequencer_that_dies_under_load_breaks_no_promise_and_is_replaced_within_two
         net.check_promises();
         assert!(net.soft().count() > 100, "seed {seed}");
     }
+}
+
+#[test]
+fn a_standby_that_withholds_its_seals_is_dropped() {
+    let mut net = pair(11);
+    net.loses = |message| matches!(message, PeerMessage::Ack { .. });
+    net.put(0);
+    net.until("an answer", |net| net.soft().count() == 1 && !net.member(0).status().paired);
+    net.loses = |_| false;
+    net.put(0);
+    net.until("a pair again", Net::is_calm);
+    assert_eq!(net.member(0).status().settled, 2);
+}
+
+#[test]
+fn a_successor_does_not_take_a_forced_request_a_second_time() {
+    let mut net = pair(12);
+    let path = net.force("/kv/forced");
+    while net.member(1).status().soft == 0 {
+        net.run(1);
+    }
+    net.kill(0);
+    net.until("its answer", |net| net.base_status(&path) == 201);
+    net.boot(0);
+    net.until("a pair again", Net::is_calm);
+    assert_eq!(net.member(1).status().settled, 1);
 }

@@ -16,7 +16,7 @@ fn a_thousand_plans_of_faults_break_no_promise_and_convict_nobody() {
 }
 
 fn run(seed: u64) {
-    let mut net = Net::new(seed);
+    let mut net = Net::with(seed, seed.is_multiple_of(3));
     net.post_ms_max = 250;
     net.until("a pair", Net::is_calm);
     let mut forced = Vec::new();

@@ -11,7 +11,7 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_node::{
     AnswerRules, Config,
-    host::{Rules, ServiceInstance, program::Program},
+    host::{Rules, ServiceInstance, Unbatcher, program::Program},
 };
 use quorate_proof::{ChainRules, Entry, Policy};
 use quorate_replica::{Limits, departure, deploy, execute::seed, was_called};
@@ -33,6 +33,7 @@ pub(super) struct Upstream {
     policy: Policy,
     rules: Rules,
     instance: ServiceInstance,
+    layer2: Option<Unbatcher>,
     /// The entry that decided on another version of the program, and the time of its slot.
     followed: Option<(Index, UnixMillis)>,
     /// What the audit started itself.
@@ -104,7 +105,16 @@ impl Upstream {
             own_paths: Vec::new(),
         };
         let instance = ServiceInstance::new(endpoint, rules.clone());
-        Ok(Self { url, policy: policy.clone(), rules, instance, followed: None, started: None })
+        let layer2 = Unbatcher::of(policy, &rules.coverage);
+        Ok(Self {
+            url,
+            policy: policy.clone(),
+            layer2,
+            rules,
+            instance,
+            followed: None,
+            started: None,
+        })
     }
 
     /// Where the instance is.
@@ -128,16 +138,24 @@ impl Upstream {
         }
         let is_over = self.followed.is_some_and(|(_, time)| entry.time > time);
         if is_over || !was_called(self.rules.chain, exchange) {
+            self.layer2.iter_mut().for_each(|layer2| layer2.pass(exchange));
             return Ok(());
         }
         let Exchange { request, response } = exchange;
         let chain = self.policy.origin().chain;
         let seed = seed(&chain, entry.index, request);
         let call = Call { index: entry.index, time: entry.time, seed, request: request.clone() };
-        if let Some(program) = self.started.as_mut().and_then(|it| it.program.as_mut()) {
-            program.begin(call.time);
-        }
-        let answer = self.instance.call(&call).await.map_err(|error| {
+        let program = self.started.as_mut().and_then(|it| it.program.as_mut());
+        let answer = match &mut self.layer2 {
+            Some(layer2) => layer2.call(&call, (&mut self.instance, program), 1).await,
+            None => {
+                if let Some(program) = program {
+                    program.begin(call.time);
+                }
+                self.instance.call(&call).await
+            }
+        };
+        let answer = answer.map_err(|error| {
             let message = format!("entry {}: {error}", entry.index);
             Failure::failed("audit-upstream", message)
         })?;

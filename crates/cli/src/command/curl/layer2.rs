@@ -62,6 +62,13 @@ impl Curl {
                     let promised = Promised { endpoint: endpoint.clone(), response, elapsed };
                     return self.show_promised(url, trusted, (&sent, promised), console).map(Ok);
                 }
+                if response.status == 502 && !has(&response, "quorate-index") {
+                    let failure = crate::http::unexpected(endpoint, &response);
+                    // To send it again would only make the sequencer's instance fail again.
+                    if failure.code.starts_with("copies-") {
+                        return Err(failure);
+                    }
+                }
                 passing |= matches!(response.status, 503 | 504) && !has(&response, "quorate-index");
             }
             if !passing {

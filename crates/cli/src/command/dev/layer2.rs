@@ -96,6 +96,7 @@ impl Layer2Arguments {
                 key: "client.key".into(),
                 data: "data".into(),
                 service: first.config.file().service.clone(),
+                program_of: super::instances::is_run(first).then(|| "../r0/quorate.toml".into()),
                 gateway: at(listen.gateway, position),
                 link: at(listen.replica, position),
                 peer: at(listen.replica, 1 - position),

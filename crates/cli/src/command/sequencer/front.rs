@@ -4,7 +4,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::{Promised, SequencerPage, codes};
 use quorate_proof::Policy;
 use quorate_rollup::{
-    member::{Fate, MemberStatus, Role},
+    member::{Fate, MemberStatus, Role, unconfirmed},
     record::RequestId,
     run::Handle,
 };
@@ -37,6 +37,7 @@ impl Front {
         let id = RequestId::parse(id).ok_or_else(unknown)?;
         match self.member.fate(id).await {
             Fate::Unknown => Err(unknown()),
+            Fate::Unconfirmed => Err(unconfirmed()),
             Fate::Final(receipt) => Ok(page(200, TEXT, receipt.text())),
             Fate::Pending(place) => {
                 let body = json!({ "state": "pending", "id": id.to_string(), "place": place });
@@ -112,13 +113,14 @@ impl quorate_gateway::Sequencer for Front {
         let mut told = Vec::new();
         if let Some(request) = again {
             let waited = timeout(FINAL_MAX, self.member.wait_final(answer.id)).await;
-            let receipt = waited.ok().flatten().ok_or_else(|| {
+            let fate = waited.ok().flatten().ok_or_else(|| {
                 let detail = format!(
                     "answered by the sequencer, and not yet proven; ask for receipt/{} later",
                     answer.id
                 );
                 Refusal::new(504, "layer2-not-final", detail)
             })?;
+            let Fate::Final(receipt) = fate else { return Err(unconfirmed()) };
             if (receipt.place, receipt.time) != (answer.receipt.place, answer.receipt.time) {
                 // The first answer became void, and the request was ordered again: this is another.
                 answer = self.member.ask(request).await?;

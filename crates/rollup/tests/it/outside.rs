@@ -1,0 +1,130 @@
+//! A service that runs outside: its instances take their time, crash, and differ.
+
+use crate::{accusations::accuse, net::Net};
+use quorate_rollup::{accusation::Unfounded, layered::Begun, member::Fate};
+use quorate_service::{Context, Kv, Service as _, State, drive};
+use quorate_types::{Call, Digest, Index, Response, Salt, UnixMillis};
+
+/// An instance of the key-value service that tells its number at `/who`, and dies at `/crash`.
+pub(crate) struct Program {
+    number: usize,
+    state: State,
+}
+
+impl Program {
+    pub(crate) fn new(number: usize) -> Self {
+        Self { number, state: State::new() }
+    }
+
+    pub(crate) fn call(&mut self, call: &Call) -> Option<Response> {
+        let mut cx = Context::new(call.time, call.index, call.seed, "", &mut self.state);
+        match call.request.path.as_str() {
+            "/crash" => {
+                self.state = State::new();
+                None
+            }
+            "/who" => Some(Response::new(200).with_body("text/plain", self.number.to_string())),
+            _ => Some(Kv.handle(&mut cx, &call.request)),
+        }
+    }
+
+    pub(crate) fn execute(&mut self, mut begun: Begun<'_>) -> Response {
+        while let Some(call) = begun.next_call() {
+            let answer = self.call(call).expect("no such request is ordered");
+            begun.take(answer);
+        }
+        begun.finish()
+    }
+}
+
+fn pair(seed: u64) -> Net {
+    let mut net = Net::with(seed, true);
+    net.until("a pair", Net::is_calm);
+    assert_eq!(ask(&mut net, "PUT", "/kv/a"), Ok(201));
+    net
+}
+
+/// The status of s0's answer, or the code of its refusal.
+fn ask(net: &mut Net, method: &str, path: &str) -> Result<u16, String> {
+    let mut request = drive::request(method, path, "");
+    request.salt = Salt(net.rng.bytes());
+    let ticket = net.send(0, request);
+    net.until("an answer", |net| net.asked[&ticket].answer.is_some());
+    let answer = net.asked[&ticket].answer.clone().unwrap();
+    answer.map(|it| it.response.status).map_err(|it| it.code.to_string())
+}
+
+#[test]
+fn a_request_that_kills_the_instance_is_never_ordered() {
+    let mut net = pair(1);
+    assert_eq!(ask(&mut net, "POST", "/crash"), Err("copies-silent".into()));
+    assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
+    assert_eq!((net.check_promises(), net.member(0).status().soft), (2, 2));
+}
+
+#[test]
+fn an_answer_that_differs_between_instances_is_not_promised_and_spoils_no_other() {
+    let mut net = pair(2);
+    let beside = net.put(0);
+    assert_eq!(ask(&mut net, "GET", "/who"), Err("copies-disagree".into()));
+    assert!(matches!(net.asked[&beside].answer, Some(Ok(_))));
+    assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
+    net.until("all final", Net::is_calm);
+    net.check_promises();
+}
+
+#[test]
+fn a_sequencer_is_not_convicted_for_what_its_program_answers() {
+    let mut net = pair(3);
+    net.kill(1);
+    assert_eq!(ask(&mut net, "GET", "/who"), Ok(200));
+    net.boot(1);
+    net.until("all final", Net::is_calm);
+    let (asked, answer) = net.soft().last().unwrap();
+    assert!(matches!(net.member(0).fate(&answer.id), Fate::Unconfirmed));
+    let verdict = accuse(&net, &asked.request, answer)[0].check(&net.base.policy);
+    assert_eq!(verdict, Err(Unfounded::Outside));
+}
+
+#[test]
+fn an_instance_that_lost_its_state_is_restored() {
+    for (member, first) in [(0, Err("copies-disagree".to_owned())), (1, Ok(200))] {
+        let mut net = pair(4);
+        net.programs[member].state = State::new();
+        assert_eq!(ask(&mut net, "GET", "/kv/a"), first);
+        net.run(2_000);
+        assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
+        assert_eq!(net.check_promises(), 2);
+    }
+}
+
+#[test]
+fn members_go_on_behind_a_batch_on_which_the_instances_disagreed() {
+    let mut net = pair(5);
+    net.kill(1);
+    net.base.disputes = true;
+    assert_eq!(ask(&mut net, "PUT", "/kv/b"), Ok(201));
+    let id = net.soft().last().unwrap().1.id;
+    net.until("its fate", |net| matches!(net.member(0).fate(&id), Fate::Unconfirmed));
+    net.boot(1);
+    net.until("a pair", Net::is_calm);
+    net.run(1_000);
+    assert_eq!(ask(&mut net, "GET", "/kv/b"), Ok(200));
+    assert_eq!(net.check_promises(), 2);
+}
+
+#[test]
+fn an_overdue_request_is_given_up_when_the_instances_fall_silent() {
+    for (path, follows_silence, status) in [("/kv/a", false, 201), ("/crash", true, 502)] {
+        let mut net = Net::with(6, true);
+        let request = drive::request("GET", &net.force(path), "");
+        let (hosted, program) = net.base.hosted.as_mut().unwrap();
+        let mut statuses = (2..60).map(|entry| {
+            let (time, request) =
+                (UnixMillis(net.base.time.0 + 250 * entry), request.clone().into());
+            let call = Call { index: Index(entry), time, seed: Digest::ZERO, request };
+            program.execute(hosted.begin(&call, follows_silence)).status
+        });
+        assert_eq!(statuses.find(|it| *it != 202), Some(status));
+    }
+}
