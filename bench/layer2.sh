@@ -22,6 +22,20 @@ heights() {
     curl -s "http://127.0.0.1:$((PORT + 4))/.well-known/quorate/status"
 }
 
+# Waits until all is final. A sequencer counts a place as final only where the quorum's outcome is
+# the promised one, and logs every promise that it takes back.
+settle() {
+    local status until=$((SECONDS + 60))
+    while [ $SECONDS -lt $until ]; do
+        status=$(heights)
+        ! grep -h "ordered again" "$folder"/cluster/s?/sequencer.log >&2 || break
+        [ "$(number final <<< "$status")" != "$(number soft <<< "$status")" ] || return 0
+        sleep 0.02
+    done
+    echo "not every soft answer became final as it was promised: $status" >&2
+    exit 1
+}
+
 load() {
     "$QUORATE" bench --output json --payload 512 --connections "$1" --warm-up 1s \
         --duration "${SECONDS_A_ROW}s" "${@:2}"
@@ -61,7 +75,7 @@ layered() {
         before=$(heights | number soft)
         began=$(date +%s%N)
         said=$(load "$connections" --unproven --target "http://127.0.0.1:$((PORT + 4))")
-        until [ "$(heights | number final)" = "$(heights | number soft)" ]; do sleep 0.02; done
+        settle
         after=$(heights | number final)
         settled=$(((after - before) * 1000000000 / ($(date +%s%N) - began)))
         row "$1" "$connections" "$settled" \
