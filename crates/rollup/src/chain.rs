@@ -279,6 +279,7 @@ impl Chain {
             }
             if let Some(later) = self.later.take() {
                 self.start = later;
+                self.keys.keep_for(self.start.0.next);
             }
             return true;
         }

@@ -32,6 +32,8 @@ pub struct Keys {
     first: u64,
     seen: VecDeque<Seen>,
     places: HashMap<RequestId, u64>,
+    /// What stood before the first, where places may be taken back: it then counts again.
+    forgotten: Option<VecDeque<Seen>>,
 }
 
 impl Keys {
@@ -39,6 +41,19 @@ impl Keys {
     #[must_use]
     pub fn starting_at(first: u64) -> Self {
         Self { first, ..Self::default() }
+    }
+
+    /// From now on it can be taken back as far as this place, and no further.
+    pub fn keep_for(&mut self, next: u64) {
+        let needed =
+            usize::try_from(self.first.saturating_sub(first_at(next))).unwrap_or(usize::MAX);
+        let forgotten = self.forgotten.get_or_insert_default();
+        forgotten.drain(..forgotten.len().saturating_sub(needed));
+    }
+
+    /// The first place that is remembered, or can be again.
+    fn oldest(&self) -> u64 {
+        self.first - self.forgotten.as_ref().map_or(0, |it| it.len() as u64)
     }
 
     /// The place behind the last.
@@ -57,7 +72,11 @@ impl Keys {
     /// What stands at a place.
     #[must_use]
     pub fn at(&self, place: u64) -> Option<&Seen> {
-        self.seen.get(usize::try_from(place.checked_sub(self.first)?).ok()?)
+        let (part, first) = match place < self.first {
+            true => (self.forgotten.as_ref()?, self.oldest()),
+            false => (&self.seen, self.first),
+        };
+        part.get(usize::try_from(place.checked_sub(first)?).ok()?)
     }
 
     /// Adds the next place, and forgets the oldest block once nothing needs it.
@@ -72,6 +91,9 @@ impl Keys {
                 self.first += 1;
                 if let Some(old) = self.seen.pop_front() {
                     self.forget(&old.id, place);
+                    if let Some(forgotten) = &mut self.forgotten {
+                        forgotten.push_back(old);
+                    }
                 }
             }
         }
@@ -79,12 +101,15 @@ impl Keys {
 
     /// Takes back everything from a place on.
     pub fn rewind(&mut self, next: u64) {
-        while self.next() > next.max(self.first) {
-            let place = self.next() - 1;
-            if let Some(last) = self.seen.pop_back() {
-                self.forget(&last.id, place);
-            }
+        while self.first > first_at(next)
+            && let Some(old) = self.forgotten.as_mut().and_then(VecDeque::pop_back)
+        {
+            self.first -= 1;
+            self.seen.push_front(old);
         }
+        self.seen.truncate(usize::try_from(next.saturating_sub(self.first)).unwrap_or(usize::MAX));
+        let ids = self.seen.iter().map(|seen| seen.id).zip(self.first..);
+        self.places = ids.filter(|(id, _)| *id != RequestId::default()).collect();
     }
 
     fn forget(&mut self, id: &RequestId, place: u64) {
@@ -96,7 +121,7 @@ impl Keys {
     /// The first block that is remembered.
     #[must_use]
     pub fn first_block(&self) -> u64 {
-        self.first / BLOCK
+        self.oldest() / BLOCK
     }
 
     /// A block, as it is stored.
@@ -119,6 +144,11 @@ impl Keys {
     }
 }
 
+/// The first place that is remembered when so many are filled.
+pub(crate) fn first_at(next: u64) -> u64 {
+    next.saturating_sub(REACH) / BLOCK * BLOCK
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,6 +167,19 @@ mod tests {
         let oldest = keys.next() - REACH;
         assert_eq!(keys.lookup(&seen(oldest).id), Some((oldest, seen(oldest).asked)));
         assert!(keys.seen.len() as u64 <= REACH + BLOCK);
+    }
+
+    #[test]
+    fn what_was_forgotten_for_places_that_are_taken_back_is_known_again() {
+        let mut keys = Keys::default();
+        keys.keep_for(0);
+        (0..REACH + 3 * BLOCK).for_each(|number| keys.push(seen(number)));
+        keys.push(seen(BLOCK));
+        keys.keep_for(REACH + BLOCK);
+        assert_eq!((keys.first_block(), keys.at(BLOCK)), (1, Some(&seen(BLOCK))));
+        keys.rewind(REACH + BLOCK);
+        assert_eq!(keys.lookup(&seen(BLOCK - 1).id), None);
+        assert_eq!(keys.lookup(&seen(BLOCK).id), Some((BLOCK, seen(BLOCK).asked)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Where layer 2 lies in the replicated map.
 
 use crate::{
-    keys::{BLOCK, Keys, REACH},
+    keys::{BLOCK, Keys, first_at},
     layer::Layer,
 };
 use quorate_service::State;
@@ -37,7 +37,7 @@ pub(super) fn layer(state: &State) -> Layer {
 
 /// The first block that is still stored when so many places are filled.
 fn first_block(next: u64) -> u64 {
-    next.saturating_sub(REACH) / BLOCK
+    first_at(next) / BLOCK
 }
 
 /// The table of keys, read from the map.

@@ -70,6 +70,7 @@ impl Member {
     ) -> Self {
         let Checkpoint { at, state, keys: (first, blocks), cursor } = checkpoint;
         let mut keys = Keys::starting_at(first * BLOCK);
+        keys.keep_for(at.next);
         blocks.iter().for_each(|block| keys.load(block));
         keys.rewind(at.next);
         let mut member = Self {

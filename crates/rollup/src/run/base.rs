@@ -25,7 +25,15 @@ use quorate_types::{
     Signature, Wire as _,
 };
 use serde::Deserialize;
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 use tokio::task::JoinSet;
 
 /// The pauses between two tries.
@@ -41,6 +49,8 @@ pub struct Base {
     client: Client,
     endpoints: Arc<Vec<Endpoint>>,
     policy: Arc<Policy>,
+    /// How often the log was read: each time elsewhere, since a gateway may leave entries out.
+    readings: Arc<AtomicUsize>,
 }
 
 /// Why something could not be read.
@@ -59,7 +69,7 @@ impl Base {
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, authorities: Authorities) -> Self {
         let options = Options { authorities, deadline: DEADLINE, ..Options::default() };
         let client = Client::new(Arc::clone(&policy), endpoints.clone(), options);
-        Self { client, endpoints: Arc::new(endpoints), policy }
+        Self { client, endpoints: Arc::new(endpoints), policy, readings: Arc::default() }
     }
 
     /// The batch that a proof is about, from the first gateway that shows it.
@@ -168,8 +178,8 @@ impl Base {
         let tick = Signed { step, member, epoch: 0, next: 0, chain, signatures: Vec::new() };
         let (answer, proof) = self.post("step", tick.to_wire().into()).await;
         let mut pause = PAUSE_FIRST;
-        let mut place = 0;
         loop {
+            let place = self.readings.fetch_add(1, Ordering::Relaxed);
             let endpoint = &self.endpoints[place % self.endpoints.len().max(1)];
             match self.read_from(endpoint, from.0..proof.facts.index.0).await {
                 Ok(derived) => return (derived, answer),
@@ -177,7 +187,6 @@ impl Base {
             }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
-            place += 1;
         }
     }
 
