@@ -102,7 +102,7 @@ pub enum Effect {
     ReadBase(Index),
     /// The other member signed what excludes each other: keep it, and show it to the base layer.
     Convict(Box<Evidence>),
-    /// Put the instance of a service that runs outside back to its beginning, however long it takes.
+    /// Start the instance of a service that runs outside anew, however long that takes.
     Restart,
     /// Have that instance execute a request.
     Call(Call),

@@ -202,7 +202,7 @@ impl Member {
         Some(!is_doubted && !settled.any(|place| self.answers.is_unconfirmed(place)))
     }
 
-    /// Places are final. An instance that judged their claims otherwise than the quorum is restored.
+    /// Restores an instance that judged the claims at final places otherwise than the quorum.
     pub(super) fn judge_instance(&mut self, mut places: Range<u64>, out: &mut Vec<Effect>) {
         let Some(holds) = self.instance_point() else { return };
         let later = self.instance.doubted.split_off(&places.end);

@@ -55,8 +55,8 @@ fn run(seed: u64) {
     });
     net.check_promises();
     for (asked, answer) in net.soft().filter(|(_, it)| it.receipt.second.is_none()) {
-        if !matches!(net.member(0).fate(&answer.id), Fate::Final(it) if it.time == answer.receipt.time)
-        {
+        let fate = net.member(0).fate(&answer.id);
+        if !matches!(fate, Fate::Final(it) if it.time == answer.receipt.time) {
             let accusations = accuse(&net, &asked.request, answer);
             assert!(accusations.iter().all(|it| it.check(&net.base.policy).is_err()));
         }
