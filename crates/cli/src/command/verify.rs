@@ -45,8 +45,8 @@ pub(crate) struct Verify {
     /// Refuse an answer whose agreed time is more seconds ago than this
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
-    /// Evidence against a replica instead of an exchange: what `quorate status --output json`
-    /// prints, or one of the objects in its `divergent`; - reads standard input
+    /// Evidence instead of an exchange: what `quorate status --output json` prints, one of the
+    /// objects in its `divergent`, or a file against a sequencer; - reads standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "response", "max_age"])]
     evidence: Option<PathBuf>,
     /// A quorate.toml of the cluster, trusted as the policy is: evidence that consists of votes is

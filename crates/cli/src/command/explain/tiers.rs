@@ -46,7 +46,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "layer2-behind",
         "The replicas have not executed for seconds what the sequencer ordered, so it takes nothing \
          more: a promise could be broken. See how the replicas are (`quorate status`), and try \
-         again.",
+         again. With a program, the sequencer's instance may also be busy or being restored.",
     ),
     (
         "layer2-not-final",
