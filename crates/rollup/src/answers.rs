@@ -1,13 +1,13 @@
 //! What was answered, for retries and for receipts; bounded, the oldest go first.
 
-use crate::record::RequestId;
+use crate::{accusation::Computed, record::RequestId};
 use quorate_proof::{
     Frontier,
     receipt::{BatchProof, FinalReceipt, Seal},
 };
 use quorate_types::{Digest, Response, Salt, Signature, UnixMillis};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -75,6 +75,8 @@ pub struct Answers {
     bytes: usize,
     settled: VecDeque<Settled>,
     places: u64,
+    /// Final places at which the instances of the replicas did not agree with the claim.
+    unconfirmed: BTreeSet<u64>,
 }
 
 impl Answers {
@@ -128,11 +130,38 @@ impl Answers {
         }
     }
 
+    /// Notes final places that have no agreed answer.
+    pub fn unconfirm(&mut self, places: impl IntoIterator<Item = u64>) {
+        self.unconfirmed.extend(places);
+        while self.unconfirmed.len() as u64 > PLACES_MAX {
+            self.unconfirmed.pop_first();
+        }
+    }
+
+    /// Whether a place is final, and has no agreed answer.
+    #[must_use]
+    pub fn is_unconfirmed(&self, place: u64) -> bool {
+        self.unconfirmed.contains(&place)
+    }
+
+    fn batch_of(&self, place: u64) -> Option<&Settled> {
+        let behind = self.settled.partition_point(|batch| batch.first <= place);
+        self.settled.get(behind.checked_sub(1)?)
+    }
+
+    /// The quorum's outcome at a place, as long as its final receipt is kept.
+    #[must_use]
+    pub fn computed(&self, place: u64) -> Option<Computed> {
+        let batch = self.batch_of(place)?;
+        let position = place - batch.first;
+        let leaf = *batch.leaves.get(usize::try_from(position).ok()?)?;
+        Some(Computed { leaf, path: path(&batch.leaves, position), batch: batch.proof.clone() })
+    }
+
     /// The final receipt of a place; none before the quorum's proof is there, or long after.
     #[must_use]
     pub fn final_receipt(&self, place: u64) -> Option<FinalReceipt> {
-        let behind = self.settled.partition_point(|batch| batch.first <= place);
-        let batch = self.settled.get(behind.checked_sub(1)?)?;
+        let batch = self.batch_of(place)?;
         let position = place - batch.first;
         let (time, salt) = *batch.facts.get(usize::try_from(position).ok()?)?;
         let path = path(&batch.leaves, position);

@@ -5,34 +5,36 @@
 //! longer than any that a client can make.
 
 mod forced;
+mod hosted;
 mod stored;
 
+pub use hosted::{Begun, Hosted};
+
 use crate::{
+    accusation::Accusation,
     execute::{At, Executor},
     keys::Keys,
-    layer::{Layer, Skip, Step},
+    layer::{AHEAD_MS_MAX, Layer, Skip, Step},
     message::{
         Answer, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Batch, Evidence, OVERDUE, Overdue, PREFIX,
         Signed, sealers,
     },
-    record::{Asked, Record, RequestId, chained},
+    record::{Asked, Claimed, Record, RequestId, chained},
 };
 use quorate_proof::{
-    Frontier,
+    Frontier, Policy,
     receipt::{LayerMember, Outcome},
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
-
-/// How far the time of a record may be ahead of the agreed time.
-const AHEAD_MS_MAX: u64 = 10_000;
+use std::sync::Arc;
 
 /// The user's service as layer 2 has it executed.
 #[derive(Debug)]
 pub struct Layered {
     executor: Executor,
     members: Vec<LayerMember>,
-    origin: String,
+    policy: Arc<Policy>,
     /// The table as it was after the last request: it lies in the state, too, from where it is read
     /// again whenever that is another state than it was.
     keys: Option<(Digest, Keys)>,
@@ -45,15 +47,16 @@ struct Turn<'a> {
     state: &'a mut State,
     now: UnixMillis,
     entry: quorate_types::Index,
+    /// What is left to an instance of a service that runs outside.
+    left: &'a mut hosted::Left,
 }
 
 impl Layered {
-    /// Wraps a service of the chain with this origin, `NAME/quorate/CHAIN/MODEL`.
+    /// Wraps a service of the chain with this policy, which names these members.
     #[must_use]
-    pub fn new(service: Box<dyn Service>, members: Vec<LayerMember>, origin: &str) -> Self {
-        let authority = origin.split('/').next().unwrap_or_default();
-        let executor = Executor::new(service, authority);
-        Self { executor, members, origin: origin.to_owned(), keys: None }
+    pub fn new(service: Box<dyn Service>, members: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
+        let executor = Executor::new(service, &policy.origin().name);
+        Self { executor, members, policy, keys: None }
     }
 
     fn answer(&mut self, turn: &mut Turn<'_>, request: &Request) -> Response {
@@ -100,7 +103,7 @@ impl Layered {
     }
 
     /// The first match decides.
-    fn admit(&self, turn: &Turn<'_>, body: &[u8]) -> Result<(Batch, Vec<Option<Record>>), Skip> {
+    fn admit(&self, turn: &Turn<'_>, body: &[u8]) -> Result<(Batch, Vec<Option<Claimed>>), Skip> {
         let batch = Batch::from_wire(body, BATCH_BYTES_MAX).map_err(|_| Skip::Malformed)?;
         let count = batch.records.len();
         if count == 0 || count > BATCH_RECORDS_MAX {
@@ -111,24 +114,27 @@ impl Layered {
         if (batch.seal.next, batch.seal.chain) != (next, chain) {
             return Err(Skip::Malformed);
         }
-        let by = sealers(&self.members, &self.origin, &batch.seal, &batch.signatures);
+        let by = sealers(&self.members, self.policy.origin_text(), &batch.seal, &batch.signatures);
         if by.is_empty() {
             return Err(Skip::Unsigned);
         }
         turn.layer.admits(&batch.seal, &by)?;
         turn.layer.follows(batch.first, &batch.before)?;
-        let records: Vec<_> = batch.records.iter().map(|it| Record::decode(it).ok()).collect();
-        if records.iter().flatten().any(|record| record.end < turn.layer.clock) {
+        let records: Vec<_> = batch.records.iter().map(|it| self.executor.decode(it)).collect();
+        if records.iter().flatten().any(|(record, _)| record.end < turn.layer.clock) {
             return Err(Skip::Late);
         }
         Ok((batch, records))
     }
 
-    fn run(&mut self, turn: &mut Turn<'_>, batch: &Batch, records: Vec<Option<Record>>) -> Answer {
+    fn run(&mut self, turn: &mut Turn<'_>, batch: &Batch, records: Vec<Option<Claimed>>) -> Answer {
         let mut outcomes = Frontier::new();
         for (place, record) in (batch.first..).zip(&records) {
             let outcome = self.record(turn, place, record.as_ref());
             outcomes.push(outcome.leaf());
+            if self.executor.is_outside() {
+                turn.left.outcomes.push(outcome);
+            }
         }
         turn.layer.executed(batch.seal.next, batch.seal.chain);
         let count = records.len() as u64;
@@ -136,29 +142,33 @@ impl Layered {
     }
 
     /// Executes one record. What cannot be executed fills its place, too.
-    fn record(&mut self, turn: &mut Turn<'_>, place: u64, record: Option<&Record>) -> Outcome {
+    fn record(&mut self, turn: &mut Turn<'_>, place: u64, record: Option<&Claimed>) -> Outcome {
         let latest = turn.now.0.saturating_add(AHEAD_MS_MAX);
-        let timed = record.filter(|it| it.time >= turn.layer.time && it.time.0 <= latest);
-        let Some(Record { asked, time, .. }) = timed else {
+        let timed = record.filter(|(it, _)| it.time >= turn.layer.time && it.time.0 <= latest);
+        let Some((Record { asked, time, .. }, claim)) = timed else {
             let at = At { place, time: turn.layer.time };
             return Executor::nothing(at, &mut turn.keys);
         };
         turn.layer.time = *time;
         let at = At { place, time: *time };
+        let forced;
+        let request = match asked {
+            Asked::Here(request) => request,
+            Asked::Forced(entry) => {
+                forced = turn.take_forced(*entry);
+                let Some(request) = &forced else { return Executor::nothing(at, &mut turn.keys) };
+                request
+            }
+        };
         let tables = (&mut *turn.state, &mut turn.keys);
-        match asked {
-            Asked::Here(request) => self.executor.execute(at, request, tables).0,
-            Asked::Forced(entry) => match turn.take_forced(*entry) {
-                Some(request) => self.forced_record(turn, at, &request),
-                None => Executor::nothing(at, &mut turn.keys),
-            },
+        let (outcome, response) = self.executor.execute(at, (request, *claim), tables);
+        let is_forced = matches!(asked, Asked::Forced(_));
+        if response.is_none() {
+            turn.left.calls.push_back((self.executor.call(at, request.clone()), is_forced));
         }
-    }
-
-    fn forced_record(&mut self, turn: &mut Turn<'_>, at: At, request: &Request) -> Outcome {
-        let tables = (&mut *turn.state, &mut turn.keys);
-        let (outcome, response) = self.executor.execute(at, request, tables);
-        turn.keep_answer(RequestId::of(request), response);
+        if is_forced {
+            turn.keep_answer(RequestId::of(request), response.unwrap_or_else(forced::waits));
+        }
         outcome
     }
 
@@ -171,12 +181,20 @@ impl Layered {
             if waiting.due > clock {
                 break;
             }
+            if turn.left.follows_silence {
+                turn.give_up(waiting.entry);
+                break;
+            }
             let record = Record { asked: Asked::Forced(waiting.entry), time, end: clock };
             let place = turn.layer.next;
-            self.record(turn, place, Some(&record));
+            self.record(turn, place, Some(&(record.clone(), None)));
             turn.layer.chain = chained(&turn.layer.chain, &record.encoded());
             turn.layer.next = place.saturating_add(1);
             overdue.entries.push(waiting.entry);
+            if self.executor.is_outside() {
+                // One at a time, so that it is known which one the instances do not survive.
+                break;
+            }
         }
         overdue
     }
@@ -185,11 +203,11 @@ impl Layered {
         let skipped = |skip| Answer { skipped: Some(skip), ..Answer::default() };
         let Ok(signed) = Signed::from_wire(body, 4096) else { return skipped(Skip::Malformed) };
         // Anybody who waits may move the clock.
-        if signed.step != Step::Tick && !signed.holds(&self.members, &self.origin) {
+        if signed.step != Step::Tick && !signed.holds(&self.members, self.policy.origin_text()) {
             return skipped(Skip::Unsigned);
         }
         let by = match signed.step {
-            Step::Tick if !signed.holds(&self.members, &self.origin) => u8::MAX,
+            Step::Tick if !signed.holds(&self.members, self.policy.origin_text()) => u8::MAX,
             _ => signed.member,
         };
         let at = (signed.epoch, signed.next, &signed.chain);
@@ -198,8 +216,14 @@ impl Layered {
     }
 
     fn convict(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
+        if let Ok(accusation) = Accusation::from_wire(body, BATCH_BYTES_MAX)
+            && accusation.check(&self.policy).is_ok()
+        {
+            turn.layer.strike(accusation.member);
+            return Answer::default();
+        }
         match Evidence::from_wire(body, 4096) {
-            Ok(evidence) if evidence.holds(&self.members, &self.origin) => {
+            Ok(evidence) if evidence.holds(&self.members, self.policy.origin_text()) => {
                 turn.layer.strike(evidence.member);
                 Answer::default()
             }
@@ -207,10 +231,13 @@ impl Layered {
             Err(_) => Answer { skipped: Some(Skip::Malformed), ..Answer::default() },
         }
     }
-}
 
-impl Service for Layered {
-    fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
+    fn turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: &Request,
+        left: &mut hosted::Left,
+    ) -> Response {
         let (now, entry) = (cx.now(), cx.index());
         let state = cx.state();
         let mut layer = stored::layer(state);
@@ -221,12 +248,18 @@ impl Service for Layered {
         let keys = known.map_or_else(|| stored::keys(state, layer.next), |(_, keys)| keys);
         let before = layer.next;
         layer.advance(now);
-        let mut turn = Turn { layer, keys, state, now, entry };
+        let mut turn = Turn { layer, keys, state, now, entry, left };
         let response = self.answer(&mut turn, request);
         let Turn { layer, keys, state, .. } = turn;
         stored::save(state, &layer, (before, &keys));
         self.keys = Some((layer.chain, keys));
         response
+    }
+}
+
+impl Service for Layered {
+    fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
+        self.turn(cx, request, &mut hosted::Left::default())
     }
 
     fn coverage(&self) -> (Vec<String>, Vec<String>) {

@@ -10,23 +10,29 @@
 //! | `follow` | the standby: records of the leader, and seals for them |
 //! | `post` | what is sent to the base layer, and what its answers change |
 //! | `settle` | what is final, and what never will be |
+//! | `vouch` | what it makes sure of before it signs |
+//! | `instance` | its instance of a service that runs outside |
 //! | `kept` | what lies on the disk, and how a member goes on from it |
 
 mod follow;
+mod instance;
 mod kept;
 mod order;
 mod post;
 mod settle;
+mod vouch;
 
 pub use kept::{Checkpoint, Kept};
 
 use crate::{
+    accusation::Computed,
     answers::{Answers, Sealed},
     chain::Chain,
     layer::{Layer, Step},
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
 };
+use instance::Source;
 use order::Group;
 use post::Post;
 use quorate_crypto::SecretKey;
@@ -34,7 +40,7 @@ use quorate_proof::{
     Policy,
     receipt::{FinalReceipt, LayerMember, Seal, Word},
 };
-use quorate_types::{Index, Refusal, Request, Signature};
+use quorate_types::{Digest, Index, Refusal, Request, Signature};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -89,6 +95,8 @@ struct Peer {
     /// When it was heard last.
     heard: u64,
     leading: bool,
+    /// The newest epoch that it spoke of.
+    epoch: u64,
     /// How far its records go.
     next: Option<u64>,
     /// Whether its tail was asked for.
@@ -111,6 +119,7 @@ pub struct Member {
     now: u64,
     chain: Chain,
     answers: Answers,
+    instance: instance::Instance,
     /// How the base layer stood when it answered last, and when that was.
     layer: Layer,
     learned: u64,
@@ -148,6 +157,13 @@ pub struct Member {
     offers: VecDeque<Request>,
     /// The last seal as standby, which binds until its hold is over.
     bound: Option<Seal>,
+    /// The last epoch in which it seals nothing any more; none before the base layer was read.
+    spent: Option<u64>,
+    /// Forced requests that the other member named: asked for, and as the base layer told them.
+    vouching: BTreeSet<Index>,
+    vouched: BTreeMap<Index, Request>,
+    /// Since when answers wait for nothing but the standby's seal.
+    unsealed: Option<u64>,
 }
 
 /// What became of a request.
@@ -159,6 +175,8 @@ pub enum Fate {
     Pending(u64),
     /// It is final.
     Final(Box<FinalReceipt>),
+    /// It was executed, and the replicas' instances did not give the sequencer's answer.
+    Unconfirmed,
 }
 
 /// How a member stands, for operators.
@@ -187,7 +205,7 @@ impl Member {
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
         self.now = now.max(self.now);
         match input {
-            Input::Ask { ticket, request } => self.ask(ticket, request, out),
+            Input::Ask { ticket, request } => self.take(Source::Client(ticket), request, out),
             Input::Persisted(number) => {
                 self.persisted = self.persisted.max(number);
             }
@@ -197,15 +215,23 @@ impl Member {
                 self.greet(out);
             }
             Input::Based { post, answer, proof } => self.based(post, &answer, *proof, out),
+            Input::Fetched(entry, request) if self.vouching.remove(&entry) => {
+                self.vouch(entry, request, out);
+            }
             Input::Fetched(entry, request) => self.fetched(entry, request, out),
             Input::Looked(size) => self.looked(size, out),
             Input::BaseRead(derived, answer) => self.adopt(derived, &answer, out),
+            Input::Restarted => self.restarted(),
+            Input::Called(answer) => self.called(answer, out),
             Input::Time => {}
         }
         self.look_around(out);
+        self.take_offers(out);
+        self.drive_instance(out);
         self.seal_stored(out);
         self.cut(out);
         self.answer_ready(out);
+        self.answer_final(out);
         self.post_next(out);
     }
 
@@ -214,10 +240,17 @@ impl Member {
     pub fn fate(&self, id: &RequestId) -> Fate {
         let Some((place, _)) = self.chain.keys().lookup(id) else { return Fate::Unknown };
         match self.answers.final_receipt(place) {
+            _ if self.answers.is_unconfirmed(place) => Fate::Unconfirmed,
             Some(receipt) => Fate::Final(Box::new(receipt)),
             None if place < self.settled => Fate::Unknown,
             None => Fate::Pending(place),
         }
+    }
+
+    /// The quorum's outcome at a place, where that is known here.
+    #[must_use]
+    pub fn computed(&self, place: u64) -> Option<Computed> {
+        self.answers.computed(place)
     }
 
     /// How the member stands.
@@ -230,11 +263,7 @@ impl Member {
             paired: self.is_paired(),
             soft: self.chain.tip().next,
             settled: self.settled,
-            unposted_bytes: self
-                .chain
-                .links_from(self.settled)
-                .map(|it| it.bytes.len() as u64)
-                .sum(),
+            unposted_bytes: self.chain.bytes_from(self.settled),
             age_ms: self.age_ms(),
         }
     }
@@ -270,6 +299,7 @@ impl Member {
             PeerMessage::Differ => self.differs(out),
             PeerMessage::Copy(copied) => self.copy(copied, out),
             PeerMessage::Ack { seal, signature } => self.acked(&seal, signature),
+            PeerMessage::Doubt(seal) => self.doubted(&seal, out),
             PeerMessage::Settled(proof) => self.told_settled(*proof, out),
             PeerMessage::Pair { epoch, next, chain } => self.agree(epoch, next, chain, out),
             PeerMessage::Agree { epoch, signature } => self.peer.agreed = Some((epoch, signature)),
@@ -285,6 +315,10 @@ impl Member {
         let leading = self.role == Role::Leading;
         let (epoch, next) = (self.layer.epoch, self.chain.tip().next);
         out.push(Effect::Tell(PeerMessage::Hello { epoch, leading, next }));
+        if self.is_paired() && !self.may_seal() {
+            // To pair again begins an epoch in which the standby may seal.
+            self.agree(epoch, 0, Digest::ZERO, out);
+        }
     }
 
     fn is_silent(&self) -> bool {
@@ -295,6 +329,11 @@ impl Member {
     fn look_around(&mut self, out: &mut Vec<Effect>) {
         if self.peer.up && self.now.saturating_sub(self.peer.greeted) >= HELLO_MS {
             self.greet(out);
+        }
+        let is_struck = self.layer.leader.is_none() && self.peer.epoch <= self.layer.epoch;
+        if is_struck {
+            // Whatever a convicted member says, it does not lead.
+            self.peer.leading = false;
         }
         match self.role {
             Role::Looking(since) if !self.reading => self.look_for_leader(since, out),
@@ -338,8 +377,11 @@ impl Member {
 
     /// It no longer leads, or no longer wants to.
     fn step_down(&mut self, out: &mut Vec<Effect>) {
-        self.role = Role::Looking(self.now);
+        if self.role != Role::Broken {
+            self.role = Role::Looking(self.now);
+        }
         self.groups.clear();
+        self.unsealed = None;
         self.peer.follows = false;
         self.refuse_all(out);
     }
@@ -357,6 +399,13 @@ impl Member {
             }
         }
     }
+}
+
+/// What a client is told of [`Fate::Unconfirmed`].
+#[must_use]
+pub fn unconfirmed() -> Refusal {
+    let detail = "the request was executed, and the service's instances gave different answers";
+    Refusal::new(502, "copies-disagree", detail)
 }
 
 /// The refusal of a member that does not lead.

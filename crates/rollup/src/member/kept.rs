@@ -1,6 +1,6 @@
 //! What a member has on its disk, and how it goes on from that.
 
-use super::{Member, Peer, Role, Settings};
+use super::{Member, Peer, Role, Settings, instance::Instance};
 use crate::{
     answers::{Answers, Sealed},
     chain::{Chain, Point},
@@ -12,7 +12,7 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
-use quorate_service::{Service, State};
+use quorate_service::State;
 use quorate_types::{Index, Request, Signature, Wire as _};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,6 +31,10 @@ pub enum Kept {
     Settled(Box<BatchProof>, Index),
     /// A record that the base layer executed behind this point.
     Base(Point, Bytes, Option<(Index, Request)>),
+    /// The same, where it executed nothing since the record's time was too far ahead.
+    Passed(Point, Bytes),
+    /// The places from one to before another are final, and the instances agreed on no answer.
+    Disputed(u64, u64),
 }
 
 /// A final state, from which the writes after it lead on.
@@ -60,21 +64,22 @@ impl Member {
     #[must_use]
     pub fn new(
         settings: Settings,
-        service: Box<dyn Service>,
+        executor: Executor,
         checkpoint: Checkpoint,
         kept: impl IntoIterator<Item = Kept>,
     ) -> Self {
-        let authority = settings.policy.origin().name.clone();
         let Checkpoint { at, state, keys: (first, blocks), cursor } = checkpoint;
         let mut keys = Keys::starting_at(first * BLOCK);
+        keys.keep_for(at.next);
         blocks.iter().for_each(|block| keys.load(block));
         keys.rewind(at.next);
         let mut member = Self {
             settings,
             role: Role::Looking(0),
             now: 0,
-            chain: Chain::new(Executor::new(service, &authority), at, state, keys),
+            chain: Chain::new(executor, at, state, keys),
             answers: Answers::default(),
+            instance: Instance::default(),
             layer: Layer::default(),
             learned: 0,
             size: 0,
@@ -98,8 +103,14 @@ impl Member {
             forced: BTreeSet::new(),
             offers: VecDeque::new(),
             bound: None,
+            spent: None,
+            vouching: BTreeSet::new(),
+            vouched: BTreeMap::new(),
+            unsealed: None,
         };
         kept.into_iter().for_each(|kept| member.recall(kept));
+        // Nothing of that was written now.
+        member.written = 0;
         member
     }
 
@@ -113,6 +124,11 @@ impl Member {
         match kept {
             Kept::Group(copied) => {
                 let Some(copied) = self.behind_checkpoint(*copied) else { return };
+                // Records that were sealed again do not undo those behind them.
+                if let Some(known) = self.known_part(&copied) {
+                    self.execute_copied(&copied, known.len());
+                    return;
+                }
                 self.take_back(copied.first, &mut Vec::new());
                 self.offers.clear();
                 if self.chain.tip().chain == copied.before {
@@ -120,6 +136,9 @@ impl Member {
                 }
             }
             Kept::Seal(seal, by) => {
+                if seal.first < self.chain.start().0.next {
+                    return;
+                }
                 let leaves = self.chain.links_from(seal.first).map(|link| link.leaf);
                 let count = usize::try_from(seal.next - seal.first).unwrap_or(0);
                 let sealed = Arc::new(Sealed { seal, leaves: leaves.take(count).collect(), by });
@@ -131,6 +150,14 @@ impl Member {
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
                     let batch = (answer.first, answer.count, answer.outcomes);
                     self.settle(batch, *proof, &mut Vec::new());
+                }
+            }
+            Kept::Disputed(first, next) => self.answers.unconfirm(first..next),
+            Kept::Passed(before, bytes) => {
+                self.take_back(before.next, &mut Vec::new());
+                self.offers.clear();
+                if self.chain.tip() == before {
+                    self.chain.pass(bytes);
                 }
             }
             Kept::Base(before, bytes, forced) => {

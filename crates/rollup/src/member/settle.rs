@@ -2,15 +2,31 @@
 
 use super::{Checkpoint, Kept, Member, Role, order::root};
 use crate::{
-    chain::Point,
+    chain::{Link, Point},
+    execute::At,
+    layer::AHEAD_MS_MAX,
     message::Answer,
     port::{Derived, Effect},
     record::chained,
 };
-use quorate_proof::receipt::BatchProof;
+use quorate_proof::receipt::{BatchAnswer, BatchProof};
 use quorate_types::{Digest, Salt, UnixMillis};
 
 impl Member {
+    /// The replicas executed a batch. Where that is not what comes next here, the log tells more.
+    pub(super) fn proven(&mut self, answer: &Answer, proof: BatchProof, out: &mut Vec<Effect>) {
+        let (next, chain) = (answer.layer.next, answer.layer.chain);
+        if next <= self.settled {
+            return;
+        }
+        if answer.first > self.settled || self.chain.point(next).is_none_or(|it| it.chain != chain)
+        {
+            return self.read_base(out);
+        }
+        self.cursor = self.cursor.max(proof.facts.index.next());
+        self.settle((answer.first, answer.count, answer.outcomes), proof, out);
+    }
+
     /// A batch is final: (the first place, how many, the root over their outcomes).
     pub(super) fn settle(
         &mut self,
@@ -23,11 +39,17 @@ impl Member {
             return;
         }
         let count = usize::try_from(count).unwrap_or(usize::MAX);
+        let unconfirmed =
+            Answer::parse(&proof.answer).and_then(|it| it.unconfirmed).unwrap_or_default();
+        let leaf = |place, link: &Link| match unconfirmed.binary_search(&place) {
+            Ok(_) => At { place, time: link.after.time }.outcome(Digest::ZERO).leaf(),
+            Err(_) => link.leaf,
+        };
         let facts: Vec<(Digest, UnixMillis, Salt)> = self
             .chain
             .links_from(first)
             .take(count)
-            .map(|link| (link.leaf, link.after.time, link.salt))
+            .map(|link| (leaf(link.after.next - 1, link), link.after.time, link.salt))
             .collect();
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
         if leaves.len() != count || root(&leaves) != outcomes {
@@ -42,6 +64,8 @@ impl Member {
         }
         self.persist(&Kept::Settled(Box::new(proof.clone()), self.cursor), out);
         self.answers.settle(first, facts.into_iter(), proof);
+        self.answers.unconfirm(unconfirmed);
+        self.judge_instance(first..next, out);
         self.settled_through(next, out);
     }
 
@@ -72,12 +96,18 @@ impl Member {
     /// Takes over what the base layer executed, and gives up what it never will.
     pub(super) fn adopt(&mut self, derived: Vec<Derived>, answer: &Answer, out: &mut Vec<Effect>) {
         self.reading = false;
+        let tip = self.chain.tip();
         for derived in derived {
             if !self.adopt_entry(derived, out) {
                 return;
             }
         }
-        self.learn(answer);
+        if self.role == Role::Leading && self.chain.tip() != tip {
+            self.reopen();
+        }
+        self.learn(answer, out);
+        // Before this start it may have sealed what its disk does not hold.
+        self.spent.get_or_insert(self.layer.epoch);
         let (next, chain) = (answer.layer.next, answer.layer.chain);
         match self.chain.point(next) {
             Some(point) if point.chain == chain => self.settled_through(next, out),
@@ -88,8 +118,10 @@ impl Member {
         if self.is_void() {
             self.take_back(self.settled, out);
         }
-        if let Role::Looking(_) = self.role {
-            self.role = Role::Looking(self.now);
+        match self.role {
+            Role::Looking(_) => (self.role, self.peer.wanted) = (Role::Looking(self.now), false),
+            Role::Following => self.want(out),
+            _ => {}
         }
     }
 
@@ -102,6 +134,8 @@ impl Member {
     fn adopt_entry(&mut self, derived: Derived, out: &mut Vec<Effect>) -> bool {
         let Derived { entry, records, first, proof } = derived;
         let count = records.len() as u64;
+        let latest =
+            proof.as_ref().map_or(u64::MAX, |it| it.facts.time.0.saturating_add(AHEAD_MS_MAX));
         for (place, (bytes, forced)) in (first..).zip(records) {
             if place < self.chain.start().0.next {
                 continue;
@@ -116,16 +150,30 @@ impl Member {
                 continue;
             }
             self.take_back(place, out);
+            if self
+                .chain
+                .executor()
+                .decode(&bytes)
+                .is_some_and(|(record, _)| record.time.0 > latest)
+            {
+                self.persist(&Kept::Passed(before, bytes.clone()), out);
+                self.chain.pass(bytes);
+                continue;
+            }
+            let forced = forced.filter(|(entry, _)| !self.chain.has_forced(*entry));
             self.persist(&Kept::Base(before, bytes.clone(), forced.clone()), out);
             self.chain.push(bytes, forced);
         }
         self.cursor = self.cursor.max(entry.next());
         match proof {
-            Some(proof) if count > 0 => {
-                let outcomes = quorate_proof::receipt::BatchAnswer::parse(&proof.answer);
-                let outcomes = outcomes.map_or(Digest::ZERO, |answer| answer.outcomes);
-                self.settle((first, count, outcomes), proof, out);
-            }
+            Some(proof) if count > 0 => match BatchAnswer::parse(&proof.answer) {
+                Some(answer) => self.settle((first, count, answer.outcomes), proof, out),
+                None => {
+                    self.persist(&Kept::Disputed(first, first + count), out);
+                    self.answers.unconfirm(first..first + count);
+                    self.settled_through(first + count, out);
+                }
+            },
             _ => self.settled_through(self.settled.max(first + count), out),
         }
         self.role != Role::Broken

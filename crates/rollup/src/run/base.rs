@@ -5,9 +5,11 @@
 
 use super::warn_of;
 use crate::{
-    derive::{derive, executed, overdue_entries},
+    accusation::Accusation,
+    derive::{derive, executed, is_disputed, overdue_entries, queued, resolved},
+    execute::signature_holds,
     layer::Step,
-    message::{Answer, PREFIX, Signed},
+    message::{Answer, Batch, PREFIX, Signed},
     port::Derived,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -15,7 +17,7 @@ use bytes::Bytes;
 use quorate_client::{Authorities, Call, Client, Endpoint, Options};
 use quorate_ledger::tile::{TILE_WIDTH, TileKind, TilePath};
 use quorate_proof::{
-    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, Strict,
+    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, Strict, content_digest,
     exchange_digest, receipt::BatchProof, verify_checkpoint, verify_proof_text,
 };
 use quorate_types::{
@@ -23,7 +25,15 @@ use quorate_types::{
     Signature, Wire as _,
 };
 use serde::Deserialize;
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 use tokio::task::JoinSet;
 
 /// The pauses between two tries.
@@ -39,6 +49,8 @@ pub struct Base {
     client: Client,
     endpoints: Arc<Vec<Endpoint>>,
     policy: Arc<Policy>,
+    /// How often the log was read: each time elsewhere, since a gateway may leave entries out.
+    readings: Arc<AtomicUsize>,
 }
 
 /// Why something could not be read.
@@ -57,7 +69,25 @@ impl Base {
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, authorities: Authorities) -> Self {
         let options = Options { authorities, deadline: DEADLINE, ..Options::default() };
         let client = Client::new(Arc::clone(&policy), endpoints.clone(), options);
-        Self { client, endpoints: Arc::new(endpoints), policy }
+        Self { client, endpoints: Arc::new(endpoints), policy, readings: Arc::default() }
+    }
+
+    /// The batch that a proof is about, from the first gateway that shows it.
+    pub async fn batch(&self, proof: &BatchProof) -> Option<Batch> {
+        for endpoint in self.endpoints.iter() {
+            let Ok(exchange) = self.exchange(endpoint, proof.facts.index.0).await else { continue };
+            let content = content_digest(&exchange.request.body);
+            let is_it = proof.exchange.contains(&format!("\n\"content-digest\";req: {content}\n"));
+            if let Some(batch) = executed(&exchange).filter(|_| is_it) {
+                return Some(batch);
+            }
+        }
+        None
+    }
+
+    /// Shows evidence to the replicas, however long that takes. Whether they struck the accused.
+    pub async fn accuse(&self, accusation: &Accusation) -> bool {
+        self.post("convict", accusation.to_wire().into()).await.0.skipped.is_none()
     }
 
     /// Has something ordered, however long that takes.
@@ -148,8 +178,8 @@ impl Base {
         let tick = Signed { step, member, epoch: 0, next: 0, chain, signatures: Vec::new() };
         let (answer, proof) = self.post("step", tick.to_wire().into()).await;
         let mut pause = PAUSE_FIRST;
-        let mut place = 0;
         loop {
+            let place = self.readings.fetch_add(1, Ordering::Relaxed);
             let endpoint = &self.endpoints[place % self.endpoints.len().max(1)];
             match self.read_from(endpoint, from.0..proof.facts.index.0).await {
                 Ok(derived) => return (derived, answer),
@@ -157,7 +187,6 @@ impl Base {
             }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
-            place += 1;
         }
     }
 
@@ -172,24 +201,65 @@ impl Base {
             if !texts.contains_key(&index) {
                 texts = self.entries(endpoint, index, entries.end).await?;
             }
-            let text = texts.get(&index).ok_or_else(|| Unread("a short bundle".to_owned()))?;
-            let entry = Entry::parse(text).map_err(|error| Unread(error.to_string()))?;
+            let entry = entry_at(&texts, index)?;
             let EntryKind::Exchange(digest) = entry.kind else { continue };
             let exchange = self.exchange(endpoint, index).await?;
-            let overdue = overdue_entries(&exchange);
-            if executed(&exchange).is_none() && overdue.is_empty() {
+            let is_idle = executed(&exchange).is_none() && overdue_entries(&exchange).is_empty();
+            if is_idle && !is_disputed(&exchange) {
                 continue;
             }
             let proof = self.proven(endpoint, &entry, (&digest, &exchange)).await?;
+            let exchange = if is_disputed(&exchange) {
+                self.resolve(index, exchange).await?
+            } else {
+                exchange
+            };
+            let overdue = overdue_entries(&exchange);
             let mut forced = BTreeMap::new();
-            for of in overdue.into_iter().chain(named(&exchange)) {
-                let exchange = self.exchange(endpoint, of.0).await?;
-                forced.insert(of, Request::clone(&exchange.request));
+            for of in overdue.into_iter().chain(named(&exchange)).filter(|of| of.0 < index) {
+                let request = self.queued_at(endpoint, of.0, entries.end).await?;
+                forced.extend(request.map(|request| (of, request)));
             }
             let find = |of: Index| forced.get(&of).cloned();
             derived.extend(derive(Index(index), &exchange, find, Some(proof)));
         }
         Ok(derived)
+    }
+
+    /// Asks the replicas what a disputed entry executed.
+    async fn resolve(&self, index: u64, exchange: Exchange) -> Result<Exchange, Unread> {
+        let answer = self.client.send(Call::get(format!("{PREFIX}entry/{index}"), "?")).await;
+        let told = answer.map_err(|error| Unread(error.to_string()))?.response;
+        match told.status {
+            200 => Ok(resolved(&exchange, &String::from_utf8_lossy(&told.body))),
+            // The service does not run outside, so the answer was its own.
+            404 => Ok(exchange),
+            status => Err(Unread(format!("entry/{index} is answered with status {status}"))),
+        }
+    }
+
+    /// The request that joined the forced queue at an entry of a log of this size, by its proof.
+    async fn queued_at(
+        &self,
+        endpoint: &Endpoint,
+        index: u64,
+        size: u64,
+    ) -> Result<Option<Request>, Unread> {
+        let texts = self.entries(endpoint, index, size).await?;
+        let entry = entry_at(&texts, index)?;
+        let EntryKind::Exchange(digest) = entry.kind else {
+            return self.proof_of(endpoint, &entry).await.map(|_| None);
+        };
+        let exchange = self.exchange(endpoint, index).await?;
+        self.proven(endpoint, &entry, (&digest, &exchange)).await?;
+        Ok(queued(&exchange))
+    }
+
+    async fn proof_of(&self, endpoint: &Endpoint, entry: &Entry) -> Result<String, Unread> {
+        let proof = self.fetch(endpoint, &format!("proof/{}", entry.index)).await?;
+        let proof = String::from_utf8_lossy(&proof).into_owned();
+        let verified = verify_proof_text(&self.policy, &Strict, entry, &proof);
+        verified.map(|_| proof).map_err(|error| Unread(error.to_string()))
     }
 
     /// The proof of an exchange that a gateway showed.
@@ -200,17 +270,19 @@ impl Base {
         (digest, exchange): (&Digest, &Exchange),
     ) -> Result<BatchProof, Unread> {
         let (request, response) = (&exchange.request, &exchange.response);
-        let coverage = Coverage::default();
+        let coverage = response.field("quorate-covers").and_then(|it| Coverage::parse(it).ok());
+        let coverage = coverage.unwrap_or_default();
         let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
         let base = fields.base(&self.policy.origin().name, request, response);
         let base = base.map_err(|error| Unread(error.to_string()))?;
-        if exchange_digest(&request.salt, &base) != *digest {
+        // The digest covers further fields by way of the response, and no client's signature.
+        let is_whole = fields.check_request(request).is_ok()
+            && fields.response(request, response.clone()) == *response
+            && signature_holds(request, &self.policy.origin().name);
+        if !is_whole || exchange_digest(&request.salt, &base) != *digest {
             return Err(Unread(format!("{endpoint} shows another exchange than was agreed")));
         }
-        let proof = self.fetch(endpoint, &format!("proof/{}", entry.index)).await?;
-        let proof = String::from_utf8_lossy(&proof).into_owned();
-        verify_proof_text(&self.policy, &Strict, entry, &proof)
-            .map_err(|error| Unread(error.to_string()))?;
+        let proof = self.proof_of(endpoint, entry).await?;
         let Entry { index, epoch, time, state, .. } = *entry;
         let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
         let answer = String::from_utf8_lossy(&response.body).into_owned();
@@ -255,12 +327,18 @@ impl Base {
     }
 }
 
+fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, Unread> {
+    let entry = texts.get(&index).and_then(|text| Entry::parse(text).ok());
+    let entry = entry.filter(|entry| entry.index.0 == index);
+    entry.ok_or_else(|| Unread(format!("the bundle lacks entry {index}")))
+}
+
 /// The forced requests that a batch took.
 fn named(exchange: &Exchange) -> Vec<Index> {
     use crate::record::{Asked, Record};
     let records = executed(exchange).map(|batch| batch.records).unwrap_or_default();
-    let asked = records.iter().filter_map(|bytes| Record::decode(bytes).ok());
-    let forced = asked.filter_map(|record| match record.asked {
+    let asked = records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
+    let forced = asked.filter_map(|(record, _)| match record.asked {
         Asked::Forced(entry) => Some(entry),
         Asked::Here(_) => None,
     });

@@ -1,5 +1,6 @@
 //! A base layer in one value: one slot a request, real signatures of three replicas out of four.
 
+use crate::outside::Program;
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{
     ChainRules, Coverage, Entry, EntryKind, FieldRules, Frontier, Policy, checkpoint_text,
@@ -11,16 +12,20 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     Layered,
-    derive::derive,
-    message::{Answer, PREFIX},
+    derive::{derive, executed, is_disputed, queued, resolved},
+    layered::Hosted,
+    message::{Answer, Batch, PREFIX},
     port::Derived,
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{
-    Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, ReplicaId, Request, Response,
-    Salt, UnixMillis,
+    Call, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, ReplicaId, Request,
+    Response, Salt, UnixMillis,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock, Mutex},
+};
 
 /// NAME/quorate/CHAIN/MODEL of every test.
 pub(crate) const ORIGIN: &str = "dev.localhost/quorate/0123456789abcdef/bft";
@@ -30,7 +35,10 @@ const GENESIS: u64 = 1_760_000_000_000;
 
 /// A key that is the same in every run.
 pub(crate) fn key(role: Role, number: u8) -> SecretKey {
-    SecretKey::from_seed(role, &sha256(&[role as u8, number]).0)
+    static KEYS: Mutex<BTreeMap<[u8; 2], SecretKey>> = Mutex::new(BTreeMap::new());
+    let name = [role as u8, number];
+    let make = || SecretKey::from_seed(role, &sha256(&name).0);
+    KEYS.lock().unwrap().entry(name).or_insert_with(make).clone()
 }
 
 /// The members of layer 2.
@@ -58,6 +66,10 @@ pub(crate) fn policy() -> Policy {
 /// See the module.
 pub(crate) struct Base {
     service: Layered,
+    /// Where the service runs outside: layer 2, and the instance behind it.
+    pub(crate) hosted: Option<(Hosted, Program)>,
+    /// Whether the instances agree on no answer to the next batch.
+    pub(crate) disputes: bool,
     pub(crate) state: State,
     pub(crate) policy: Arc<Policy>,
     pub(crate) time: UnixMillis,
@@ -66,13 +78,18 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(is_outside: bool) -> Self {
+        static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(policy()));
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Self {
-            service: Layered::new(Box::new(Kv), members(), ORIGIN),
+            service: Layered::new(Box::new(Kv), members(), POLICY.clone()),
+            hosted: is_outside.then(|| {
+                (Hosted::new(Coverage::default(), members(), POLICY.clone()), Program::new(2))
+            }),
+            disputes: false,
             state: State::new(),
-            policy: Arc::new(policy()),
+            policy: POLICY.clone(),
             time: UnixMillis(GENESIS),
             log,
             exchanges: BTreeMap::new(),
@@ -84,21 +101,33 @@ impl Base {
         self.time = UnixMillis((GENESIS + now).max(self.time.0 + 1));
         if self.log.size().is_multiple_of(3) {
             // A replica that was started again has nothing but the state.
-            self.service = Layered::new(Box::new(Kv), members(), ORIGIN);
+            self.service = Layered::new(Box::new(Kv), members(), self.policy.clone());
         }
         let index = Index(self.log.size());
         let seed = Digest::ZERO;
         let mut cx = Context::new(self.time, index, seed, "dev.localhost", &mut self.state);
-        let response = self.service.handle(&mut cx, &request);
+        let mut response = match &mut self.hosted {
+            Some((hosted, program)) => {
+                let call = Call { index, time: self.time, seed, request: request.clone().into() };
+                program.execute(hosted.begin(&call, false))
+            }
+            None => self.service.handle(&mut cx, &request),
+        };
+        if request.path.ends_with("/batch") && std::mem::take(&mut self.disputes) {
+            response = Response::problem(502, "copies-disagree", "");
+        }
         let coverage = Coverage::default();
         let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
         let response = fields.response(&request, response);
         let exchange = fields.base("dev.localhost", &request, &response).unwrap();
         let digest = exchange_digest(&request.salt, &exchange);
-        let state = self.state.root();
+        let state = Digest::ZERO;
         let (epoch, time) = (Epoch(0), self.time);
         let entry = Entry { index, epoch, time, state, kind: EntryKind::Exchange(digest) };
-        let proof = self.prove(&entry);
+        let path = self.log.append(&[entry.leaf()]).remove(0);
+        // Signatures take most of a seed's time, and members look at those of batches alone.
+        let is_batch = request.path.ends_with("/batch");
+        let proof = if is_batch { self.prove(&entry, &path) } else { String::new() };
         let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
         let answer = String::from_utf8_lossy(&response.body).into_owned();
         let proof = BatchProof { facts, exchange, answer, proof };
@@ -107,13 +136,17 @@ impl Base {
         (response, proof)
     }
 
+    /// The batch that a proof is about.
+    pub(crate) fn batch(&self, proof: &BatchProof) -> Batch {
+        executed(&self.exchanges[&proof.facts.index.0].0).unwrap()
+    }
+
     /// How many entries the log has.
     pub(crate) fn size(&self) -> u64 {
         self.log.size()
     }
 
-    fn prove(&mut self, entry: &Entry) -> String {
-        let path = self.log.append(&[entry.leaf()]).remove(0);
+    fn prove(&self, entry: &Entry, path: &[Digest]) -> String {
         let head = Head { size: self.log.size(), root: self.log.root() };
         let text = head_text(ORIGIN, &head);
         let message = cosignature_message(&text, entry.time.seconds());
@@ -125,7 +158,7 @@ impl Base {
             .collect();
         let log = (ReplicaId(0), key(Role::Log, 0).sign(text.as_bytes()));
         let checkpoint = checkpoint_text(&self.policy, &head, entry.time, Some(log), &cosignatures);
-        proof_text(entry.index, &path, &checkpoint)
+        proof_text(entry.index, path, &checkpoint)
     }
 
     /// Orders a message of layer 2.
@@ -133,6 +166,9 @@ impl Base {
         let mut request = drive::request("POST", &format!("{PREFIX}{path}"), body.to_vec());
         request.salt = Salt(std::array::from_fn(|at| sha256(body).0[at]));
         let (response, proof) = self.order(now, request);
+        if response.status == 502 {
+            return self.post(now, path, body);
+        }
         assert_eq!(response.status, 200, "every message has an answer");
         let text = std::str::from_utf8(&response.body).unwrap();
         (Answer::parse(text).expect("an answer has one form"), proof)
@@ -149,13 +185,19 @@ impl Base {
     }
 
     /// What was executed from an entry on.
-    pub(crate) fn read(&self, from: Index) -> Vec<Derived> {
+    pub(crate) fn read(&mut self, from: Index) -> Vec<Derived> {
+        let mut entries: Vec<_> =
+            self.exchanges.range(from.0..).map(|(index, it)| (*index, it.clone())).collect();
+        for (index, (exchange, _)) in entries.iter_mut().filter(|(_, it)| is_disputed(&it.0)) {
+            let (told, _) =
+                self.order(0, drive::request("GET", &format!("{PREFIX}entry/{index}"), ""));
+            *exchange = resolved(exchange, &String::from_utf8_lossy(&told.body));
+        }
         let forced = |entry: Index| {
             let (exchange, _) = self.exchanges.get(&entry.0)?;
-            Some(Request::clone(&exchange.request))
+            queued(exchange)
         };
-        let entries = self.exchanges.range(from.0..);
-        let derived = entries.flat_map(|(index, (exchange, proof))| {
+        let derived = entries.iter().flat_map(|(index, (exchange, proof))| {
             derive(Index(*index), exchange, forced, Some(proof.clone()))
         });
         derived.collect()

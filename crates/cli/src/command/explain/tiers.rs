@@ -46,7 +46,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "layer2-behind",
         "The replicas have not executed for seconds what the sequencer ordered, so it takes nothing \
          more: a promise could be broken. See how the replicas are (`quorate status`), and try \
-         again.",
+         again. With a program, the sequencer's instance may also be busy or being restored.",
     ),
     (
         "layer2-not-final",
@@ -57,6 +57,11 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "layer2-answered-before",
         "The request was executed long ago, and the sequencer no longer keeps its answer. Nothing \
          was executed again.",
+    ),
+    (
+        "evidence-not-taken",
+        "The evidence against a sequencer holds and was written, but the replicas did not answer in \
+         time, or refused it. See how they are (`quorate status`), and submit it again.",
     ),
     ("layer2-stopped", "The loop of a sequencer ended. Its log says why; start it again."),
     (

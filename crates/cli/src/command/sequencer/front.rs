@@ -4,11 +4,11 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::{Promised, SequencerPage, codes};
 use quorate_proof::Policy;
 use quorate_rollup::{
-    member::{Fate, MemberStatus, Role},
+    member::{Fate, MemberStatus, Role, unconfirmed},
     record::RequestId,
     run::Handle,
 };
-use quorate_types::{Refusal, Request};
+use quorate_types::{Refusal, Request, Wire as _};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -37,12 +37,20 @@ impl Front {
         let id = RequestId::parse(id).ok_or_else(unknown)?;
         match self.member.fate(id).await {
             Fate::Unknown => Err(unknown()),
+            Fate::Unconfirmed => Err(unconfirmed()),
             Fate::Final(receipt) => Ok(page(200, TEXT, receipt.text())),
             Fate::Pending(place) => {
                 let body = json!({ "state": "pending", "id": id.to_string(), "place": place });
                 Ok(page(202, JSON, body.to_string()))
             }
         }
+    }
+
+    async fn outcome(&self, place: &str) -> Result<SequencerPage, Refusal> {
+        let unknown = || codes::NOT_FOUND.refusal("no proof of that place is known here");
+        let computed = self.member.computed(place.parse().map_err(|_| unknown())?).await;
+        let body = computed.ok_or_else(unknown)?.to_wire().into();
+        Ok(SequencerPage { status: 200, content_type: "application/octet-stream", body })
     }
 
     async fn status(&self) -> Result<MemberStatus, Refusal> {
@@ -105,14 +113,15 @@ impl quorate_gateway::Sequencer for Front {
         let mut told = Vec::new();
         if let Some(request) = again {
             let waited = timeout(FINAL_MAX, self.member.wait_final(answer.id)).await;
-            let receipt = waited.ok().flatten().ok_or_else(|| {
+            let fate = waited.ok().flatten().ok_or_else(|| {
                 let detail = format!(
                     "answered by the sequencer, and not yet proven; ask for receipt/{} later",
                     answer.id
                 );
                 Refusal::new(504, "layer2-not-final", detail)
             })?;
-            if receipt.place != answer.receipt.place {
+            let Fate::Final(receipt) = fate else { return Err(unconfirmed()) };
+            if (receipt.place, receipt.time) != (answer.receipt.place, answer.receipt.time) {
                 // The first answer became void, and the request was ordered again: this is another.
                 answer = self.member.ask(request).await?;
             }
@@ -125,6 +134,7 @@ impl quorate_gateway::Sequencer for Front {
     async fn page(&self, path: &str) -> Result<SequencerPage, Refusal> {
         match path.split_once('/') {
             Some(("receipt", id)) => self.receipt(id).await,
+            Some(("outcome", place)) => self.outcome(place).await,
             None if path == "policy" => Ok(page(200, TEXT, self.policy.text().to_owned())),
             None if path == "status" => self.status_page().await,
             None if path == "readyz" => self.ready().await,
