@@ -76,9 +76,9 @@ impl Core {
             if let Err(error) = cancel(&self.database, key).await {
                 tracing::warn!(%error, "a statement could not be cancelled");
             }
-        } else {
+        } else if session.scope().agreed(place).is_none() {
             let reason = "f + 1 replicas cancelled the statement before it ran";
-            session.scope().settle(place, Err(Arc::new(Trouble::Aborted(reason.to_owned()))));
+            self.end_for_all(&session, place, Trouble::Aborted(reason.to_owned())).await;
         }
     }
 }

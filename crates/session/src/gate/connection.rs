@@ -12,7 +12,11 @@ use super::{
 };
 use bytes::{Bytes, BytesMut};
 use quorate_types::ReplicaId;
-use std::{collections::HashMap, io, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    io,
+    sync::Arc,
+};
 use tokio::{
     io::AsyncWriteExt as _,
     net::tcp::{OwnedReadHalf, OwnedWriteHalf},
@@ -20,6 +24,9 @@ use tokio::{
 
 /// How many statements and portals a connection may keep.
 const KEPT_MAX: usize = 10_000;
+
+/// How many messages are read ahead.
+const AHEAD_MAX: usize = 8;
 
 /// What waits to be sent before it is, in bytes.
 const OUT_BYTES_MAX: usize = 256 << 10;
@@ -46,6 +53,8 @@ pub(super) struct Connection {
     pub(super) core: Arc<Core>,
     pub(super) replica: ReplicaId,
     pub(super) settings: Arc<Settings>,
+    /// The settings with which it connected, to which `RESET` goes back.
+    pub(super) defaults: Arc<Settings>,
     pub(super) session: Option<String>,
     /// By what its statements can be cancelled.
     pub(super) cancel_key: CancelKey,
@@ -65,8 +74,8 @@ pub(super) struct Connection {
     pub(super) statements: HashMap<String, Prepared>,
     portals: HashMap<String, Portal>,
     frames: Frames<OwnedReadHalf>,
-    /// A message that was read ahead.
-    ahead: Option<Asked>,
+    /// Messages that were read ahead.
+    ahead: VecDeque<Asked>,
     socket: OwnedWriteHalf,
     out: BytesMut,
     /// Where the answer to the last Parse stands in what waits to be sent.
@@ -126,6 +135,7 @@ impl Connection {
         Self {
             core,
             replica,
+            defaults: Arc::clone(&settings),
             settings,
             session,
             cancel_key,
@@ -139,7 +149,7 @@ impl Connection {
             statements: HashMap::new(),
             portals: HashMap::new(),
             frames,
-            ahead: None,
+            ahead: VecDeque::new(),
             socket,
             out: BytesMut::new(),
             parsed_at: None,
@@ -165,9 +175,31 @@ impl Connection {
     }
 
     async fn next(&mut self) -> Result<Option<Asked>, Ended> {
-        if let Some(asked) = self.ahead.take() {
-            return Ok(Some(asked));
+        self.peek(0).await?;
+        Ok(self.ahead.pop_front())
+    }
+
+    /// The message after so many others that are not answered yet.
+    async fn peek(&mut self, at: usize) -> Result<Option<&Asked>, Ended> {
+        while self.ahead.len() <= at {
+            let Some(asked) = self.read().await? else { break };
+            self.ahead.push_back(asked);
         }
+        Ok(self.ahead.get(at))
+    }
+
+    /// Whether the group ends here. A driver's cache decides what it closes before that.
+    async fn is_group_over(&mut self) -> Result<bool, Ended> {
+        for at in 0..AHEAD_MAX {
+            match self.peek(at).await? {
+                Some(Asked::Close { .. }) => {}
+                next => return Ok(matches!(next, Some(Asked::Sync))),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn read(&mut self) -> Result<Option<Asked>, Ended> {
         let Some(frame) = self.frames.next().await? else { return Ok(None) };
         match Asked::read(&frame) {
             Ok(Asked::Terminate) => Ok(None),
@@ -207,6 +239,8 @@ impl Connection {
                 let hint = "large objects and calls by number are not possible: use `bytea`";
                 self.fail(&error("ERROR", "0A000", "the gate calls no functions", Some(hint)))
                     .await?;
+                // No Sync follows a call.
+                self.sync().await?;
             }
             Asked::Other(_) => {
                 let reason = "a message of this kind makes no sense here";
@@ -373,9 +407,8 @@ impl Connection {
 
     /// Drivers ask this right before they execute: the result knows it.
     async fn describe_portal(&mut self, name: &str) -> Result<(), Ended> {
-        let next = self.next().await?;
-        let is_executed = matches!(&next, Some(Asked::Execute { portal, .. }) if portal == name);
-        self.ahead = next;
+        let next = self.peek(0).await?;
+        let is_executed = matches!(next, Some(Asked::Execute { portal, .. }) if portal == name);
         if let Some(columns) = self.cursors.get(name).and_then(|it| it.outcome.columns.as_ref()) {
             self.out.extend_from_slice(columns);
             return Ok(());
@@ -411,11 +444,9 @@ impl Connection {
             let (statement, bound) = (Arc::clone(&portal.statement), portal.bound.clone());
             let prepared = portal.name.clone();
             // What does not end its group here belongs together with what follows.
-            let next = self.next().await?;
-            if !matches!(next, Some(Asked::Sync) | None) {
+            if !self.is_group_over().await? {
                 self.begin_implicit();
             }
-            self.ahead = next;
             let outcome = self.run_statement(&statement, bound).await?;
             self.out.extend_from_slice(&outcome.notices);
             if outcome.stage != Stage::Done {
@@ -425,6 +456,7 @@ impl Connection {
                 }
                 return self.fail(&outcome.end).await;
             }
+            self.parsed_at = None;
             outcome
         };
         let Some(portal) = self.portals.get_mut(name) else { return Ok(()) };

@@ -23,7 +23,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{sync::broadcast, time::timeout};
 
@@ -112,37 +112,56 @@ impl Core {
                 Box::pin(Arc::clone(self).execute(Arc::clone(session), place)).await;
             }
             Verdict::Wait => {}
+            Verdict::Refused(trouble @ Trouble::NoAgreement(_)) => {
+                return Err(self.end_for_all(session, place, trouble).await);
+            }
             Verdict::Refused(trouble) => return Err(trouble.into()),
         }
         let forgotten = || Arc::new(Trouble::Full("the session is forgotten"));
         let mut outcome = session.scope().outcome(place).ok_or_else(forgotten)?;
-        let mut waits = [COMPARE_AFTER, self.vote_timeout].into_iter();
+        let until = Instant::now() + self.vote_timeout;
         loop {
-            let wait = waits.next().unwrap_or(self.vote_timeout);
             let told = {
-                let told = timeout(wait, outcome.wait_for(Option::is_some)).await;
+                let told = timeout(COMPARE_AFTER, outcome.wait_for(Option::is_some)).await;
                 told.ok().map(|told| told.ok().and_then(|it| it.clone()))
             };
-            if let Some(told) = told {
-                if let Some(trouble) = session.scope().outvoted(place, by) {
+            let left = {
+                let mut scope = session.scope();
+                if let Some(trouble) = scope.outvoted(place, by) {
                     return Err(trouble.into());
                 }
-                return told.ok_or_else(forgotten)?;
-            }
-            if wait == COMPARE_AFTER {
-                if let Some(trouble) = session.scope().stuck(place, by) {
+                if let Some(told) = told {
+                    return told.ok_or_else(forgotten)?;
+                }
+                if let Some(trouble) = scope.stuck(place, by) {
+                    scope.withdraw(place, by);
                     return Err(trouble.into());
                 }
-                continue;
+                if Instant::now() < until { None } else { scope.leave(place, by) }
+            };
+            match left {
+                Some((trouble, true)) => {
+                    return Err(self.end_for_all(session, place, trouble).await);
+                }
+                Some((trouble, false)) => return Err(trouble.into()),
+                // An operation that was decided takes the time that the database needs.
+                None => {}
             }
-            let left = session.scope().leave(place, by);
-            // An operation that was decided takes the time that the database needs.
-            let Some((trouble, is_end)) = left else { continue };
-            if is_end {
-                self.abort(|key, _| key.0 == session.name && key.1 == place.transaction).await;
-            }
-            return Err(trouble.into());
         }
+    }
+
+    /// No operation can be decided at this place any more: frees the transaction's locks, and tells
+    /// all who wait.
+    pub(super) async fn end_for_all(
+        &self,
+        session: &Session,
+        place: Place,
+        trouble: Trouble,
+    ) -> Arc<Trouble> {
+        self.abort(|key, _| key.0 == session.name && key.1 == place.transaction).await;
+        let trouble = Arc::new(trouble);
+        session.scope().settle(place, Err(Arc::clone(&trouble)));
+        trouble
     }
 
     /// Executes what a replica reads for itself, and can change nothing.
@@ -188,8 +207,7 @@ impl Core {
         taken.upstream.put_set_config(name, value)?;
         taken.upstream.send().await?;
         let outcome = taken.upstream.outcome(Stage::Parse).await?;
-        // Nobody else has exactly these settings.
-        taken.upstream.settings = Arc::new(Settings::from([(String::new(), String::new())]));
+        taken.upstream.forget_settings();
         pool.put(taken);
         Ok(outcome)
     }

@@ -168,8 +168,7 @@ fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
     let name = name.to_ascii_lowercase();
     match name.as_str() {
         "client_encoding" => {
-            let plain: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
-            if !matches!(plain.to_ascii_uppercase().as_str(), "UTF8" | "UNICODE") {
+            if !is_utf8(&value) {
                 let message = format!("client_encoding is {value}, and replicas have to agree");
                 return Err(Refused::new("22023", &message, "set client_encoding to UTF8"));
             }
@@ -188,6 +187,12 @@ fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
         }
     }
     Ok(())
+}
+
+/// Whether this is one of the names of UTF-8.
+pub(super) fn is_utf8(encoding: &str) -> bool {
+    let plain: String = encoding.chars().filter(char::is_ascii_alphanumeric).collect();
+    matches!(plain.to_ascii_uppercase().as_str(), "UTF8" | "UNICODE")
 }
 
 async fn authenticate(

@@ -304,7 +304,7 @@ impl Core {
     pub(crate) async fn abort(&self, is_due: impl Fn(&(Arc<str>, usize), &Open) -> bool) {
         let due: Vec<_> = self.open().extract_if(|key, open| is_due(key, open)).collect();
         for ((session, transaction), mut open) in due {
-            tracing::warn!(%session, transaction, "a transaction was open for too long");
+            tracing::warn!(%session, transaction, "a transaction cannot go on, and is dropped");
             if let Some(xid) = &open.xid {
                 let line = json!({
                     "do": "aborted", "session": &*session, "transaction": transaction, "xid": xid,

@@ -159,7 +159,7 @@ fn one_form(kind: u32, value: &Value) -> Option<(u8, Cow<'_, [u8]>)> {
         (16, 1) => if bytes[0] == 0 { "f" } else { "t" }.to_owned(),
         (20, 8) | (21, 2) | (23, 4) => number(),
         // Texts are the same in both formats.
-        (18 | 19 | 25 | 114 | 1042 | 1043, _) => return Some((b't', Cow::Borrowed(bytes))),
+        (25 | 114 | 1042 | 1043, _) => return Some((b't', Cow::Borrowed(bytes))),
         _ => return Some((b'b', Cow::Borrowed(bytes))),
     };
     Some((b't', Cow::Owned(text.into_bytes())))

@@ -2,11 +2,11 @@
 
 use super::{
     connection::{Bound, Connection, Ended},
-    operation::Effect,
+    operation::{Effect, Outcome, Stage},
     sql::{Class, Statement},
     statement::word,
 };
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 /// How many savepoints a transaction may name.
 const NAMES_MAX: usize = 10_000;
@@ -45,15 +45,19 @@ impl Connection {
         Some("ROLLBACK")
     }
 
-    /// Something is about to happen in the savepoints that were made.
-    pub(super) async fn mark_savepoints(&mut self) -> Result<(), Ended> {
+    /// Something is about to happen in the savepoints that were made. Gives the error of one that
+    /// could not be: what follows must not run outside of its transaction.
+    pub(super) async fn mark_savepoints(&mut self) -> Result<Option<Arc<Outcome>>, Ended> {
         for (_, statement) in std::mem::take(&mut self.savepoints) {
             let Class::Named { at, .. } = &statement.class else { continue };
             let text = self.renamed(&statement.text, true, at.clone());
             let renamed = Statement { text, class: Class::Write };
-            self.vote(self.operation(&renamed, Bound::default(), Effect::Read)).await?;
+            let made = self.vote(self.operation(&renamed, Bound::default(), Effect::Read)).await?;
+            if made.stage != Stage::Done {
+                return Ok(Some(made));
+            }
         }
-        Ok(())
+        Ok(None)
     }
 
     /// The text with the name of a savepoint replaced by its number: programs put ids of

@@ -73,6 +73,8 @@ struct Step {
     decided: Option<usize>,
     /// Who waited for too long.
     left: Tally,
+    /// Whose vote was taken back.
+    withdrawn: Tally,
     /// Who wants it cancelled.
     cancelled: Tally,
     outcome: watch::Sender<Result>,
@@ -87,14 +89,14 @@ struct Vote {
 
 impl Step {
     fn new(committee: Committee) -> Self {
-        let (left, cancelled) = (Tally::new(committee), Tally::new(committee));
+        let [left, withdrawn, cancelled] = std::array::from_fn(|_| Tally::new(committee));
         let outcome = watch::Sender::new(None);
-        Self { votes: Vec::new(), decided: None, left, cancelled, outcome }
+        Self { votes: Vec::new(), decided: None, left, withdrawn, cancelled, outcome }
     }
 
     /// Whether enough gave up before there was a decision.
     fn is_closed(&self) -> bool {
-        self.left.has_one_correct()
+        self.decided.is_none() && (self.left.has_one_correct() || self.cancelled.has_one_correct())
     }
 
     fn agreed(&self) -> Option<&Vote> {
@@ -198,15 +200,15 @@ impl Scope {
         Some((Arc::clone(&vote.operation), vote.by.members().map(|it| it.0).collect()))
     }
 
-    /// A replica wants an operation cancelled; tells whether f + 1 do, for the first time.
+    /// A replica wants an operation cancelled; tells whether f + 1 do. One that is not decided by
+    /// then never will be.
     pub(crate) fn cancel(&mut self, place: Place, by: ReplicaId) -> bool {
         let step = self.transactions.get_mut(place.transaction);
         let Some(step) = step.and_then(|it| it.steps.get_mut(place.operation)) else {
             return false;
         };
-        let was_enough = step.cancelled.has_one_correct();
         step.cancelled.add(by);
-        step.cancelled.has_one_correct() && !was_enough
+        step.cancelled.has_one_correct()
     }
 
     /// What a replica asked for otherwise, where the others agreed after it had.
@@ -252,7 +254,7 @@ impl Scope {
             return None;
         }
         let own = &ours.votes.iter().find(|vote| vote.by.contains(by))?.operation;
-        let first = |it: &Transaction| it.steps.first().and_then(Step::agreed).cloned_operation();
+        let first = |it: &Transaction| Some(Arc::clone(&it.steps.first()?.agreed()?.operation));
         let missed = self.transactions.iter().filter(|it| !it.joined.contains(by)).find_map(first);
         if let Some(agreed) = missed {
             return Some(Trouble::Differs(agreed.difference(own)));
@@ -261,7 +263,7 @@ impl Scope {
         let mut other = None;
         for step in self.transactions.iter().filter_map(|it| it.steps.first()) {
             for vote in step.votes.iter().filter(|_| step.decided.is_none()) {
-                waiting.extend(vote.by.members());
+                waiting.extend(vote.by.members().chain(step.withdrawn.members()));
                 if !vote.by.contains(by) {
                     other = Some(&vote.operation);
                 }
@@ -281,7 +283,27 @@ impl Scope {
             return None;
         }
         step.left.add(by);
-        Some((trouble, step.is_closed()))
+        let is_closed = step.is_closed();
+        self.withdraw(place, by);
+        Some((trouble, is_closed))
+    }
+
+    /// Takes back the vote of a replica that gets an error. Otherwise a Byzantine replica could
+    /// complete both this vote and the program's retry.
+    pub(crate) fn withdraw(&mut self, place: Place, by: ReplicaId) {
+        let committee = self.committee;
+        let remove = |tally: &mut Tally| {
+            let before = std::mem::replace(tally, Tally::new(committee));
+            tally.extend(before.members().filter(|it| *it != by));
+        };
+        let Some(transaction) = self.transactions.get_mut(place.transaction) else { return };
+        let Some(step) = transaction.steps.get_mut(place.operation) else { return };
+        debug_assert!(step.decided.is_none());
+        step.votes.iter_mut().for_each(|vote| remove(&mut vote.by));
+        step.withdrawn.add(by);
+        if place.operation == 0 {
+            remove(&mut transaction.joined);
+        }
     }
 
     fn why_alone(&self, place: Place, by: ReplicaId) -> Trouble {
@@ -319,17 +341,6 @@ impl Scope {
     /// Whether something of it was executed.
     pub(crate) fn is_executed(&self) -> bool {
         self.transactions.iter().any(|it| it.steps.iter().any(|step| step.decided.is_some()))
-    }
-}
-
-/// The operation of a vote, if there is one.
-trait ClonedOperation {
-    fn cloned_operation(self) -> Option<Arc<Operation>>;
-}
-
-impl ClonedOperation for Option<&Vote> {
-    fn cloned_operation(self) -> Option<Arc<Operation>> {
-        self.map(|vote| Arc::clone(&vote.operation))
     }
 }
 
@@ -403,6 +414,17 @@ mod tests {
             assert!(matches!(scope.stuck(place, replica), Some(Trouble::NoAgreement(_))));
         }
         assert!(!scope.is_executed());
+    }
+
+    #[test]
+    fn a_retry_after_a_time_out_is_executed_once() {
+        let mut scope = scope();
+        let (place, _) = scope.begin(R[0], asks("a"));
+        scope.leave(place, R[0]).unwrap();
+        assert_eq!(scope.begin(R[2], asks("a")), (place, Verdict::Wait));
+        assert_eq!(scope.begin(R[2], asks("a")).1, Verdict::Wait);
+        assert_eq!(scope.begin(R[0], asks("a")), (place, Verdict::Execute));
+        assert_eq!(scope.begin(R[1], asks("a")), (place, Verdict::Wait));
     }
 
     proptest! {

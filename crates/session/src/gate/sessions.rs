@@ -137,7 +137,9 @@ impl Sessions {
                 (scope.touched.elapsed(), scope.size(), scope.is_executed())
             };
             let kept = if is_executed { REPLIES_KEPT } else { LONELY_KEPT };
-            if (age < kept && bytes <= self.bytes_max) || is_open(&name) {
+            // Beside the map and this loop, somebody waits for a statement that takes long.
+            let is_used = Arc::strong_count(&session) > 2;
+            if ((age < kept || is_used) && bytes <= self.bytes_max) || is_open(&name) {
                 inner.order.push_back(name);
                 continue;
             }

@@ -117,6 +117,30 @@ const CONSTANT: &str = " version current_schema current_schemas current_database
     pg_backend_pid pg_is_in_recovery to_regtype format_type cast row array lower upper \
     pg_postmaster_start_time extract numeric ";
 
+/// Parts of the names of functions that reach beyond a read-only transaction, or that run SQL from
+/// a text. They are looked for in the raw text, so no way to quote or to call hides them; `U&` would
+/// spell a name with escapes.
+const NEVER_PRIVATE: [&str; 14] = [
+    "pg_terminate_backend",
+    "pg_cancel_backend",
+    "pg_advisory_",
+    "pg_try_advisory_",
+    "pg_notify",
+    "pg_logical_",
+    "_replication_slot",
+    "pg_stat_reset",
+    "pg_reload_conf",
+    "query_to_xml",
+    "ts_stat",
+    "ts_rewrite",
+    "dblink",
+    "u&\"",
+];
+
+/// Functions on large objects.
+const LARGE_OBJECTS: &str = " lo_creat lo_create lo_open lo_close loread lowrite lo_import \
+    lo_export lo_unlink lo_get lo_put lo_from_bytea ";
+
 /// Words that give another value each time.
 const CLOCKS: &str = " current_timestamp current_date current_time localtime localtimestamp ";
 
@@ -183,7 +207,7 @@ impl Reader<'_> {
     }
 
     fn has(&self, word: &str) -> bool {
-        (0..self.tokens.len()).any(|at| self.word(at) == word)
+        (0..self.tokens.len()).any(|at| self.at(at).eq_ignore_ascii_case(word))
     }
 
     fn class(&self) -> Class {
@@ -206,7 +230,10 @@ impl Reader<'_> {
             ("fetch" | "move", _) => self.fetch(first == "move"),
             ("set", _) => self.set(),
             ("reset", "all") | ("discard", _) => Class::ResetAll,
-            ("reset", _) => Class::Set(second, None),
+            ("reset", "time") => Class::Set("timezone".to_owned(), None),
+            ("reset", _) => {
+                Class::Set((1..self.tokens.len()).map(|at| self.name(at)).collect(), None)
+            }
             ("deallocate", _) => self.deallocate(),
             ("unlisten", _) => Class::Nothing("UNLISTEN"),
             ("listen", _) => Class::Refused("LISTEN: connect to the database itself for it"),
@@ -394,11 +421,17 @@ impl Reader<'_> {
         }
         let functions: Vec<String> = (0..self.tokens.len())
             .filter(|&at| self.is(at + 1, b'('))
-            .map(|at| self.word(at))
-            .filter(|word| !word.is_empty())
+            .filter(|&at| matches!(self.tokens[at].kind, Kind::Word | Kind::Name))
+            .map(|at| self.name(at))
             .collect();
         if functions == ["pg_advisory_unlock_all"] {
             return Class::Nothing("SELECT 1");
+        }
+        if functions.iter().any(|it| is_in(LARGE_OBJECTS, it)) {
+            return Class::Refused("large objects: use a column of type `bytea`");
+        }
+        if self.reaches_out() {
+            return Class::Write;
         }
         let locks = self.has("for") && (self.has("update") || self.has("share"));
         let changes = ["into", "insert", "update", "delete", "merge"];
@@ -423,6 +456,15 @@ impl Reader<'_> {
         let is_harmless = |it: &String| is_in(HARMLESS, it) || it.starts_with("pg_get_");
         let is_known = |it: &String| is_harmless(it) || ctes.contains(it);
         if functions.iter().all(is_known) { Class::Read } else { Class::Write }
+    }
+
+    /// Whether it may name one of [`NEVER_PRIVATE`]. A table such as `accounts_status` does not.
+    fn reaches_out(&self) -> bool {
+        let text = self.text.to_ascii_lowercase();
+        let goes_on = |rest: &str| rest.starts_with(|it: char| it.is_ascii_alphabetic());
+        NEVER_PRIVATE.iter().any(|part| {
+            text.split(part).skip(1).any(|rest| part.ends_with(['_', '"']) || !goes_on(rest))
+        })
     }
 
     /// Names that `WITH` gives to queries.

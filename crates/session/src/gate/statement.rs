@@ -3,7 +3,7 @@
 use super::{
     cancel::Waiting,
     connection::{Bound, Connection, Ended, Transaction},
-    entry::put_parameter,
+    entry::{is_utf8, put_parameter},
     operation::{Effect, Operation, Outcome, Stage},
     scope::{Place, Trouble, Verdict},
     sql::{Argument, Class, SESSION, Statement},
@@ -75,7 +75,7 @@ impl Connection {
             }
             Class::ResetAll => {
                 self.cursors.clear();
-                (self.settings, self.session) = (Arc::default(), None);
+                (self.settings, self.session) = (Arc::clone(&self.defaults), None);
                 self.tag("RESET")
             }
             Class::Deallocate(name) => {
@@ -93,7 +93,10 @@ impl Connection {
     async fn ask(&mut self, statement: &Statement, bound: Bound) -> Done {
         match &statement.class {
             Class::Private => self.privately(self.operation(statement, bound, Effect::Read)).await,
-            Class::Read if self.session.is_none() => {
+            Class::Read
+                if self.session.is_none()
+                    && !matches!(self.transaction, Transaction::Open { .. }) =>
+            {
                 self.privately(self.operation(statement, bound, Effect::Read)).await
             }
             Class::Named { .. } if matches!(self.transaction, Transaction::None) => {
@@ -103,14 +106,18 @@ impl Connection {
             Class::Named { makes, at } => match self.savepoint(statement, at.clone()) {
                 Some(tag) => self.tag(tag),
                 None => {
-                    self.mark_savepoints().await?;
+                    if let Some(failed) = self.mark_savepoints().await? {
+                        return Ok(failed);
+                    }
                     let text = self.renamed(&statement.text, *makes, at.clone());
                     let renamed = Statement { text, class: Class::Write };
                     self.vote(self.operation(&renamed, bound, Effect::Read)).await
                 }
             },
             class => {
-                self.mark_savepoints().await?;
+                if let Some(failed) = self.mark_savepoints().await? {
+                    return Ok(failed);
+                }
                 let effect = match class {
                     Class::Read => Effect::Read,
                     Class::Write => Effect::Write,
@@ -150,6 +157,7 @@ impl Connection {
         (self.is_implicit, self.has_failed) = (false, false);
         let has_written = std::mem::take(&mut self.has_written);
         self.savepoints.clear();
+        self.names.clear();
         self.cursors.retain(|_, cursor| cursor.holds);
         match self.transaction {
             Transaction::None | Transaction::Begun(_) => {
@@ -161,9 +169,12 @@ impl Connection {
                 self.tag("ROLLBACK")
             }
             Transaction::Open { .. } => {
-                self.names.clear();
                 let end = Operation::plain(tag, &Arc::default(), effect);
-                if has_written { self.vote(end).await } else { self.end_reading(tag, end) }
+                let ended =
+                    if has_written { self.vote(end).await } else { self.end_reading(tag, end) };
+                // A commit that fails ends its transaction, too.
+                self.transaction = Transaction::None;
+                ended
             }
         }
     }
@@ -207,6 +218,10 @@ impl Connection {
     async fn set(&mut self, name: &str, value: Option<&str>, gives_row: bool) -> Done {
         let name = name.to_ascii_lowercase();
         let own = value.unwrap_or_default();
+        if name == "client_encoding" && value.is_some_and(|it| !is_utf8(it)) {
+            let message = format!("client_encoding is {own}, and replicas have to agree");
+            return self.refuse("22023", &message, "set client_encoding to UTF8");
+        }
         if name == SESSION {
             self.session = Some(own.to_owned()).filter(|it| !it.is_empty());
         }
@@ -219,7 +234,9 @@ impl Connection {
             }
             return self.done(outcome);
         }
-        let settings = Arc::clone(&self.settings);
+        let tag = if value.is_some() { "SET" } else { "RESET" };
+        let (settings, defaults) = (Arc::clone(&self.settings), Arc::clone(&self.defaults));
+        let value = value.or_else(|| defaults.get(&name).map(String::as_str));
         let set = self.core.set(self.replica, &settings, (&name, value)).await;
         let outcome = match set {
             Ok(outcome) => outcome,
@@ -232,7 +249,6 @@ impl Connection {
                 None => drop(settings.remove(&name)),
             }
             if !gives_row {
-                let tag = if value.is_some() { "SET" } else { "RESET" };
                 let plain = Outcome::complete(tag, b'I');
                 return self.done(Outcome { notices: outcome.notices, ..plain });
             }

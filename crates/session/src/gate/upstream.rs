@@ -27,7 +27,7 @@ use tokio::{
 };
 
 /// How long the database may take to let the gate in.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_MAX: Duration = Duration::from_secs(15);
 
 /// Asks when the server was started.
 const STARTED: &str =
@@ -47,6 +47,8 @@ pub struct Database {
     user: String,
     password: Option<String>,
     name: String,
+    /// Settings for the server, as `-c name=value`.
+    options: String,
 }
 
 /// A database's URL cannot be read.
@@ -92,8 +94,10 @@ impl Database {
             _ => (decoded(address), "5432"),
         };
         let mut port = port.parse().map_err(|_| no("its port is no number"))?;
+        let mut options = String::new();
         for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             match key {
+                "options" => options = decoded(value),
                 "host" => host = decoded(value),
                 "port" => port = value.parse().map_err(|_| no("its port is no number"))?,
                 "sslmode" if matches!(value, "disable" | "allow" | "prefer") => {}
@@ -107,7 +111,7 @@ impl Database {
         let user = decoded(user);
         let name = if name.is_empty() { user.clone() } else { decoded(name) };
         let host = host.trim_matches(['[', ']']).to_owned();
-        Ok(Self { host, port, user, password, name })
+        Ok(Self { host, port, user, password, name, options })
     }
 
     /// The database's name.
@@ -189,8 +193,12 @@ pub(crate) struct Upstream {
     out: BytesMut,
     /// What the next statements run under.
     pub(crate) settings: Arc<Settings>,
+    /// Whether a rollback would change them.
+    has_set_in_transaction: bool,
     /// The names and types of prepared statements, by their texts.
     statements: HashMap<String, (String, Vec<u32>)>,
+    /// How many it ever prepared, so that each gets a new name.
+    prepared: u64,
     /// Before which change of tables they were prepared.
     pub(crate) schema: u64,
     /// What the server tells of itself and of the settings.
@@ -226,7 +234,9 @@ impl Upstream {
             socket,
             out: BytesMut::new(),
             settings: Arc::default(),
+            has_set_in_transaction: false,
             statements: HashMap::new(),
+            prepared: 0,
             schema: 0,
             parameters: BTreeMap::new(),
             owed: 0,
@@ -240,7 +250,8 @@ impl Upstream {
             ("application_name", "quorate gate"),
             ("client_encoding", "UTF8"),
         ];
-        frontend::startup_message(start, &mut it.out)?;
+        let options = Some(("options", database.options.as_str())).filter(|it| !it.1.is_empty());
+        frontend::startup_message(start.into_iter().chain(options), &mut it.out)?;
         it.send().await?;
         it.authenticate(database).await?;
         loop {
@@ -339,13 +350,28 @@ impl Upstream {
         if self.settings == *settings {
             return Ok(());
         }
-        self.put_certain("RESET ALL")?;
-        for (name, value) in &**settings {
-            self.owed += 1;
-            self.put_set_config(name, Some(value))?;
+        if self.status == b'I' {
+            // `RESET ALL` leaves out who the user is.
+            self.put_certain("RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL")?;
+            self.settings = Arc::default();
+        } else {
+            self.has_set_in_transaction = true;
+        }
+        let before = Arc::clone(&self.settings);
+        let dropped = before.keys().filter(|name| !settings.contains_key(*name));
+        for name in dropped.chain(settings.keys()) {
+            if before.get(name) != settings.get(name) {
+                self.owed += 1;
+                self.put_set_config(name, settings.get(name).map(String::as_str))?;
+            }
         }
         self.settings = Arc::clone(settings);
         Ok(())
+    }
+
+    /// Has the next user set everything anew: nobody has a setting without a name.
+    pub(crate) fn forget_settings(&mut self) {
+        self.settings = Arc::new(Settings::from([(String::new(), String::new())]));
     }
 
     /// Sends what was put, and reads the answers that have to be good.
@@ -419,7 +445,8 @@ impl Upstream {
                 if self.statements.len() == STATEMENTS_MAX {
                     self.forget_statements()?;
                 }
-                name = format!("q{}", self.statements.len());
+                self.prepared += 1;
+                name = format!("q{}", self.prepared);
                 self.statements.insert(sql.clone(), (name.clone(), types.clone()));
             }
             _ => {}
@@ -444,9 +471,11 @@ impl Upstream {
     ) -> io::Result<Outcome> {
         let mut outcome = self.outcome(from).await?;
         outcome.formats.clone_from(&operation.formats);
-        if outcome.stage == Stage::Parse {
-            // It is not prepared. Its name stays taken, so that no other statement gets it.
-            self.statements.insert(operation.sql.clone(), (String::new(), vec![u32::MAX]));
+        // It was not prepared, or a migration may have changed its tables since.
+        if matches!(outcome.stage, Stage::Parse | Stage::Bind)
+            && let Some((name, _)) = self.statements.remove(&operation.sql)
+        {
+            frontend::close(b'S', &name, &mut self.out)?;
         }
         Ok(outcome)
     }
@@ -471,19 +500,23 @@ impl Upstream {
                 b'D' if rows.len() + frame.bytes().len() > RESULT_BYTES_MAX => is_too_long = true,
                 b'D' => rows.extend_from_slice(frame.bytes()),
                 b'C' | b'I' => (end, stage) = (frame.bytes().clone(), Stage::Done),
+                b'E' if stage == Stage::Done => {
+                    (end, stage) = (frame.bytes().clone(), Stage::Execute)
+                }
                 b'E' => end = frame.bytes().clone(),
                 b'N' | b'S' => notices.extend_from_slice(frame.bytes()),
                 b'G' => {
-                    frontend::copy_fail("COPY is not possible through the gate", &mut self.out)?
+                    frontend::copy_fail("COPY is not possible through the gate", &mut self.out)?;
+                    self.send().await?;
                 }
                 b'Z' => {
                     self.status = frame.body().first().copied().unwrap_or(b'I');
+                    if self.status == b'I' && std::mem::take(&mut self.has_set_in_transaction) {
+                        self.forget_settings();
+                    }
                     break;
                 }
                 _ => {}
-            }
-            if !self.out.is_empty() {
-                self.send().await?;
             }
         }
         if is_too_long {

@@ -112,6 +112,11 @@ impl Parts {
         self.0.try_get_i32().map_err(|_| Malformed)
     }
 
+    /// A format: 0 is text, 1 is binary. Another would fail the operation of all replicas.
+    pub(crate) fn format(&mut self) -> Result<i16, Malformed> {
+        Some(self.short()?.cast_signed()).filter(|it| matches!(it, 0 | 1)).ok_or(Malformed)
+    }
+
     /// So many bytes.
     pub(crate) fn bytes(&mut self, length: usize) -> Result<Bytes, Malformed> {
         if self.0.len() < length { Err(Malformed) } else { Ok(self.0.split_to(length)) }
@@ -197,7 +202,7 @@ impl Asked {
 
 fn bind(parts: &mut Parts) -> Result<Asked, Malformed> {
     let (portal, statement) = (parts.text()?, parts.text()?);
-    let formats = parts.list(|it| Ok(it.short()?.cast_signed()))?;
+    let formats = parts.list(Parts::format)?;
     let values = parts.list(|it| {
         let length = it.long()?;
         usize::try_from(length).ok().map(|length| it.bytes(length)).transpose()
@@ -213,7 +218,7 @@ fn bind(parts: &mut Parts) -> Result<Asked, Malformed> {
         portal,
         statement,
         values: values.collect::<Result<_, Malformed>>()?,
-        formats: parts.list(|it| Ok(it.short()?.cast_signed()))?,
+        formats: parts.list(Parts::format)?,
     })
 }
 

@@ -37,6 +37,7 @@ fn what_reads_tables_or_a_clock_is_an_operation() {
         "select now()",
         "SELECT CURRENT_TIMESTAMP",
         "select * from items",
+        "select * from accounts_status",
         "select relname from pg_class, items",
         "select 1 where exists (select from items)",
         "(select id from items) union (select 1)",
@@ -52,6 +53,10 @@ fn what_may_change_something_is_a_write() {
     for text in [
         "select nextval('ids')",
         "select add_order(1)",
+        "select \"AddOrder\"(id) from items",
+        "select pg_terminate_backend(pid) from pg_stat_activity",
+        "select (pid).PG_cancel_backend from pg_stat_activity",
+        "select pg_advisory_lock(1) from pg_class",
         "select * from items for update",
         "with a as (delete from items returning id) select * from a",
         "insert into items values (1)",
@@ -75,6 +80,7 @@ fn settings_are_read_in_all_their_forms() {
         set("default_transaction_isolation", "repeatable read")
     );
     assert_eq!(class("RESET timezone"), Class::Set("timezone".to_owned(), None));
+    assert_eq!(class("RESET app.user"), Class::Set("app.user".to_owned(), None));
     let text = |text: &str| Argument::Text(text.to_owned());
     assert_eq!(
         class("SELECT set_config('TimeZone', 'UTC', false)"),

@@ -40,7 +40,7 @@ async fn try_driver(driver: &str) {
     let Some(commands) = commands else { return };
     let running: Vec<_> = commands.into_iter().map(|mut it| it.spawn().unwrap()).collect();
     for (id, child) in running.into_iter().enumerate() {
-        let done = timeout(Duration::from_secs(60), child.wait_with_output()).await;
+        let done = timeout(PATIENCE, child.wait_with_output()).await;
         let done = done.unwrap_or_else(|_| panic!("{driver}, r{id}: no end")).unwrap();
         let errors = String::from_utf8_lossy(&done.stderr);
         let seen: serde_json::Value = serde_json::from_slice(&done.stdout)

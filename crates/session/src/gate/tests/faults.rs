@@ -101,7 +101,9 @@ async fn check(database: &Database, confirmed: &BTreeSet<String>) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_replica_that_lies_repeats_holds_and_floods_changes_nothing() {
     use Behaviour::{ChangesTheAmount, Floods, HoldsOpen, Repeats};
-    let Some(stage) = Stage::new().await else { return };
+    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(3)).await else {
+        return;
+    };
     set_up(&stage.postgres.database()).await;
     let mut confirmed = BTreeSet::new();
     for (round, behaviour) in [ChangesTheAmount, Repeats, HoldsOpen, Floods].into_iter().enumerate()

@@ -4,11 +4,15 @@ mod drivers;
 mod faults;
 mod postgres;
 mod rules;
+mod transactions;
 
 use super::*;
 use postgres::Postgres;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
+
+/// A time that no test reaches, however busy the machine is.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A gate before a database, both for one test.
 pub(crate) struct Stage {
@@ -32,17 +36,24 @@ fn options(postgres: &Postgres, folder: &TempDir) -> Options {
         replicas: 3,
         folder: folder.path().to_owned(),
         connections_max: 20,
-        vote_timeout: Duration::from_secs(3),
-        idle_timeout: Duration::from_secs(5),
+        vote_timeout: PATIENCE,
+        idle_timeout: PATIENCE,
     }
 }
 
 impl Stage {
     /// `None` where there is no PostgreSQL.
     async fn new() -> Option<Self> {
+        Self::with(|_| {}).await
+    }
+
+    /// With other options.
+    async fn with(change: impl FnOnce(&mut Options)) -> Option<Self> {
         let postgres = tokio::task::spawn_blocking(Postgres::start).await.unwrap()?;
         let folder = tempfile::tempdir().unwrap();
-        let gate = Gate::open(options(&postgres, &folder)).await.unwrap();
+        let mut options = options(&postgres, &folder);
+        change(&mut options);
+        let gate = Gate::open(options).await.unwrap();
         let urls = (0..3).map(|id| gate.url(id).unwrap()).collect();
         let incidents = gate.incidents();
         let running = tokio::spawn(gate.run());
@@ -58,10 +69,20 @@ impl Stage {
         upstream.text(sql).await.unwrap()
     }
 
+    /// Waits until the database itself gives this answer.
+    async fn until(&self, sql: &str, answer: &str) {
+        until(sql, async || self.direct(sql).await.as_deref() == Some(answer)).await;
+    }
+
+    /// A replica's connection with these settings.
+    async fn connect(&self, id: u16, options: &str) -> io::Result<Upstream> {
+        let url = format!("{}?options={options}", self.urls[usize::from(id)]);
+        Upstream::connect(&Database::parse(&url).unwrap()).await
+    }
+
     /// A replica's connection, bound to a session.
     async fn replica(&self, id: u16, session: &str) -> Upstream {
-        let url = format!("{}?options=x", self.urls[usize::from(id)]);
-        let mut upstream = Upstream::connect(&Database::parse(&url).unwrap()).await.unwrap();
+        let mut upstream = self.connect(id, "").await.unwrap();
         if !session.is_empty() {
             let set = format!("SELECT set_config('quorate.session', '{session}', false)");
             upstream.text(&set).await.unwrap();
@@ -97,4 +118,22 @@ async fn all(replicas: &mut [Upstream], sql: &str) -> Vec<Result<Option<String>,
 
 fn good(text: &str) -> Vec<Result<Option<String>, String>> {
     vec![Ok(Some(text.to_owned())); 3]
+}
+
+/// Waits for a condition.
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let began = std::time::Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Counts the transactions that the gate holds open.
+const OPEN: &str = "SELECT count(*) FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'";
+
+/// Sends a statement, and does not wait.
+async fn send(upstream: &mut Upstream, sql: &str) {
+    upstream.put_plain(sql).unwrap();
+    upstream.send().await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! A PostgreSQL server for tests, in a folder of its own.
 
-use super::Database;
+use super::{Database, PATIENCE};
 use std::{
     env, fs, io,
     os::unix::{fs::chown, process::CommandExt as _},
@@ -65,7 +65,7 @@ impl Postgres {
         self.server.kill().unwrap();
         self.server.wait().unwrap();
         // It does not start before the last of its processes noticed that it is gone.
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + PATIENCE;
         loop {
             self.server = serve(self.folder.path(), self.port, self.owner);
             std::thread::sleep(Duration::from_millis(300));
@@ -78,7 +78,7 @@ impl Postgres {
     }
 
     fn wait(&mut self) {
-        let until = Instant::now() + Duration::from_secs(30);
+        let until = Instant::now() + PATIENCE;
         let port = self.port.to_string();
         while !command("pg_isready", None)
             .args(["-q", "-h", "127.0.0.1", "-p", &port])
