@@ -30,3 +30,10 @@ pub mod saved;
 pub mod seal;
 
 pub use incident::Incident;
+
+/// So many cases of a property test, the same in every run.
+#[cfg(test)]
+fn seeded(cases: u32) -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..Config::with_cases(cases) }
+}

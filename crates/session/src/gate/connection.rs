@@ -3,6 +3,7 @@
 use super::{
     core::Core,
     entry::Entered,
+    format::described_as,
     operation::{Outcome, Settings, Stage},
     scope::Place,
     sessions::Session,
@@ -421,14 +422,16 @@ impl Connection {
             portal.is_described = true;
             return Ok(());
         }
-        let statement = portal.name.clone();
+        let (statement, formats) = (portal.name.clone(), portal.bound.formats.clone());
         let before = self.out.len();
         self.describe(&statement).await?;
         // Of the two messages it wants the second.
         if !self.is_skipping && self.out.len() > before {
             let both = self.out.split_off(before).freeze();
             let (_, at) = rows(&both, 0, 1);
-            self.out.extend_from_slice(&both[at..]);
+            let columns = both.slice(at..);
+            self.out
+                .extend_from_slice(&described_as(&columns, &formats).map_or(columns, |it| it.0));
         }
         Ok(())
     }

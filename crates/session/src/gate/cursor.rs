@@ -39,21 +39,11 @@ impl Connection {
     }
 
     /// The next rows of a cursor.
-    pub(super) fn fetch(
-        &mut self,
-        name: &str,
-        rows_max: Option<usize>,
-        moves: bool,
-        bound: &Bound,
-    ) -> Done {
+    pub(super) fn fetch(&mut self, name: &str, rows_max: Option<usize>, moves: bool) -> Done {
         let Some(cursor) = self.cursors.get_mut(name) else {
             let message = format!("cursor \"{name}\" does not exist");
             return self.refuse("34000", &message, "");
         };
-        let is_binary = |formats: &[i16]| formats.contains(&1);
-        if is_binary(&bound.formats) != is_binary(&cursor.outcome.formats) {
-            return self.refuse("0A000", "a cursor gives its rows as text", "ask for text");
-        }
         let all = &cursor.outcome.rows;
         let (mut sent, mut count) = (BytesMut::new(), 0);
         while rows_max.is_none_or(|most| count < most) && cursor.read < all.len() {

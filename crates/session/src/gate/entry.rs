@@ -285,7 +285,7 @@ pub(super) fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::{collection::vec, prelude::*, test_runner::Config};
+    use proptest::{collection::vec, prelude::*};
 
     fn read(text: &str) -> Result<Start, Refused> {
         start(&mut Parts(Bytes::copy_from_slice(text.as_bytes())))
@@ -308,7 +308,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(300) })]
+        #![proptest_config(crate::seeded(300))]
 
         #[test]
         fn whatever_comes_first_is_read_or_refused(bytes in vec(any::<u8>(), 0..60)) {

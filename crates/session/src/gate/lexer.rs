@@ -133,7 +133,7 @@ fn dollars(rest: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::{prelude::*, test_runner::Config};
+    use proptest::prelude::*;
 
     fn texts(text: &str) -> Vec<&str> {
         tokens(text).iter().map(|token| &text[token.from..token.to]).collect()
@@ -158,7 +158,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(500) })]
+        #![proptest_config(crate::seeded(500))]
 
         #[test]
         fn tokens_are_pieces_of_the_text_and_only_blanks_lie_between(

@@ -17,6 +17,7 @@
 //! | `sessions` | the sessions that are remembered |
 //! | `core` | what all connections share; how a replica waits for an outcome |
 //! | `execute` | the one execution |
+//! | `format` | its result in each replica's own formats |
 //! | `cancel` | how it is cancelled |
 //! | `upstream`, `pool` | connections to the database |
 //! | `journal` | the audit log, and what it says after a crash |
@@ -28,6 +29,7 @@ mod core;
 mod cursor;
 mod entry;
 mod execute;
+mod format;
 mod journal;
 mod lexer;
 mod operation;

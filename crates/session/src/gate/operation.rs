@@ -41,7 +41,7 @@ pub(crate) struct Operation {
     pub(crate) types: Vec<u32>,
     /// Their values.
     pub(crate) values: Vec<Value>,
-    /// In which formats the first replica wants the columns; no part of the vote.
+    /// In which formats the columns are wanted; no part of the vote.
     pub(crate) formats: Vec<i16>,
     /// No part of the vote either, since it follows from the statement.
     pub(crate) effect: Effect,
@@ -204,8 +204,6 @@ pub(crate) struct Outcome {
     pub(crate) stage: Stage,
     /// How the transaction stands after it: `I`, `T` or `E`.
     pub(crate) status: u8,
-    /// The formats of the columns.
-    pub(crate) formats: Vec<i16>,
 }
 
 /// Where an error came.
@@ -228,7 +226,7 @@ impl Outcome {
         put_complete(&mut end, tag);
         let (end, stage) = (end.freeze(), Stage::Done);
         let (rows, notices) = (Bytes::new(), Bytes::new());
-        Self { columns: None, rows, end, notices, stage, status, formats: Vec::new() }
+        Self { columns: None, rows, end, notices, stage, status }
     }
 
     /// A statement that failed.

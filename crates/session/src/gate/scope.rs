@@ -111,6 +111,7 @@ impl Step {
         (digest, operation): (Digest, Arc<Operation>),
     ) -> Verdict {
         let at = self.votes.iter().position(|vote| vote.digest == digest).unwrap_or_else(|| {
+            let operation = Arc::clone(&operation);
             self.votes.push(Vote { digest, operation, by: Tally::new(committee) });
             self.votes.len() - 1
         });
@@ -121,6 +122,10 @@ impl Step {
             }
             let difference = agreed.operation.difference(&self.votes[at].operation);
             return Verdict::Refused(Trouble::Differs(difference));
+        }
+        if self.votes[at].operation.formats != operation.formats {
+            // No replica alone may choose formats in which the statement fails. Text always works.
+            Arc::make_mut(&mut self.votes[at].operation).formats.clear();
         }
         if self.is_closed() {
             return Verdict::Wait;
@@ -347,7 +352,7 @@ impl Scope {
 #[cfg(test)]
 mod tests {
     use super::{super::operation::Effect, *};
-    use proptest::{collection::vec, prelude::*, test_runner::Config};
+    use proptest::{collection::vec, prelude::*};
     use quorate_types::FaultModel;
 
     fn scope() -> Scope {
@@ -428,7 +433,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(300) })]
+        #![proptest_config(crate::seeded(300))]
 
         /// Replicas 0 and 1 do the same in any order of arrival; 2 does whatever it likes.
         #[test]

@@ -36,6 +36,12 @@ impl Connection {
 
     /// Runs a statement, or has it voted on.
     pub(super) async fn run_statement(&mut self, statement: &Statement, bound: Bound) -> Done {
+        let formats = bound.formats.clone();
+        let outcome = self.run_by_class(statement, bound).await?;
+        self.in_formats(outcome, &formats).await
+    }
+
+    async fn run_by_class(&mut self, statement: &Statement, bound: Bound) -> Done {
         let goes_back = word(&statement.text) == "rollback" && self.is_open();
         let is_over = matches!(statement.class, Class::Commit | Class::Rollback | Class::Empty);
         if self.has_failed && !goes_back && !is_over {
@@ -60,7 +66,7 @@ impl Connection {
             Class::Declare { name, holds, query } => {
                 self.declare((name, *holds), &statement.text[*query..], bound).await
             }
-            Class::Fetch { name, rows, moves } => self.fetch(name, *rows, *moves, &bound),
+            Class::Fetch { name, rows, moves } => self.fetch(name, *rows, *moves),
             Class::Close(name) => {
                 match name {
                     Some(name) => drop(self.cursors.remove(name)),
@@ -285,11 +291,6 @@ impl Connection {
         self.core.cancels.wait(self.cancel_key, None);
         match outcome {
             Ok(outcome) => {
-                if outcome.formats != operation.formats && !outcome.rows.is_empty() {
-                    let hint = "ask for results in one format at all replicas";
-                    let message = "another replica got the result in other formats";
-                    return self.refuse("0A000", message, hint);
-                }
                 self.has_failed = outcome.status == b'E';
                 self.transaction = if outcome.status == b'I' {
                     self.has_written = false;

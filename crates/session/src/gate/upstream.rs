@@ -280,13 +280,13 @@ impl Upstream {
                 return Err(io::Error::other(error_message(&frame.body())));
             }
             let mut parts = Parts(frame.body());
-            let kind = parts.long().map_err(|_| garbled())?;
+            let kind = parts.long()?;
             match (kind, &mut scram) {
                 (0, _) => return Ok(()),
                 (3, _) => frontend::password_message(password()?.as_bytes(), &mut self.out)?,
                 (5, _) => {
-                    let salt = parts.bytes(4).map_err(|_| garbled())?;
-                    let salt = <[u8; 4]>::try_from(&*salt).map_err(|_| garbled())?;
+                    let salt = parts.bytes(4)?;
+                    let salt = <[u8; 4]>::try_from(&*salt).map_err(io::Error::other)?;
                     let hash = md5_hash(database.user.as_bytes(), password()?.as_bytes(), salt);
                     frontend::password_message(hash.as_bytes(), &mut self.out)?;
                 }
@@ -469,8 +469,7 @@ impl Upstream {
         operation: &Operation,
         from: Stage,
     ) -> io::Result<Outcome> {
-        let mut outcome = self.outcome(from).await?;
-        outcome.formats.clone_from(&operation.formats);
+        let outcome = self.outcome(from).await?;
         // It was not prepared, or a migration may have changed its tables since.
         if matches!(outcome.stage, Stage::Parse | Stage::Bind)
             && let Some((name, _)) = self.statements.remove(&operation.sql)
@@ -526,8 +525,7 @@ impl Upstream {
             rows.clear();
         }
         let (rows, notices) = (rows.freeze(), notices.freeze());
-        let (status, formats) = (self.status, Vec::new());
-        Ok(Outcome { columns, rows, end, notices, stage, status, formats })
+        Ok(Outcome { columns, rows, end, notices, stage, status: self.status })
     }
 
     /// Runs a statement that gives one text, or none.
@@ -572,10 +570,6 @@ pub(crate) struct Described {
     pub(crate) parameters: Bytes,
     pub(crate) columns: Bytes,
     pub(crate) error: Option<Bytes>,
-}
-
-fn garbled() -> io::Error {
-    io::Error::other("it does not speak PostgreSQL's protocol")
 }
 
 /// The first column of the first row.

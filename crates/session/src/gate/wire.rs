@@ -92,6 +92,12 @@ fn whole(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Option<usize
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Malformed;
 
+impl From<Malformed> for io::Error {
+    fn from(_: Malformed) -> Self {
+        Self::other("it does not speak PostgreSQL's protocol")
+    }
+}
+
 /// Reads the parts of a message.
 #[derive(Debug)]
 pub(crate) struct Parts(pub(crate) Bytes);
@@ -120,6 +126,11 @@ impl Parts {
     /// So many bytes.
     pub(crate) fn bytes(&mut self, length: usize) -> Result<Bytes, Malformed> {
         if self.0.len() < length { Err(Malformed) } else { Ok(self.0.split_to(length)) }
+    }
+
+    /// Bytes whose length stands before them; `None` is NULL.
+    pub(crate) fn value(&mut self) -> Result<Option<Bytes>, Malformed> {
+        usize::try_from(self.long()?).ok().map(|length| self.bytes(length)).transpose()
     }
 
     /// A text that ends with a zero.
@@ -203,10 +214,7 @@ impl Asked {
 fn bind(parts: &mut Parts) -> Result<Asked, Malformed> {
     let (portal, statement) = (parts.text()?, parts.text()?);
     let formats = parts.list(Parts::format)?;
-    let values = parts.list(|it| {
-        let length = it.long()?;
-        usize::try_from(length).ok().map(|length| it.bytes(length)).transpose()
-    })?;
+    let values = parts.list(Parts::value)?;
     let format = |at: usize| match formats.as_slice() {
         [] => Ok(0),
         [one] => Ok(*one),
@@ -263,7 +271,7 @@ pub(crate) fn rows(messages: &Bytes, from: usize, rows_max: usize) -> (Bytes, us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::{collection::vec, prelude::*, test_runner::Config};
+    use proptest::{collection::vec, prelude::*};
 
     fn frame(tag: u8, body: &[u8]) -> Frame {
         let mut out = BytesMut::new();
@@ -298,7 +306,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(500) })]
+        #![proptest_config(crate::seeded(500))]
 
         #[test]
         fn whatever_comes_is_read_or_refused(tag in any::<u8>(), body in vec(any::<u8>(), 0..80)) {

@@ -1,7 +1,7 @@
 //! Which statement is what.
 
 use super::*;
-use proptest::{prelude::*, test_runner::Config};
+use proptest::prelude::*;
 
 fn class(text: &str) -> Class {
     let script = read(text);
@@ -134,7 +134,7 @@ fn a_script_is_cut_into_statements_and_a_comment_names_its_session() {
 }
 
 proptest! {
-    #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(1000) })]
+    #![proptest_config(crate::seeded(1000))]
 
     #[test]
     fn any_words_in_any_order_have_a_class(

@@ -1,6 +1,9 @@
 //! One test for each rule.
 
-use super::*;
+use super::{
+    super::operation::{Effect, Operation},
+    *,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rule_1_only_a_replica_with_its_password_gets_in() {
@@ -88,6 +91,37 @@ async fn rule_5_an_unequal_vote_ends_its_connection_and_is_named_with_its_column
     let incident = stage.incidents.recv().await.unwrap();
     assert_eq!((incident.replica, incident.request.as_str()), (Some(2), "s5"));
     assert!(liar[0].text("SELECT 1").await.is_err(), "its connection goes on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_5_each_replica_gets_the_one_result_in_its_own_formats() {
+    let Some(stage) = Stage::new().await else { return };
+    stage.direct("CREATE TYPE mood AS ENUM ('glad')").await;
+    stage
+        .direct("INSERT INTO accounts SELECT n, nullif(n % 3, 0) FROM generate_series(1, 250) n")
+        .await;
+    let sql = "SELECT id, name, id / 7.0, id / 7::float8, to_timestamp(id), ARRAY[id, NULL], \
+               to_jsonb(a), 'glad'::mood, 'x'::char(3), a FROM accounts a ORDER BY id";
+    let asking = |formats: &[i16]| Operation {
+        formats: formats.to_vec(),
+        ..Operation::plain(sql, &Arc::default(), Effect::Read)
+    };
+    let mut database = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    let [mut r0, mut r1, mut r2] = stage.replicas("formats").await;
+    let (text, binary, mixed) = (asking(&[]), asking(&[1]), asking(&[0, 1].repeat(5)));
+    let senseless = asking(&[0, 1]);
+    for asked in [[&binary, &binary, &text], [&text, &binary, &mixed], [&senseless, &binary, &text]]
+    {
+        let (first, second) =
+            tokio::join!(execute::read(&mut r0, asked[0]), execute::read(&mut r1, asked[1]));
+        let late = execute::read(&mut r2, asked[2]).await;
+        for (got, asked) in [first, second, late].into_iter().zip(asked) {
+            let (got, direct) = (got.unwrap(), execute::read(&mut database, asked).await.unwrap());
+            assert_eq!(got.columns, direct.columns, "{:?}", got.end);
+            assert!(got.rows == direct.rows, "{:?}", asked.formats);
+        }
+    }
+    until("each ran once", async || stage.log().operations == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
