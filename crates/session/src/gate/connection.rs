@@ -7,6 +7,7 @@ use super::{
     operation::{Outcome, Settings, Stage},
     scope::Place,
     sessions::Session,
+    settings::Defaults,
     sql::{self, Class, Statement},
     upstream::{CancelKey, error},
     wire::{Asked, Frame, Frames, Value, put, put_ready, rows},
@@ -55,7 +56,7 @@ pub(super) struct Connection {
     pub(super) replica: ReplicaId,
     pub(super) settings: Arc<Settings>,
     /// The settings with which it connected, to which `RESET` goes back.
-    pub(super) defaults: Arc<Settings>,
+    pub(super) defaults: Arc<Defaults>,
     pub(super) session: Option<String>,
     /// By what its statements can be cancelled.
     pub(super) cancel_key: CancelKey,
@@ -132,12 +133,12 @@ impl From<io::Error> for Ended {
 
 impl Connection {
     pub(super) fn new(core: Arc<Core>, entered: Entered) -> Self {
-        let Entered { replica, frames, socket, settings, session, cancel_key } = entered;
+        let Entered { replica, frames, socket, defaults, session, cancel_key } = entered;
         Self {
             core,
             replica,
-            defaults: Arc::clone(&settings),
-            settings,
+            settings: Arc::clone(&defaults.settings),
+            defaults,
             session,
             cancel_key,
             transaction: Transaction::None,

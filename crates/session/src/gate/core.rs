@@ -8,6 +8,7 @@ use super::{
     pool::{Pool, Taken},
     scope::{Place, Trouble, Verdict},
     sessions::{Session, Sessions},
+    settings::Connected,
     upstream::{Database, Described},
 };
 use crate::{
@@ -86,6 +87,7 @@ pub(crate) struct Core {
     /// One a replica, so that none can have the connections of another.
     pub(crate) private: Vec<Pool>,
     pub(crate) open: Mutex<OpenTransactions>,
+    pub(super) connected: Connected,
     pub(super) cancels: Cancels,
     /// Counts changes of tables.
     pub(crate) schema: AtomicU64,

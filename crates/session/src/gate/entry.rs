@@ -3,7 +3,9 @@
 use super::{
     core::Core,
     operation::Settings,
+    scope::Trouble,
     scram::{MECHANISM, Verifier},
+    settings::Defaults,
     sql,
     upstream::{CancelKey, error},
     wire::{Frames, Malformed, Parts, put, put_ready, put_text},
@@ -32,7 +34,7 @@ pub(super) struct Entered {
     pub(super) replica: ReplicaId,
     pub(super) frames: Frames<OwnedReadHalf>,
     pub(super) socket: OwnedWriteHalf,
-    pub(super) settings: Arc<Settings>,
+    pub(super) defaults: Arc<Defaults>,
     pub(super) session: Option<String>,
     pub(super) cancel_key: CancelKey,
 }
@@ -108,20 +110,33 @@ pub(super) async fn enter(
         }
         let replica = authenticate(core, verifiers, &start, (&mut frames, &mut socket), &mut out);
         let replica = replica.await?;
-        let settings = Arc::new(start.settings);
+        let defaults = admit(core, replica, start.settings).await?;
         let key = core.cancels.key().map_err(|error| io::Error::other(error.to_string()))?;
-        greet(core, replica, &settings, key, &mut out).await?;
-        Ok((replica, settings, start.session, key))
+        greet(core, replica, &defaults.settings, key, &mut out).await?;
+        Ok((replica, defaults, start.session, key))
     };
     match entered.await {
-        Ok((replica, settings, session, cancel_key)) => {
+        Ok((replica, defaults, session, cancel_key)) => {
             socket.write_all(&out).await?;
             frames.trust();
-            Ok(Some(Entered { replica, frames, socket, settings, session, cancel_key }))
+            Ok(Some(Entered { replica, frames, socket, defaults, session, cancel_key }))
         }
         Err(Refused(error)) => {
             socket.write_all(&error).await?;
             Ok(None)
+        }
+    }
+}
+
+/// Refuses a replica whose settings would lose it every vote.
+async fn admit(core: &Core, by: ReplicaId, settings: Settings) -> Result<Arc<Defaults>, Refused> {
+    match core.connected.admit(core.committee, by, settings).await {
+        Ok(defaults) => Ok(defaults),
+        Err(reason) => {
+            let hint = "give all replicas the same settings: see their URLs, PGOPTIONS and PGTZ";
+            let refused = Refused::new("22023", &reason, hint);
+            core.accuse(by, "none", "the start of a connection", &Trouble::Differs(reason)).await;
+            Err(refused)
         }
     }
 }

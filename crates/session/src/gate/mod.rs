@@ -8,6 +8,7 @@
 //! | this | a gate's options, its start and its end |
 //! | `entry` | how a replica connects, and who it is |
 //! | `scram` | how it proves that |
+//! | `settings` | whether it connects as the others do |
 //! | `connection` | its messages, one after the other |
 //! | `statement` | what becomes of one statement |
 //! | `savepoint`, `cursor` | what programs name, and the gate keeps for them |
@@ -38,6 +39,7 @@ mod savepoint;
 mod scope;
 mod scram;
 mod sessions;
+mod settings;
 mod sql;
 mod statement;
 mod upstream;
@@ -206,6 +208,7 @@ impl Gate {
             pool: Pool::new(Arc::clone(&database), options.connections_max),
             private: (0..committee.n()).map(private).collect(),
             open: Default::default(),
+            connected: Default::default(),
             cancels: Default::default(),
             schema: Default::default(),
             vote_timeout: options.vote_timeout,

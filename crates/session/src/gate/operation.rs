@@ -112,17 +112,8 @@ impl Operation {
 
     /// What another replica asked for instead, in a few words.
     pub(crate) fn difference(&self, other: &Self) -> String {
-        for (name, value) in &*other.settings {
-            let agreed = self.settings.get(name).map_or("the default", String::as_str);
-            if agreed != value {
-                return format!("the setting {name} is `{value}`, elsewhere {agreed}");
-            }
-        }
-        if let Some(name) = self.settings.keys().find(|it| !other.settings.contains_key(*it)) {
-            return format!(
-                "the setting {name} is the default, elsewhere `{}`",
-                self.settings[name]
-            );
+        if let Some(difference) = settings_difference(&self.settings, &other.settings) {
+            return difference;
         }
         if self.sql != other.sql {
             let (ours, theirs) = apart(&self.sql, &other.sql);
@@ -143,6 +134,17 @@ impl Operation {
             None => "the transaction begins, or parameters are typed, in another way".to_owned(),
         }
     }
+}
+
+/// The first setting that a replica has otherwise, in a few words.
+pub(crate) fn settings_difference(agreed: &Settings, own: &Settings) -> Option<String> {
+    let name = own.keys().chain(agreed.keys()).find(|it| own.get(*it) != agreed.get(*it))?;
+    let shown = |settings: &Settings| {
+        settings
+            .get(name)
+            .map_or("the default".to_owned(), |it| format!("`{}`", short(it, SHOWN_MAX)))
+    };
+    Some(format!("the setting {name} is {}, elsewhere {}", shown(own), shown(agreed)))
 }
 
 /// A value in the one form for its type, and whether that is text.

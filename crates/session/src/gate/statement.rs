@@ -81,7 +81,7 @@ impl Connection {
             }
             Class::ResetAll => {
                 self.cursors.clear();
-                (self.settings, self.session) = (Arc::clone(&self.defaults), None);
+                (self.settings, self.session) = (Arc::clone(&self.defaults.settings), None);
                 self.tag("RESET")
             }
             Class::Deallocate(name) => {
@@ -241,7 +241,8 @@ impl Connection {
             return self.done(outcome);
         }
         let tag = if value.is_some() { "SET" } else { "RESET" };
-        let (settings, defaults) = (Arc::clone(&self.settings), Arc::clone(&self.defaults));
+        let (settings, defaults) =
+            (Arc::clone(&self.settings), Arc::clone(&self.defaults.settings));
         let value = value.or_else(|| defaults.get(&name).map(String::as_str));
         let set = self.core.set(self.replica, &settings, (&name, value)).await;
         let outcome = match set {

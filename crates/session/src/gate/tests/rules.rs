@@ -125,6 +125,20 @@ async fn rule_5_each_replica_gets_the_one_result_in_its_own_formats() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rule_6_a_replica_with_other_settings_is_refused_when_it_connects() {
+    let Some(mut stage) = Stage::new().await else { return };
+    // To come first keeps nobody out.
+    let _early = stage.connect(2, "-c TimeZone=Japan").await.unwrap();
+    let _r0 = stage.connect(0, "-c TimeZone=CET").await.unwrap();
+    let _r1 = stage.connect(1, "-c timezone=CET").await.unwrap();
+    let refused = stage.connect(2, "-c TimeZone=Japan").await.err().unwrap();
+    assert_eq!(refused.to_string(), "the setting timezone is `Japan`, elsewhere `CET`");
+    assert_eq!(stage.incidents.recv().await.unwrap().replica, Some(2));
+    let _r2 = stage.connect(2, "-c TimeZone=CET").await.unwrap();
+    assert!(stage.connect(0, "-c search_path=second_pool").await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rule_6_a_setting_that_differs_is_named() {
     let Some(mut stage) = Stage::new().await else { return };
     let mut pooled = stage.connect(0, "-c timezone=Japan").await.unwrap();
