@@ -4,6 +4,7 @@ use super::{
     core::Core,
     entry::Entered,
     format::described_as,
+    listen::Listening,
     operation::{Outcome, Settings, Stage},
     scope::Place,
     sessions::Session,
@@ -74,6 +75,9 @@ pub(super) struct Connection {
     /// Names of savepoints, in the order in which they were made.
     pub(super) names: Vec<String>,
     pub(super) statements: HashMap<String, Prepared>,
+    pub(super) listening: Listening,
+    /// Whether the last group is answered and no transaction is open.
+    is_idle: bool,
     portals: HashMap<String, Portal>,
     frames: Frames<OwnedReadHalf>,
     /// Messages that were read ahead.
@@ -149,6 +153,8 @@ impl Connection {
             cursors: HashMap::new(),
             names: Vec::new(),
             statements: HashMap::new(),
+            listening: Listening::default(),
+            is_idle: true,
             portals: HashMap::new(),
             frames,
             ahead: VecDeque::new(),
@@ -202,7 +208,14 @@ impl Connection {
     }
 
     async fn read(&mut self) -> Result<Option<Asked>, Ended> {
-        let Some(frame) = self.frames.next().await? else { return Ok(None) };
+        let frame = loop {
+            tokio::select! {
+                frame = self.frames.next() => break frame?,
+                heard = self.listening.next(), if self.is_idle => self.notify(heard).await?,
+            }
+        };
+        self.is_idle = false;
+        let Some(frame) = frame else { return Ok(None) };
         match Asked::read(&frame) {
             Ok(Asked::Terminate) => Ok(None),
             Ok(asked) => Ok(Some(asked)),
@@ -212,6 +225,15 @@ impl Connection {
                 Err(Ended::Socket)
             }
         }
+    }
+
+    /// Passes a notification on. Where some are lost the connection ends, so the program knows.
+    async fn notify(&mut self, heard: Option<Bytes>) -> Result<(), Ended> {
+        let reason = "notifications are lost: the database went away, or too many were not read";
+        let lost = || error("FATAL", "08006", reason, Some("connect and LISTEN again"));
+        self.out.extend_from_slice(&heard.clone().unwrap_or_else(lost));
+        self.flush().await?;
+        heard.map(drop).ok_or(Ended::Socket)
     }
 
     async fn answer(&mut self, asked: Asked) -> Result<(), Ended> {
@@ -283,6 +305,7 @@ impl Connection {
             self.portals.clear();
         }
         let status = self.status();
+        self.is_idle = status == b'I';
         put_ready(&mut self.out, status);
         self.flush().await
     }

@@ -86,6 +86,8 @@ pub(crate) struct Core {
     pub(crate) pool: Pool,
     /// One a replica, so that none can have the connections of another.
     pub(crate) private: Vec<Pool>,
+    /// The same for connections that listen, which are never put back.
+    pub(crate) listeners: Vec<Pool>,
     pub(crate) open: Mutex<OpenTransactions>,
     pub(super) connected: Connected,
     pub(super) cancels: Cancels,

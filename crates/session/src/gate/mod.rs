@@ -12,6 +12,7 @@
 //! | `connection` | its messages, one after the other |
 //! | `statement` | what becomes of one statement |
 //! | `savepoint`, `cursor` | what programs name, and the gate keeps for them |
+//! | `listen` | notifications |
 //! | `sql`, `lexer` | what a statement is: an operation, a setting, or nobody else's business |
 //! | `operation` | what is voted on, and what comes of it |
 //! | `scope` | the vote, without I/O |
@@ -33,6 +34,7 @@ mod execute;
 mod format;
 mod journal;
 mod lexer;
+mod listen;
 mod operation;
 mod pool;
 mod savepoint;
@@ -85,6 +87,9 @@ const ENTERING_MAX: usize = 100;
 /// How many connections each replica may have, and how many to the database for itself.
 const CONNECTIONS_MAX: usize = 200;
 const PRIVATE_MAX: usize = 4;
+
+/// How many connections of each replica may listen.
+const LISTENERS_MAX: usize = 8;
 
 /// How long sessions that ended are remembered from the audit log.
 const REMEMBERED_MS: u64 = 600_000;
@@ -201,12 +206,14 @@ impl Gate {
         let ended = summary.sessions.iter().filter(|(_, at)| **at >= since);
         let ended = ended.map(|(session, _)| session.as_str());
         let private = |_| Pool::new(Arc::clone(&database), PRIVATE_MAX);
+        let listeners = |_| Pool::new(Arc::clone(&database), LISTENERS_MAX);
         let core = Core {
             committee,
             journal,
             sessions: Sessions::new(committee, REPLIES_BYTES_MAX, ended),
             pool: Pool::new(Arc::clone(&database), options.connections_max),
             private: (0..committee.n()).map(private).collect(),
+            listeners: (0..committee.n()).map(listeners).collect(),
             open: Default::default(),
             connected: Default::default(),
             cancels: Default::default(),

@@ -49,6 +49,8 @@ pub(crate) enum Class {
     ResetAll,
     /// A prepared statement is not needed any more; without a name, none is.
     Deallocate(Option<String>),
+    /// `LISTEN` or `UNLISTEN`, and the channel; without one, all.
+    Listen(&'static str, Option<String>),
     /// Nothing that the gate keeps changes; this is the tag to answer with.
     Nothing(&'static str),
     /// It reads catalogues or settings, or nothing at all: no operation of the session.
@@ -235,8 +237,12 @@ impl Reader<'_> {
                 Class::Set((1..self.tokens.len()).map(|at| self.name(at)).collect(), None)
             }
             ("deallocate", _) => self.deallocate(),
-            ("unlisten", _) => Class::Nothing("UNLISTEN"),
-            ("listen", _) => Class::Refused("LISTEN: connect to the database itself for it"),
+            ("unlisten", _) if self.is(1, b'*') => Class::Listen("UNLISTEN", None),
+            ("listen" | "unlisten", _) if self.tokens.len() != 2 => {
+                Class::Refused("a LISTEN or UNLISTEN that does not name one channel")
+            }
+            ("unlisten", _) => Class::Listen("UNLISTEN", Some(self.name(1))),
+            ("listen", _) => Class::Listen("LISTEN", Some(self.name(1))),
             ("copy", _) => {
                 Class::Refused("COPY: use INSERT, or connect to the database itself for it")
             }

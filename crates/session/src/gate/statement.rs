@@ -52,6 +52,7 @@ impl Connection {
             Class::Refused(what) => {
                 self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"))
             }
+            Class::Listen(verb, channel) => self.listen(verb, channel.as_deref()).await,
             Class::Nothing(tag) => self.tag(tag),
             Class::Begin(begin) => {
                 self.is_implicit = false;
@@ -80,6 +81,9 @@ impl Connection {
                 self.set(&name.unwrap_or_default(), value.as_deref(), true).await
             }
             Class::ResetAll => {
+                if statement.text.eq_ignore_ascii_case("discard all") {
+                    self.listen("UNLISTEN", None).await?;
+                }
                 self.cursors.clear();
                 (self.settings, self.session) = (Arc::clone(&self.defaults.settings), None);
                 self.tag("RESET")
@@ -160,6 +164,18 @@ impl Connection {
 
     /// Ends the transaction.
     async fn end(&mut self, tag: &str, effect: Effect) -> Done {
+        let outcome = self.end_at_database(tag, effect).await?;
+        if effect != Effect::Commit || outcome.stage != Stage::Done {
+            self.listening.pending.clear();
+        }
+        if let Err(reason) = self.commit_listening().await {
+            let message = format!("the transaction is committed, but its LISTEN failed: {reason}");
+            return Err(Ended::Told(error("FATAL", "08006", &message, None)));
+        }
+        Ok(outcome)
+    }
+
+    async fn end_at_database(&mut self, tag: &str, effect: Effect) -> Done {
         (self.is_implicit, self.has_failed) = (false, false);
         let has_written = std::mem::take(&mut self.has_written);
         self.savepoints.clear();

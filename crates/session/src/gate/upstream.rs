@@ -1,6 +1,7 @@
 //! A connection to the database.
 
 use super::{
+    listen::NOTIFICATIONS_MAX,
     operation::{Operation, Outcome, Settings, Stage},
     wire::{Frame, Frames, MESSAGE_BYTES_MAX, Parts, put, put_text},
 };
@@ -203,6 +204,8 @@ pub(crate) struct Upstream {
     pub(crate) schema: u64,
     /// What the server tells of itself and of the settings.
     pub(crate) parameters: BTreeMap<String, String>,
+    /// Notifications that came, and that nobody took yet.
+    pub(crate) notifications: Vec<Bytes>,
     /// How many groups were put whose answers have to be good, and come first.
     pub(crate) owed: usize,
     /// By what its statements can be cancelled.
@@ -239,6 +242,7 @@ impl Upstream {
             prepared: 0,
             schema: 0,
             parameters: BTreeMap::new(),
+            notifications: Vec::new(),
             owed: 0,
             cancel_key: CancelKey::default(),
             status: b'I',
@@ -311,8 +315,14 @@ impl Upstream {
     }
 
     /// The next message. Settings may change and notices may come at any time.
-    async fn next(&mut self) -> io::Result<Frame> {
+    pub(crate) async fn next(&mut self) -> io::Result<Frame> {
         let frame = self.frames.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        if frame.tag() == b'A' {
+            if self.notifications.len() >= NOTIFICATIONS_MAX {
+                return Err(io::Error::other("too many notifications wait"));
+            }
+            self.notifications.push(frame.bytes().clone());
+        }
         if frame.tag() == b'S' {
             let mut parts = Parts(frame.body());
             if let (Ok(name), Ok(value)) = (parts.text(), parts.text()) {

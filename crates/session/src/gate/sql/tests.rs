@@ -141,7 +141,7 @@ proptest! {
         words in proptest::collection::vec(
             "select|cursor|for|from|with|as|set|to|=|,|\\(|\\)|begin|fetch|release|rollback|\
              close|declare|deallocate|pg_class|\\.|'x'|\"y\"|\\$1|;|set_config|false|not|\
-             time zone|session",
+             time zone|session|listen|unlisten|reset",
             0..12,
         ),
     ) {

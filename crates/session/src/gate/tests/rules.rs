@@ -221,7 +221,7 @@ async fn rule_9_a_slow_replica_delays_nobody_and_a_lonely_one_changes_nothing() 
 async fn rule_10_what_the_gate_does_not_do_is_refused_with_the_way_out() {
     let Some(stage) = Stage::new().await else { return };
     let mut replica = stage.replica(0, "s10").await;
-    for sql in ["COPY accounts FROM STDIN", "LISTEN news", "PREPARE TRANSACTION 'x'"] {
+    for sql in ["COPY accounts FROM STDIN", "SELECT lo_create(0)", "PREPARE TRANSACTION 'x'"] {
         let refused = replica.text(sql).await.unwrap_err().to_string();
         assert!(refused.contains("the gate does not do this"), "{sql}: {refused}");
     }
@@ -248,4 +248,34 @@ async fn rule_10_what_the_gate_does_not_do_is_refused_with_the_way_out() {
     for answer in all(&mut replicas, long).await {
         assert_eq!(answer.unwrap().unwrap().len(), 3_000_000);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_10_one_replica_can_listen_and_it_takes_two_to_notify() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut listener = stage.replica(2, "").await;
+    for sql in [
+        "LISTEN News",
+        "BEGIN; LISTEN dropped; ROLLBACK",
+        "BEGIN; LISTEN \"a\"\";b\"; LISTEN old; COMMIT",
+        "UNLISTEN old",
+    ] {
+        listener.text(sql).await.unwrap();
+    }
+    assert!(listener.text("NOTIFY news, 'alone'").await.is_err());
+    let mut replicas = stage.replicas("notify").await;
+    for sql in [
+        "NOTIFY dropped; NOTIFY old",
+        "BEGIN; NOTIFY news, 'never'; ROLLBACK",
+        "NOTIFY news, 'once'",
+        "SELECT pg_notify('a\";b', 'last')",
+    ] {
+        assert!(all(&mut replicas, sql).await.iter().all(Result::is_ok));
+    }
+    let mut next = async || timeout(PATIENCE, listener.next()).await.unwrap().unwrap().body();
+    assert_eq!(next().await.slice(4..), "news\0once\0");
+    assert_eq!(next().await.slice(4..), "a\";b\0last\0");
+    let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'UNLISTEN%'";
+    stage.direct(end).await;
+    assert!(upstream::error_message(&next().await).contains("notifications are lost"));
 }
