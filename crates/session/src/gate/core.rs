@@ -232,7 +232,7 @@ impl Core {
 
     /// Puts on record that a replica asked for something else than the others, or that no f + 1
     /// agreed.
-    pub(crate) async fn accuse(&self, by: ReplicaId, session: &str, sql: &str, trouble: &Trouble) {
+    pub(crate) fn accuse(&self, by: ReplicaId, session: &str, sql: &str, trouble: &Trouble) {
         let sql = short(sql, SQL_SHOWN_MAX);
         let (replica, reason) = match trouble {
             Trouble::Differs(reason) => (Some(by.0), reason),
@@ -246,11 +246,9 @@ impl Core {
         }
         tracing::warn!(replica = by.0, session, sql, reason, "replicas asked for different things");
         let what = if replica.is_some() { "deviation" } else { "no-agreement" };
-        self.journal
-            .write(json!({
-                "do": what, "session": session, "replica": by.0, "sql": sql, "reason": reason,
-            }))
-            .await;
+        self.journal.write(json!({
+            "do": what, "session": session, "replica": by.0, "sql": sql, "reason": reason,
+        }));
         let (request, about, reason) = (session.to_owned(), sql.to_owned(), reason.clone());
         // Nobody may listen.
         let _ = self.incidents.send(Incident { replica, request, about, reason });

@@ -135,7 +135,7 @@ async fn admit(core: &Core, by: ReplicaId, settings: Settings) -> Result<Arc<Def
         Err(reason) => {
             let hint = "give all replicas the same settings: see their URLs, PGOPTIONS and PGTZ";
             let refused = Refused::new("22023", &reason, hint);
-            core.accuse(by, "none", "the start of a connection", &Trouble::Differs(reason)).await;
+            core.accuse(by, "none", "the start of a connection", &Trouble::Differs(reason));
             Err(refused)
         }
     }

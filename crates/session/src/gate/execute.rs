@@ -2,12 +2,12 @@
 
 use super::{
     core::Core,
-    journal::Syncing,
+    journal::Xid,
     operation::{Effect, Operation, Outcome, Stage},
     pool::Taken,
     scope::{Place, Trouble},
     sessions::Session,
-    upstream::Upstream,
+    upstream::{Upstream, first_text},
 };
 use serde_json::json;
 use std::{
@@ -17,8 +17,12 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// Asks for the transaction's id, if it changed anything.
-const ASK_XID: &str = "SELECT pg_catalog.pg_current_xact_id_if_assigned()::text";
+/// Asks for the transaction's id, if it changed anything, and how far the write-ahead log is.
+const ASK_XID: &str = "SELECT xid || ' ' || (pg_catalog.pg_current_wal_flush_lsn() - '0/0') \
+    FROM pg_catalog.pg_current_xact_id_if_assigned() AS xid WHERE xid IS NOT NULL";
+
+/// The same, for a transaction that gets its id now.
+const TAKE_XID: &str = "SELECT pg_catalog.pg_current_xact_id() || ' ' || (pg_catalog.pg_current_wal_flush_lsn() - '0/0')";
 
 /// How long the gate asks a database that went away what became of a commit.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
@@ -27,15 +31,17 @@ const SETTLE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Open {
     taken: Taken,
     /// Its id at the database, once it changed something.
-    xid: Option<String>,
-    /// Its id on the way to the disk.
-    syncing: Option<Syncing>,
+    xid: Option<Xid>,
     /// When it was last used.
     pub(crate) touched: Instant,
 }
 
 fn lost(error: &io::Error) -> Trouble {
     Trouble::Database(error.to_string())
+}
+
+fn unlogged(reason: String) -> Trouble {
+    Trouble::Aborted(format!("the gate's audit log cannot be written: {reason}"))
 }
 
 impl Core {
@@ -58,20 +64,18 @@ impl Core {
         if operation.effect == Effect::Schema {
             self.schema.fetch_add(1, Ordering::Relaxed);
         }
-        self.journal
-            .write(line(
-                "operation",
-                session,
-                place,
-                json!({
-                    "operation": place.operation,
-                    "sql": operation.sql,
-                    "values": operation.shown_values(),
-                    "begin": operation.begin,
-                    "voters": voters,
-                }),
-            ))
-            .await;
+        self.journal.write(line(
+            "operation",
+            session,
+            place,
+            json!({
+                "operation": place.operation,
+                "sql": operation.sql,
+                "values": operation.shown_values(),
+                "begin": operation.begin,
+                "voters": voters,
+            }),
+        ));
         let key = (Arc::clone(&session.name), place.transaction);
         if place.operation > 0 {
             let open = self.open().remove(&key);
@@ -80,7 +84,7 @@ impl Core {
             return self.go_on(session, place, &operation, open).await;
         }
         let taken = self.pool.take(&operation.settings).await.map_err(|error| lost(&error))?;
-        let mut open = Open { taken, xid: None, syncing: None, touched: Instant::now() };
+        let mut open = Open { taken, xid: None, touched: Instant::now() };
         let upstream = &mut open.taken.upstream;
         self.renew(upstream).map_err(|error| lost(&error))?;
         match &operation.begin {
@@ -90,6 +94,7 @@ impl Core {
                 self.go_on(session, place, &operation, open).await
             }
             None if operation.effect == Effect::Read => {
+                self.journal.check().map_err(unlogged)?;
                 self.cancels.run(session, place.transaction, Some(upstream.cancel_key));
                 let outcome = read(upstream, &operation).await.map_err(|error| lost(&error))?;
                 self.pool.put(open.taken);
@@ -117,6 +122,13 @@ impl Core {
         operation: &Operation,
         mut open: Open,
     ) -> Result<Outcome, Trouble> {
+        // Where this fails the connection is closed, and the transaction goes with it.
+        match operation.effect {
+            Effect::Rollback => {}
+            Effect::Commit if open.xid.is_none() => self.journal.check().map_err(unlogged)?,
+            Effect::Read => self.journal.check().map_err(unlogged)?,
+            _ => self.journal.sync().await.map_err(unlogged)?,
+        }
         let key = open.taken.upstream.cancel_key;
         self.cancels.run(session, place.transaction, Some(key));
         let outcome = match operation.effect {
@@ -124,7 +136,7 @@ impl Core {
             Effect::Rollback => {
                 let upstream = &mut open.taken.upstream;
                 let outcome = plain(upstream, "ROLLBACK").await.map_err(|error| lost(&error))?;
-                self.end(session, place, &open, "aborted").await;
+                self.end(session, place, &open, "aborted");
                 self.pool.put(open.taken);
                 return Ok(outcome);
             }
@@ -137,7 +149,7 @@ impl Core {
             Ok(outcome) => outcome,
             Err(error) => {
                 // Without its connection it cannot be committed.
-                self.end(session, place, &open, "aborted").await;
+                self.end(session, place, &open, "aborted");
                 return Err(lost(&error));
             }
         };
@@ -150,8 +162,8 @@ impl Core {
         Ok(outcome)
     }
 
-    /// An operation that may change something: the transaction's id is brought to the disk while
-    /// the replicas go on.
+    /// An operation that may change something: the transaction's id reaches the disk with the
+    /// next votes, those for the commit at the latest.
     async fn write(
         &self,
         session: &Session,
@@ -170,14 +182,18 @@ impl Core {
         let outcome = upstream.outcome_of(operation, stage).await?;
         if asks {
             // It fails where the operation did.
-            open.xid = upstream.read_text().await.unwrap_or_default();
-            if let Some(xid) = &open.xid {
-                let changes = json!({ "xid": xid, "server": open.taken.upstream.started });
-                self.journal.write(line("changes", session, place, changes)).await;
-                open.syncing = Some(self.journal.begin_sync().await);
-            }
+            let told = upstream.outcome(Stage::Parse).await?;
+            self.note_xid(session, place, open, first_text(&told.rows).as_deref());
         }
         Ok(outcome)
+    }
+
+    fn note_xid(&self, session: &Session, place: Place, open: &mut Open, told: Option<&str>) {
+        let Some((number, wal)) = told.and_then(|it| it.split_once(' ')) else { return };
+        let (server, wal) = (open.taken.upstream.started.clone(), wal.parse().ok());
+        let changes = json!({ "xid": number, "server": server, "wal": wal });
+        self.journal.write(line("changes", session, place, changes));
+        open.xid = Some(Xid { number: number.to_owned(), server, wal });
     }
 
     /// An operation that stands alone and may change something.
@@ -191,6 +207,10 @@ impl Core {
         let upstream = &mut open.taken.upstream;
         let begun = upstream.put_settings(&operation.settings);
         begun.and_then(|()| upstream.put_certain("BEGIN")).map_err(|error| lost(&error))?;
+        // The id comes first, so that one wait for the disk serves it and the votes.
+        let told = plain(upstream, TAKE_XID).await.map_err(|error| lost(&error))?;
+        self.note_xid(session, place, &mut open, first_text(&told.rows).as_deref());
+        self.journal.sync().await.map_err(unlogged)?;
         self.cancels.run(session, place.transaction, Some(open.taken.upstream.cancel_key));
         let done = self.write(session, place, operation, &mut open).await;
         let mut outcome = done.map_err(|error| lost(&error))?;
@@ -202,14 +222,14 @@ impl Core {
         } else {
             let upstream = &mut open.taken.upstream;
             plain(upstream, "ROLLBACK").await.map_err(|error| lost(&error))?;
-            self.end(session, place, &open, "aborted").await;
+            self.end(session, place, &open, "aborted");
             self.pool.put(open.taken);
         }
         outcome.status = b'I';
         Ok(outcome)
     }
 
-    /// Commits, as soon as the transaction's id is on disk, and tells nobody before all votes are.
+    /// Commits a transaction whose id and votes are on disk.
     /// Where the answer does not come the database is asked what became of it.
     async fn commit(
         &self,
@@ -217,50 +237,28 @@ impl Core {
         place: Place,
         mut open: Open,
     ) -> Result<Outcome, Trouble> {
-        if let Some(syncing) = open.syncing.take() {
-            syncing.wait().await.map_err(|reason| {
-                Trouble::Database(format!("the gate's audit log cannot be written: {reason}"))
-            })?;
-        }
-        let votes = match open.xid {
-            // Those of one that stands alone came with the id.
-            Some(_) if place.operation > 0 => Some(self.journal.begin_sync().await),
-            _ => None,
-        };
-        let committed = plain(&mut open.taken.upstream, "COMMIT").await;
-        let written = match votes {
-            Some(votes) => votes.wait().await,
-            None => Ok(()),
-        };
-        if let Err(reason) = written {
-            // What is committed is; nothing further will be.
-            tracing::error!(reason, "the audit log cannot be written");
-        }
-        match committed {
+        match plain(&mut open.taken.upstream, "COMMIT").await {
             Ok(outcome) => {
                 let is_kept = outcome.end.get(5..11) == Some(b"COMMIT");
                 let what = if is_kept { "committed" } else { "aborted" };
-                self.end(session, place, &open, what).await;
+                self.end(session, place, &open, what);
                 self.pool.put(open.taken);
                 Ok(outcome)
             }
             Err(error) => {
                 let Some(xid) = &open.xid else { return Err(lost(&error)) };
-                let settled = self
-                    .settle(xid, &open.taken.upstream.started)
-                    .await
-                    .map_err(|error| lost(&error))?;
+                let settled = self.settle(xid).await.map_err(|error| lost(&error))?;
                 let is_kept = settled == Some(true);
                 let what = if is_kept { "committed" } else { "aborted" };
-                self.end(session, place, &open, what).await;
+                self.end(session, place, &open, what);
                 if is_kept { Ok(Outcome::complete("COMMIT", b'I')) } else { Err(lost(&error)) }
             }
         }
     }
 
-    async fn end(&self, session: &Session, place: Place, open: &Open, what: &str) {
+    fn end(&self, session: &Session, place: Place, open: &Open, what: &str) {
         if let Some(xid) = &open.xid {
-            self.journal.write(line(what, session, place, json!({ "xid": xid }))).await;
+            self.journal.write(line(what, session, place, json!({ "xid": xid.number })));
         }
     }
 
@@ -269,22 +267,25 @@ impl Core {
     ///
     /// A server that crashed gives ids again that it had not written down. So one that it gave
     /// before its last start counts only if it lies below those that it went on with.
-    pub(crate) async fn settle(&self, xid: &str, server: &str) -> io::Result<Option<bool>> {
+    /// Where only one of its processes crashed the time of its start stays. Then a later checkpoint
+    /// that needs no redo shows the recovery.
+    pub(crate) async fn settle(&self, xid: &Xid) -> io::Result<Option<bool>> {
         let until = Instant::now() + SETTLE_MAX;
-        let number: u64 = xid.parse().map_err(|_| io::Error::other("its id is no number"))?;
-        let ask = format!(
-            "SELECT CASE WHEN {number} >= split_part(next_xid, ':', 1)::int8 * 4294967296 \
-             + split_part(next_xid, ':', 2)::int8 THEN 'aborted' \
-             ELSE pg_catalog.pg_xact_status('{number}'::xid8) END \
-             FROM pg_catalog.pg_control_checkpoint()"
-        );
+        let number: u64 =
+            xid.number.parse().map_err(|_| io::Error::other("its id is no number"))?;
+        let wal = xid.wal.unwrap_or(u64::MAX);
         loop {
             let status = async {
                 let mut upstream = Upstream::connect(&self.database).await?;
-                if upstream.started == server {
-                    let ask = format!("SELECT pg_catalog.pg_xact_status('{number}'::xid8)");
-                    return upstream.text(&ask).await;
-                }
+                let is_restarted = upstream.started != xid.server;
+                let ask = format!(
+                    "SELECT CASE WHEN ({is_restarted} \
+                     OR redo_lsn = checkpoint_lsn AND redo_lsn - '0/0' >= {wal}) \
+                     AND {number} >= split_part(next_xid, ':', 1)::int8 * 4294967296 \
+                     + split_part(next_xid, ':', 2)::int8 THEN 'aborted' \
+                     ELSE pg_catalog.pg_xact_status('{number}'::xid8) END \
+                     FROM pg_catalog.pg_control_checkpoint()"
+                );
                 upstream.text(&ask).await
             };
             match status.await {
@@ -307,9 +308,9 @@ impl Core {
             tracing::warn!(%session, transaction, "a transaction cannot go on, and is dropped");
             if let Some(xid) = &open.xid {
                 let line = json!({
-                    "do": "aborted", "session": &*session, "transaction": transaction, "xid": xid,
+                    "do": "aborted", "session": &*session, "transaction": transaction, "xid": xid.number,
                 });
-                self.journal.write(line).await;
+                self.journal.write(line);
             }
             if plain(&mut open.taken.upstream, "ROLLBACK").await.is_ok() {
                 self.pool.put(open.taken);

@@ -1,25 +1,30 @@
 //! The audit log: what the gate executed, and who had asked for it.
 //!
 //! One JSON object a line. Each holds the SHA-256 of the line before it, so nobody can change or
-//! drop a line in the middle unnoticed. Votes are on disk before their transaction is committed.
+//! drop a line in the middle unnoticed. Votes are in the file before their operation is executed,
+//! and on disk where it may change something.
 //! After a crash the log says which commits have no outcome yet, and the database knows them.
 
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use std::{
-    collections::BTreeMap,
-    fs::{File, OpenOptions},
+    collections::{BTreeMap, BTreeSet},
+    fs::{File, OpenOptions, TryLockError},
     io::{self, BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
     time::{SystemTime, UNIX_EPOCH},
 };
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
-/// How many lines may wait for the disk.
+/// How many operations may wait for the disk.
 const WAITING_MAX: usize = 10_000;
+
+/// How long sessions that ended are remembered from the log.
+const REMEMBERED_MS: u64 = 600_000;
 
 /// The file's name in the gate's folder.
 pub const AUDIT_LOG: &str = "audit.log";
@@ -58,13 +63,23 @@ pub struct Summary {
     pub deviations: u64,
     /// The hash of the last line: who keeps it can prove later that nothing before it was changed.
     pub head: String,
-    /// Changes without an outcome, by session and number: the transaction's id at the database, and
-    /// when that was started.
-    pub(crate) unsettled: BTreeMap<(String, u64), (String, String)>,
-    /// When each session last had something executed, in Unix milliseconds.
-    pub(crate) sessions: BTreeMap<String, u64>,
+    /// Changes without an outcome, by session and number.
+    pub(crate) unsettled: BTreeMap<(String, u64), Xid>,
+    /// The sessions that had something executed lately.
+    pub(crate) sessions: BTreeSet<String>,
     /// Where the last whole line ends.
     end: u64,
+}
+
+/// What the database needs to tell whether a transaction was committed.
+#[derive(Clone, Debug)]
+pub(crate) struct Xid {
+    /// The transaction's id.
+    pub(crate) number: String,
+    /// When the server was started.
+    pub(crate) server: String,
+    /// How many bytes of its write-ahead log were on disk.
+    pub(crate) wal: Option<u64>,
 }
 
 impl Summary {
@@ -76,13 +91,14 @@ impl Summary {
     pub fn read(path: &Path) -> Result<Self, JournalError> {
         let failed = |reason| JournalError::File { path: path.to_owned(), reason };
         let mut reader = BufReader::new(File::open(path).map_err(failed)?);
-        let (mut summary, mut line) = (Self::default(), String::new());
+        let (mut summary, mut line) = (Self::default(), Vec::new());
         loop {
             line.clear();
-            let length = reader.read_line(&mut line).map_err(failed)?;
-            let Some(text) = line.strip_suffix('\n') else { return Ok(summary) };
+            // A crash may cut a line within a character.
+            let length = reader.read_until(b'\n', &mut line).map_err(failed)?;
+            let Some(text) = line.strip_suffix(b"\n") else { return Ok(summary) };
             summary.lines += 1;
-            let value: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
+            let value: Map<String, Value> = serde_json::from_slice(text).unwrap_or_default();
             if value.get("previous") != Some(&json!(summary.head)) {
                 return Err(JournalError::Changed { path: path.to_owned(), line: summary.lines });
             }
@@ -100,11 +116,14 @@ impl Summary {
         match text("do") {
             "operation" => {
                 self.operations += 1;
-                self.sessions.insert(session, number("at"));
+                if number("at") >= now_ms().saturating_sub(REMEMBERED_MS) {
+                    self.sessions.insert(session);
+                }
             }
             "changes" => {
-                let id = (text("xid").to_owned(), text("server").to_owned());
-                self.unsettled.insert(place, id);
+                let (number, server) = (text("xid").to_owned(), text("server").to_owned());
+                let wal = line.get("wal").and_then(Value::as_u64);
+                self.unsettled.insert(place, Xid { number, server, wal });
             }
             "committed" => {
                 self.committed += 1;
@@ -119,112 +138,85 @@ impl Summary {
     }
 }
 
-enum Order {
-    Write(Map<String, Value>),
-    Sync(oneshot::Sender<Result<(), String>>),
-}
-
-/// Writes the log, on a thread of its own.
-#[derive(Clone, Debug)]
+/// Writes the log. A thread of its own waits for the disk.
+#[derive(Debug)]
 pub(crate) struct Journal {
-    orders: mpsc::Sender<Order>,
+    file: Arc<File>,
+    /// The hash of the last line, or why there can be no further one.
+    head: Mutex<Result<String, String>>,
+    syncs: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
 }
 
 impl Journal {
     /// Opens a log, or begins one.
     pub(crate) fn open(path: &Path) -> Result<(Self, Summary), JournalError> {
         let failed = |reason| JournalError::File { path: path.to_owned(), reason };
-        let summary = if path.exists() { Summary::read(path)? } else { Summary::default() };
         let file = OpenOptions::new().append(true).create(true).open(path).map_err(failed)?;
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(failed(io::Error::other("another gate writes to it: name another --dir")));
+        }
+        let summary = Summary::read(path)?;
         // What a crash cut off is not part of the log.
         file.set_len(summary.end).map_err(failed)?;
-        let (orders, waiting) = mpsc::channel(WAITING_MAX);
-        let (head, buffer) = (summary.head.clone(), String::new());
-        let writer = Writer { file, head, buffer, failed: None };
+        File::open(path.with_file_name(".")).and_then(|it| it.sync_all()).map_err(failed)?;
+        let (syncs, waiting) = mpsc::channel(WAITING_MAX);
+        let file = Arc::new(file);
+        let synced = Arc::clone(&file);
         let spawned = thread::Builder::new().name("audit-log".into());
-        spawned.spawn(move || writer.run(waiting)).map_err(failed)?;
-        Ok((Self { orders }, summary))
+        spawned.spawn(move || sync_for(&synced, waiting)).map_err(failed)?;
+        Ok((Self { file, head: Mutex::new(Ok(summary.head.clone())), syncs }, summary))
     }
 
-    /// Adds a line. `None` where the log's thread is gone, which the next [`Self::sync`] tells.
-    pub(crate) async fn write(&self, line: Value) {
-        if let Value::Object(line) = line {
-            let _ = self.orders.send(Order::Write(line)).await;
-        }
+    pub(super) fn head(&self) -> MutexGuard<'_, Result<String, String>> {
+        self.head.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a line, which outlives this process from now on. [`Self::check`] tells of a failure.
+    pub(crate) fn write(&self, line: Value) {
+        let mut head = self.head();
+        let (Value::Object(mut line), Ok(previous)) = (line, &*head) else { return };
+        line.insert("at".to_owned(), now_ms().into());
+        line.insert("previous".to_owned(), previous.as_str().into());
+        let mut text = Value::Object(line).to_string().into_bytes();
+        let next = hash(&text);
+        text.push(b'\n');
+        *head = (&*self.file).write_all(&text).map(|()| next).map_err(|error| error.to_string());
+    }
+
+    /// Whether all lines are in the file.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.head().as_ref().map(drop).map_err(String::clone)
     }
 
     /// Waits until everything that was written before is on disk.
-    #[cfg(test)]
     pub(crate) async fn sync(&self) -> Result<(), String> {
-        self.begin_sync().await.wait().await
-    }
-
-    /// Has everything that was written before brought to the disk.
-    pub(crate) async fn begin_sync(&self) -> Syncing {
+        self.check()?;
         let (done, waiting) = oneshot::channel();
-        let _ = self.orders.send(Order::Sync(done)).await;
-        Syncing(waiting)
+        let _ = self.syncs.send(done).await;
+        waiting.await.unwrap_or_else(|_| Err("its thread ended".to_owned()))
     }
 }
 
-/// Lines on their way to the disk.
-#[derive(Debug)]
-pub(crate) struct Syncing(oneshot::Receiver<Result<(), String>>);
-
-impl Syncing {
-    /// Waits until they are there.
-    pub(crate) async fn wait(self) -> Result<(), String> {
-        self.0.await.unwrap_or_else(|_| Err("its thread ended".to_owned()))
+impl Drop for Journal {
+    fn drop(&mut self) {
+        // The thread holds the file a moment longer.
+        let _ = self.file.unlock();
     }
 }
 
-struct Writer {
-    file: File,
-    head: String,
-    buffer: String,
-    failed: Option<String>,
-}
-
-impl Writer {
-    fn run(mut self, mut waiting: mpsc::Receiver<Order>) {
-        while let Some(first) = waiting.blocking_recv() {
-            let mut synced = Vec::new();
-            let mut next = Some(first);
-            // One write and one sync serve everything that queued up.
-            while let Some(order) = next {
-                match order {
-                    Order::Write(line) => self.add(line),
-                    Order::Sync(done) => synced.push(done),
-                }
-                next = waiting.try_recv().ok();
-            }
-            if self.failed.is_none() {
-                self.failed = self.flush(!synced.is_empty()).err().map(|error| error.to_string());
-            }
-            for done in synced {
-                let _ = done.send(self.failed.clone().map_or(Ok(()), Err));
-            }
+/// One sync serves all who queued up. After one that failed, no other proves anything.
+fn sync_for(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), String>>>) {
+    let (mut batch, mut synced) = (Vec::new(), Ok(()));
+    while waiting.blocking_recv_many(&mut batch, WAITING_MAX) > 0 {
+        synced = synced.and_then(|()| file.sync_data().map_err(|error| error.to_string()));
+        for done in batch.drain(..) {
+            let _ = done.send(synced.clone());
         }
     }
-
-    fn add(&mut self, mut line: Map<String, Value>) {
-        line.insert("at".to_owned(), now_ms().into());
-        line.insert("previous".to_owned(), self.head.as_str().into());
-        let text = Value::Object(line).to_string();
-        self.head = hash(&text);
-        self.buffer.push_str(&text);
-        self.buffer.push('\n');
-    }
-
-    fn flush(&mut self, is_synced: bool) -> io::Result<()> {
-        self.file.write_all(self.buffer.as_bytes())?;
-        self.buffer.clear();
-        if is_synced { self.file.sync_data() } else { Ok(()) }
-    }
 }
 
-fn hash(line: &str) -> String {
-    Digest(Sha256::digest(line.as_bytes()).into()).to_string()
+fn hash(line: &[u8]) -> String {
+    Digest(Sha256::digest(line).into()).to_string()
 }
 
 /// Unix milliseconds.
@@ -241,8 +233,9 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let (journal, _) = Journal::open(path).unwrap();
+            assert!(Journal::open(path).is_err(), "two gates share a log");
             for line in lines {
-                journal.write(line.clone()).await;
+                journal.write(line.clone());
             }
             journal.sync().await.unwrap();
         });
@@ -255,9 +248,9 @@ mod tests {
         let line = |what| json!({"do": what, "session": "s", "transaction": 3, "xid": "77"});
         with_lines(&path, &[line("operation"), line("changes")]);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
-        file.write_all(b"{\"do\":\"com").unwrap();
+        file.write_all(b"{\"do\":\"com\xc3").unwrap();
         let summary = Summary::read(&path).unwrap();
-        assert_eq!(summary.unsettled[&("s".to_owned(), 3)].0, "77");
+        assert_eq!(summary.unsettled[&("s".to_owned(), 3)].number, "77");
         with_lines(&path, &[line("committed")]);
         let summary = Summary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.committed, summary.unsettled.len()), (3, 1, 0));

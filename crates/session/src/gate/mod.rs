@@ -54,7 +54,7 @@ pub use upstream::{Database, DatabaseUrlError};
 use self::core::Core;
 use crate::Incident;
 use connection::Connection;
-use journal::{Journal, now_ms};
+use journal::Journal;
 use pool::Pool;
 use quorate_types::{Committee, CommitteeError, FaultModel};
 use scram::Verifier;
@@ -90,9 +90,6 @@ const PRIVATE_MAX: usize = 4;
 
 /// How many connections of each replica may listen.
 const LISTENERS_MAX: usize = 8;
-
-/// How long sessions that ended are remembered from the audit log.
-const REMEMBERED_MS: u64 = 600_000;
 
 /// How many bytes of results wait for slow replicas.
 const REPLIES_BYTES_MAX: usize = 256 << 20;
@@ -202,9 +199,7 @@ impl Gate {
         let address = listener.local_addr().map_err(listen)?;
 
         let database = Arc::new(options.upstream);
-        let since = now_ms().saturating_sub(REMEMBERED_MS);
-        let ended = summary.sessions.iter().filter(|(_, at)| **at >= since);
-        let ended = ended.map(|(session, _)| session.as_str());
+        let ended = summary.sessions.iter().map(String::as_str);
         let private = |_| Pool::new(Arc::clone(&database), PRIVATE_MAX);
         let listeners = |_| Pool::new(Arc::clone(&database), LISTENERS_MAX);
         let core = Core {
@@ -224,8 +219,8 @@ impl Gate {
             database,
         };
         let unsettled = summary.unsettled.iter();
-        for ((session, transaction), (xid, server)) in unsettled {
-            let settled = core.settle(xid, server).await.map_err(|reason| GateError::Database {
+        for ((session, transaction), xid) in unsettled {
+            let settled = core.settle(xid).await.map_err(|reason| GateError::Database {
                 database: core.database.to_string(),
                 reason,
             })?;
@@ -235,12 +230,11 @@ impl Gate {
                 // It is so old that everybody knows.
                 None => "forgotten",
             };
+            let xid = &xid.number;
             tracing::info!(session, transaction, xid, what, "what a crash left open is settled");
-            core.journal
-                .write(json!({
-                    "do": what, "session": session, "transaction": transaction, "xid": xid,
-                }))
-                .await;
+            core.journal.write(json!({
+                "do": what, "session": session, "transaction": transaction, "xid": xid,
+            }));
         }
         let (core, verifiers) = (Arc::new(core), Arc::new(verifiers));
         let idle_timeout = options.idle_timeout;
@@ -357,8 +351,12 @@ fn passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
     }
     if known < n {
         let mut options = OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        // A crash must not leave half a password, nor lose those that replicas have.
+        let new = path.with_extension("new");
+        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.write_all((passwords.join("\n") + "\n").as_bytes())?;
+        file.sync_all()?;
+        fs::rename(new, path)?;
     }
     passwords.truncate(n);
     Ok(passwords)

@@ -319,7 +319,7 @@ impl Connection {
                 Ok(outcome)
             }
             Err(trouble) => {
-                self.core.accuse(self.replica, &session.name, &operation.sql, &trouble).await;
+                self.core.accuse(self.replica, &session.name, &operation.sql, &trouble);
                 self.in_trouble(&trouble)
             }
         }

@@ -583,7 +583,7 @@ pub(crate) struct Described {
 }
 
 /// The first column of the first row.
-fn first_text(rows: &Bytes) -> Option<String> {
+pub(crate) fn first_text(rows: &Bytes) -> Option<String> {
     let mut parts = Parts(rows.slice(rows.len().min(7)..));
     let length = usize::try_from(parts.long().ok()?).ok()?;
     String::from_utf8(parts.bytes(length).ok()?.into()).ok()

@@ -1,19 +1,21 @@
-//! Replicas that lie, and processes that are killed: accounts add up all the same.
+//! Byzantine replicas, and processes that are killed: accounts add up all the same.
 
 use super::*;
 use std::{
     collections::BTreeSet,
     env,
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicUsize, Ordering},
-    time::Instant,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
+use tokio::task::{JoinSet, block_in_place};
 
-/// Accounts, and what each has at the beginning.
+/// How many accounts there are; each begins with nothing.
 const ACCOUNTS: usize = 10;
-const START: usize = 1000;
 
-/// What the replica with the highest number does, instead of what it should.
+/// What the replica with the highest number does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Behaviour {
     Correct,
@@ -21,132 +23,100 @@ enum Behaviour {
     Repeats,
     HoldsOpen,
     Floods,
+    Dies,
 }
 
-/// One session as a program runs it at one replica: it moves money, and writes down that it did.
-async fn transfer(url: &str, session: &str, n: usize, behaviour: Behaviour) -> io::Result<()> {
-    let mut upstream = Upstream::connect(&Database::parse(url).unwrap()).await?;
-    upstream.text(&format!("SELECT set_config('quorate.session', '{session}', false)")).await?;
-    let (from, to) = (n % ACCOUNTS, (n * 7 + 1) % ACCOUNTS);
+/// The statements of session `n`: it writes down that it moves money, and does.
+fn transfer(n: usize, behaviour: Behaviour) -> Vec<String> {
+    let (from, to) = (n % ACCOUNTS, (n / 7) % ACCOUNTS);
     // Rows are taken in one order, so that no two sessions wait for each other.
-    let mut moves = [(from, -1_i32), (to, 1)];
+    let mut moves = [(from, '-'), (to, '+')];
     moves.sort_unstable();
-    let amount = if behaviour == Behaviour::ChangesTheAmount { 500 } else { 1 };
-    let turns = if behaviour == Behaviour::Repeats { 2 } else { 1 };
-    for _ in 0..turns {
-        upstream.text("BEGIN").await?;
-        for (account, sign) in moves {
-            let change = sign * amount;
-            let sql =
-                format!("UPDATE accounts SET balance = balance + {change} WHERE id = {account}");
-            upstream.text(&sql).await?;
-            if behaviour == Behaviour::HoldsOpen {
-                tokio::time::sleep(Duration::from_secs(4)).await;
-            }
-        }
-        upstream.text(&format!("INSERT INTO transfers VALUES ('{session}')")).await?;
-        upstream.text("COMMIT").await?;
+    let amount = if behaviour == Behaviour::ChangesTheAmount { n + 500 } else { n };
+    let mut all = vec![format!(
+        "/*quorate.session='t{n}'*/ BEGIN; INSERT INTO transfers VALUES ({n}, {from}, {to})"
+    )];
+    all.extend(moves.map(|(id, sign)| {
+        format!("UPDATE accounts SET balance = balance {sign} {amount} WHERE id = {id}")
+    }));
+    all.push("COMMIT".to_owned());
+    match behaviour {
+        Behaviour::Correct | Behaviour::ChangesTheAmount => {}
+        Behaviour::Repeats => all.extend(all.clone()),
+        Behaviour::HoldsOpen | Behaviour::Dies => all.truncate(2),
+        Behaviour::Floods => all.extend(vec!["UPDATE accounts SET balance = 0".to_owned(); 500]),
     }
-    if behaviour == Behaviour::Floods {
-        for account in 0..30 {
-            let sql = format!("UPDATE accounts SET balance = 0 WHERE id = {account}");
-            upstream.put_plain(&sql)?;
-        }
-        upstream.send().await?;
-        upstream.read_text().await?;
-    }
-    Ok(())
+    all
 }
 
-/// Runs a session at all replicas; tells whether f + 1 of them saw it committed.
-async fn session(urls: Vec<String>, name: String, n: usize, behaviour: Behaviour) -> bool {
-    let replicas = urls.into_iter().enumerate().map(|(id, url)| {
-        let name = name.clone();
-        let behaviour = if id == 2 { behaviour } else { Behaviour::Correct };
-        tokio::spawn(async move { transfer(&url, &name, n, behaviour).await.is_ok() })
-    });
-    let mut good = 0;
-    for replica in replicas.collect::<Vec<_>>() {
-        good += usize::from(replica.await.unwrap());
-    }
-    good >= 2
-}
-
-async fn set_up(database: &Database) {
-    let mut upstream = Upstream::connect(database).await.unwrap();
-    for sql in [
-        "CREATE TABLE IF NOT EXISTS accounts (id int PRIMARY KEY, name text, balance int)",
-        "CREATE TABLE transfers (session text)",
-        &format!("INSERT INTO accounts SELECT n, 'a', {START} FROM generate_series(0, 9) AS n"),
-    ] {
-        upstream.text(sql).await.unwrap();
-    }
-}
-
-/// Checks the books: the sum is what it was, and each session stands there once at most, those that
-/// were confirmed once exactly. Tells how many there are.
-async fn check(database: &Database, confirmed: &BTreeSet<String>) -> usize {
-    let mut upstream = Upstream::connect(database).await.unwrap();
-    let sum = upstream.text("SELECT sum(balance) FROM accounts").await.unwrap().unwrap();
-    assert_eq!(sum, (ACCOUNTS * START).to_string());
-    let rows = "SELECT string_agg(session, ' ' ORDER BY session) FROM transfers";
-    let rows = upstream.text(rows).await.unwrap().unwrap_or_default();
-    let rows: Vec<&str> = rows.split_whitespace().collect();
-    let once: BTreeSet<String> = rows.iter().map(|&it| it.to_owned()).collect();
-    assert_eq!(once.len(), rows.len(), "a session was executed twice");
-    assert!(confirmed.is_subset(&once), "a session that was confirmed is missing");
-    rows.len()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn one_replica_that_lies_repeats_holds_and_floods_changes_nothing() {
-    use Behaviour::{ChangesTheAmount, Floods, HoldsOpen, Repeats};
-    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(3)).await else {
-        return;
-    };
-    set_up(&stage.postgres.database()).await;
-    let mut confirmed = BTreeSet::new();
-    for (round, behaviour) in [ChangesTheAmount, Repeats, HoldsOpen, Floods].into_iter().enumerate()
-    {
-        let sessions = (0..8).map(|n| {
-            let name = format!("{behaviour:?}-{n}");
-            let urls = stage.urls.clone();
-            let done = session(urls, name.clone(), round * 8 + n, behaviour);
-            tokio::spawn(async move { done.await.then_some(name) })
-        });
-        for done in sessions.collect::<Vec<_>>() {
-            confirmed.extend(done.await.unwrap());
+/// Runs a session at one replica; gives its connection back if all went well.
+async fn run(kept: Option<Upstream>, n: usize, behaviour: Behaviour) -> Option<Upstream> {
+    let mut upstream = kept?;
+    for sql in transfer(n, behaviour) {
+        match behaviour {
+            Behaviour::Floods => upstream.put_certain(&sql).ok()?,
+            _ => drop(upstream.text(&sql).await.ok()?),
         }
     }
-    // The two that do as they should are never held up.
-    assert_eq!(confirmed.len(), 32);
-    assert_eq!(check(&stage.postgres.database(), &confirmed).await, 32);
-    assert!(stage.log().deviations > 0);
+    upstream.send_certain().await.ok()?;
+    (behaviour != Behaviour::Dies).then_some(upstream)
 }
 
-/// A gate in a process of its own, so that it can be killed.
+/// What all clients share.
+#[derive(Default)]
+struct Progress {
+    next: AtomicUsize,
+    confirmed: Mutex<BTreeSet<usize>>,
+    is_over: AtomicBool,
+}
+
+/// Runs one session after the other. The third replica misbehaves in every eighth, and is silent
+/// in the others.
+async fn client(gates: [Database; 3], progress: Arc<Progress>) {
+    use Behaviour::{ChangesTheAmount, Correct, Dies, Floods, HoldsOpen, Repeats};
+    let (mut r0, mut r1, mut faulty) = (None, None, JoinSet::new());
+    while !progress.is_over.load(Ordering::Relaxed) {
+        // Both connect first: one alone would wait for its whole time.
+        if r0.is_none() || r1.is_none() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            r0 = Upstream::connect(&gates[0]).await.ok();
+            r1 = Upstream::connect(&gates[1]).await.ok();
+            continue;
+        }
+        let n = progress.next.fetch_add(1, Ordering::Relaxed);
+        if n.is_multiple_of(8) {
+            let behaviour = [ChangesTheAmount, Repeats, HoldsOpen, Floods, Dies][n / 8 % 5];
+            faulty.spawn(run(Upstream::connect(&gates[2]).await.ok(), n, behaviour));
+        }
+        (r0, r1) = tokio::join!(run(r0, n, Correct), run(r1, n, Correct));
+        if r0.is_some() || r1.is_some() {
+            progress.confirmed.lock().unwrap().insert(n);
+        }
+    }
+}
+
+/// A gate in a process of its own, which gets SIGKILL when this is dropped.
 struct Process(Child);
 
 impl Process {
-    fn start(database: &str, folder: &Path, listen: &str) -> Self {
+    async fn start(stage: &Stage, listen: SocketAddr) -> (Self, [Database; 3]) {
+        let folder = stage.folder.path().join("process");
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", "gate::tests::faults::a_gate_in_a_process", "--ignored"])
-            .env("GATE", format!("{database} {} {listen}", folder.display()))
+            .env("GATE", format!("{} {listen} {}", stage.postgres.url(), folder.display()))
             .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
-        let until = Instant::now() + Duration::from_secs(20);
-        while std::net::TcpStream::connect(listen).is_err() {
-            assert!(Instant::now() < until, "the gate does not start");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Self(child)
+            .spawn();
+        let process = Self(child.unwrap());
+        until("there are passwords", async || folder.join(PASSWORDS).exists()).await;
+        let passwords = passwords(&folder.join(PASSWORDS), 3).unwrap();
+        let url = |id: usize| format!("postgres://r{id}:{}@{listen}/shop", passwords[id]);
+        let gates = [0, 1, 2].map(|id| Database::parse(&url(id)).unwrap());
+        until("the gate serves", async || Upstream::connect(&gates[0]).await.is_ok()).await;
+        (process, gates)
     }
 
-    /// SIGKILL.
-    fn kill(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
+    fn log(stage: &Stage) -> Summary {
+        Summary::read(&stage.folder.path().join("process").join(AUDIT_LOG)).unwrap()
     }
 }
 
@@ -161,91 +131,115 @@ impl Drop for Process {
 #[ignore = "started by the tests that kill it"]
 async fn a_gate_in_a_process() {
     let Ok(told) = env::var("GATE") else { return };
-    let told: Vec<&str> = told.split(' ').collect();
+    let told: Vec<&str> = told.splitn(3, ' ').collect();
     let options = Options {
-        listen: told[2].parse().unwrap(),
+        listen: told[1].parse().unwrap(),
         upstream: Database::parse(told[0]).unwrap(),
         replicas: 3,
-        folder: told[1].into(),
+        folder: told[2].into(),
         connections_max: 20,
-        vote_timeout: Duration::from_secs(3),
-        idle_timeout: Duration::from_secs(5),
+        vote_timeout: Duration::from_secs(20),
+        idle_timeout: Duration::from_secs(20),
     };
     Gate::open(options).await.unwrap().run().await;
 }
 
-/// Has sessions go on while something is killed again and again.
-async fn under_fire(postgres: Postgres, kills: usize, kill_database: bool) {
-    let folder = tempfile::tempdir().unwrap();
-    set_up(&postgres.database()).await;
-    let listen = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let (url, listen) = (postgres.url(), listen.to_string());
-    let mut gate = Process::start(&url, folder.path(), &listen);
-    let passwords = fs::read_to_string(folder.path().join(PASSWORDS)).unwrap();
-    let urls = passwords.lines().enumerate();
-    let urls: Vec<_> =
-        urls.map(|(id, it)| format!("postgres://r{id}:{it}@{listen}/shop")).collect();
-    let next = Arc::new(AtomicUsize::new(0));
-    let is_over = Arc::new(AtomicUsize::new(0));
-    let clients = (0..6).map(|_| {
-        let (urls, next, is_over) = (urls.clone(), Arc::clone(&next), Arc::clone(&is_over));
-        tokio::spawn(async move {
-            let mut confirmed = BTreeSet::new();
-            while is_over.load(Ordering::Relaxed) == 0 {
-                let n = next.fetch_add(1, Ordering::Relaxed);
-                let name = format!("kill-{n}");
-                if session(urls.clone(), name.clone(), n, Behaviour::Correct).await {
-                    confirmed.insert(name);
-                }
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
+    let Some(mut stage) = Stage::new().await else { return };
+    stage.direct("CREATE TABLE transfers (amount int, payer int, payee int)").await;
+    stage.direct(&format!("INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS} - 1)")).await;
+    let port = Port::reserve();
+    let (mut gate, gates) = Process::start(&stage, port.address()).await;
+    let progress = Arc::new(Progress::default());
+    let clients: JoinSet<_> =
+        (0..8).map(|_| client(gates.clone(), Arc::clone(&progress))).collect();
+    for round in 1..=10 {
+        let confirmed = || progress.confirmed.lock().unwrap().len();
+        until("sessions go on", async || confirmed() >= 100 * round).await;
+        match round {
+            3 | 7 => block_in_place(|| stage.postgres.crash()),
+            10 => {}
+            _ => {
+                drop(gate);
+                gate = Process::start(&stage, port.address()).await.0;
             }
-            confirmed
-        })
-    });
-    let clients: Vec<_> = clients.collect();
-    let mut postgres = postgres;
-    for round in 0..kills {
-        tokio::time::sleep(Duration::from_millis(700 + 130 * round as u64)).await;
-        if kill_database {
-            postgres = tokio::task::spawn_blocking(move || {
-                postgres.crash();
-                postgres
-            })
-            .await
-            .unwrap();
-        } else {
-            gate.kill();
-            gate = Process::start(&url, folder.path(), &listen);
         }
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    is_over.store(1, Ordering::Relaxed);
-    let mut confirmed = BTreeSet::new();
-    for client in clients {
-        confirmed.extend(client.await.unwrap());
-    }
-    assert!(confirmed.len() > 10, "only {} sessions were confirmed", confirmed.len());
-    gate.kill();
-    let rows = check(&postgres.database(), &confirmed).await;
-    // What the log calls open is settled by the next start.
-    gate = Process::start(&url, folder.path(), &listen);
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let log = Summary::read(&folder.path().join(AUDIT_LOG)).unwrap();
-    assert_eq!((log.unsettled.len(), log.committed), (0, rows as u64));
+    until("r2 is named", async || Process::log(&stage).deviations > 0).await;
+    progress.is_over.store(true, Ordering::Relaxed);
     drop(gate);
+    clients.join_all().await;
+    // What the log calls open is settled by the next start.
+    let _gate = Process::start(&stage, port.address()).await;
+
+    let wrong = "SELECT count(*) FROM accounts WHERE balance <> \
+                 (SELECT sum(amount * ((payee = id)::int - (payer = id)::int)) FROM transfers)";
+    assert_eq!(stage.direct(wrong).await.as_deref(), Some("0"));
+    let rows = stage.direct("SELECT string_agg(amount::text, ' ') FROM transfers").await.unwrap();
+    let once: BTreeSet<usize> = rows.split(' ').map(|it| it.parse().unwrap()).collect();
+    assert_eq!(once.len(), rows.split(' ').count(), "a session was executed twice");
+    assert!(progress.confirmed.lock().unwrap().is_subset(&once), "a confirmed session is missing");
+    let log = Process::log(&stage);
+    assert_eq!((log.unsettled.len(), log.committed), (0, once.len() as u64));
+}
+
+/// Finds the process of a commit that is held.
+const HELD: &str = "SELECT pid FROM pg_locks WHERE NOT granted";
+
+/// Has two replicas insert a row, and holds their COMMIT at the database until the result is dropped.
+async fn hold_commit(stage: &Stage, replicas: &mut [Upstream]) -> Upstream {
+    let mut holder = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    let hold = "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS \
+                'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END'; \
+                CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON accounts INITIALLY DEFERRED \
+                FOR EACH ROW EXECUTE FUNCTION hold(); SELECT pg_advisory_lock(1)";
+    holder.text(hold).await.unwrap();
+    for upstream in replicas {
+        send(upstream, INSERT).await;
+    }
+    until("the commit waits", async || stage.direct(HELD).await.is_some()).await;
+    holder
+}
+
+const INSERT: &str = "/*quorate.session='held'*/ BEGIN; INSERT INTO accounts VALUES (1); COMMIT";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_8_a_gate_that_is_killed_between_commit_and_its_answer_settles_it() {
+    let Some(stage) = Stage::new().await else { return };
+    let port = Port::reserve();
+    let (gate, gates) = Process::start(&stage, port.address()).await;
+    let connect = async |id: usize| Upstream::connect(&gates[id]).await.unwrap();
+    let mut replicas = [connect(0).await, connect(1).await];
+    let holder = hold_commit(&stage, &mut replicas).await;
+    drop(gate);
+    drop(holder);
+    assert_eq!(Process::log(&stage).unsettled.len(), 1);
+    let _gate = Process::start(&stage, port.address()).await;
+    let log = Process::log(&stage);
+    assert_eq!((log.operations, log.committed, log.unsettled.len()), (2, 1, 0));
+    // One that lags and a Byzantine one cannot have it done again.
+    for answer in all(&mut [connect(1).await, connect(2).await], INSERT).await {
+        assert!(answer.unwrap_err().contains("the session ended"));
+    }
+    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gate_that_is_killed_again_and_again_loses_and_repeats_nothing() {
-    let Some(postgres) = tokio::task::spawn_blocking(Postgres::start).await.unwrap() else {
-        return;
-    };
-    under_fire(postgres, 6, false).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_database_that_is_killed_loses_and_repeats_nothing() {
-    let Some(postgres) = tokio::task::spawn_blocking(Postgres::start).await.unwrap() else {
-        return;
-    };
-    under_fire(postgres, 2, true).await;
+async fn a_commit_whose_server_process_is_killed_is_not_taken_for_another() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("").await;
+    let _holder = hold_commit(&stage, &mut replicas).await;
+    let xid = stage.log().unsettled.into_values().next().unwrap();
+    let process = stage.direct(HELD).await.unwrap();
+    assert!(Command::new("kill").args(["-KILL", &process]).status().unwrap().success());
+    assert!(replicas[0].read_text().await.is_err());
+    // The server may give the id again, to a transaction that commits.
+    until("the server is back", async || {
+        let Ok(mut it) = Upstream::connect(&stage.postgres.database()).await else { return false };
+        it.text("SELECT pg_current_xact_id()").await.is_ok()
+    })
+    .await;
+    assert_eq!(stage.core.settle(&xid).await.unwrap(), Some(false));
+    assert_eq!((stage.log().committed, stage.log().unsettled.len()), (0, 0));
 }

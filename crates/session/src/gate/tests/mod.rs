@@ -7,7 +7,7 @@ mod rules;
 mod transactions;
 
 use super::*;
-use postgres::Postgres;
+use postgres::{Port, Postgres};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -18,6 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub(crate) struct Stage {
     pub(crate) postgres: Postgres,
     folder: TempDir,
+    core: Arc<Core>,
     urls: Vec<String>,
     incidents: broadcast::Receiver<Incident>,
     running: JoinHandle<()>,
@@ -55,9 +56,9 @@ impl Stage {
         change(&mut options);
         let gate = Gate::open(options).await.unwrap();
         let urls = (0..3).map(|id| gate.url(id).unwrap()).collect();
-        let incidents = gate.incidents();
+        let (incidents, core) = (gate.incidents(), Arc::clone(&gate.core));
         let running = tokio::spawn(gate.run());
-        let it = Self { postgres, folder, urls, incidents, running };
+        let it = Self { postgres, folder, core, urls, incidents, running };
         let table = "CREATE TABLE accounts (id int PRIMARY KEY, name text, balance int DEFAULT 0)";
         it.direct(table).await;
         Some(it)

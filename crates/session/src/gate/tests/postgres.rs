@@ -17,6 +17,7 @@ const REQUIRED: &str = "required";
 pub(crate) struct Postgres {
     folder: TempDir,
     port: u16,
+    _reserved: Port,
     owner: Option<(u32, u32)>,
     server: Child,
 }
@@ -41,9 +42,10 @@ impl Postgres {
         let init = init.args(["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "-D"]);
         let made = init.arg(&data).output().unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let port = free_port();
+        let reserved = Port::reserve();
+        let port = reserved.address().port();
         let server = serve(folder.path(), port, owner);
-        let mut it = Self { folder, port, owner, server };
+        let mut it = Self { folder, port, _reserved: reserved, owner, server };
         it.wait();
         let mut psql = command("createdb", owner);
         let port = port.to_string();
@@ -64,16 +66,6 @@ impl Postgres {
     pub(crate) fn crash(&mut self) {
         self.server.kill().unwrap();
         self.server.wait().unwrap();
-        // It does not start before the last of its processes noticed that it is gone.
-        let until = Instant::now() + PATIENCE;
-        loop {
-            self.server = serve(self.folder.path(), self.port, self.owner);
-            std::thread::sleep(Duration::from_millis(300));
-            if self.server.try_wait().unwrap().is_none() {
-                break;
-            }
-            assert!(Instant::now() < until, "the server does not start again");
-        }
         self.wait();
     }
 
@@ -86,9 +78,12 @@ impl Postgres {
             .unwrap()
             .success()
         {
-            let ended = self.server.try_wait().unwrap().is_some();
             let log = fs::read_to_string(self.folder.path().join("server.log")).unwrap();
-            assert!(!ended && Instant::now() < until, "the server does not start: {log}");
+            assert!(Instant::now() < until, "the server does not start: {log}");
+            // After a crash it does not start before the last of its processes is gone.
+            if self.server.try_wait().unwrap().is_some() {
+                self.server = serve(self.folder.path(), self.port, self.owner);
+            }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -135,8 +130,21 @@ fn program(name: &str) -> Option<PathBuf> {
     folders.find_map(|folder| Some(folder.join(name)).filter(|path| path.is_file()))
 }
 
-fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+/// A port that the system gives to nobody else, even while its server is down.
+pub(crate) struct Port(tokio::net::TcpSocket);
+
+impl Port {
+    pub(crate) fn reserve() -> Self {
+        // A socket that does not listen shares its address with one that does.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        Self(socket)
+    }
+
+    pub(crate) fn address(&self) -> std::net::SocketAddr {
+        self.0.local_addr().unwrap()
+    }
 }
 
 /// Whether a folder that this process made belongs to root.

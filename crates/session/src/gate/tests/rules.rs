@@ -175,30 +175,30 @@ async fn rule_7_an_error_is_a_result_and_the_transaction_waits_for_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rule_8_votes_are_logged_and_a_commit_without_an_answer_is_settled() {
+async fn rule_8_votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
     let Some(stage) = Stage::new().await else { return };
     let mut replicas = stage.replicas("s8").await;
-    all(&mut replicas, "INSERT INTO accounts VALUES (1, 'a')").await;
-    let until = std::time::Instant::now() + Duration::from_secs(5);
-    // That it is committed is written down after everybody heard of it.
-    while stage.log().committed == 0 && std::time::Instant::now() < until {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let log = stage.log();
-    assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
-    // The gate dies after the database has committed and before the log says so.
-    stage.running.abort();
-    let path = stage.folder.path().join(AUDIT_LOG);
-    let text = fs::read_to_string(&path).unwrap();
-    let whole = text.trim_end().rfind('\n').unwrap() + 1;
-    assert!(text[whole..].contains("\"committed\""));
-    fs::write(&path, &text[..whole]).unwrap();
-    assert_eq!(stage.log().unsettled.len(), 1);
-    let gate = Gate::open(options(&stage.postgres, &stage.folder)).await.unwrap();
-    gate.core.journal.sync().await.unwrap();
+    let mut holder = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    holder.text("CREATE SEQUENCE numbers; SELECT pg_advisory_lock(8)").await.unwrap();
+    let looking = async {
+        stage.until("SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
+        let log = stage.log();
+        assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 0, 1));
+        drop(holder);
+    };
+    tokio::join!(all(&mut replicas, "SELECT pg_advisory_xact_lock(8)"), looking);
     assert_eq!((stage.log().committed, stage.log().unsettled.len()), (1, 0));
-    // The request is over: what lags cannot have it done again.
-    assert!(gate.core.sessions.enter("s8", quorate_types::ReplicaId(0)).is_err());
+
+    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1, 'a')").await;
+    *stage.core.journal.head() = Err("the disk is full".to_owned());
+    // No rollback would hide that a sequence moved.
+    for sql in ["COMMIT", "SELECT nextval('numbers')", "BEGIN; SELECT nextval('numbers')"] {
+        for answer in all(&mut replicas, sql).await {
+            assert!(answer.unwrap_err().contains("audit log cannot be written: the disk is full"));
+        }
+    }
+    let has_run = "SELECT is_called OR EXISTS (TABLE accounts) FROM numbers";
+    assert_eq!(stage.direct(has_run).await.as_deref(), Some("f"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
