@@ -9,13 +9,21 @@ import json
 import os
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Callable
+
+from quorate_agreed import request
+from quorate_session import drivers
 
 DRIVER, URL = sys.argv[1:]
 SEEN = {}
 
 
-def bind(session):
-    return f"SET quorate.session TO '{DRIVER}-{session}'"
+def bind(session: str) -> None:
+    """Begins a request as a web server would. The modules that `--run` loads tell the gate."""
+    lease = request.Lease(0)
+    setattr(lease, "request", f"{DRIVER}-{session}")
+    request.current.set(request.Stream(0, b"", lease))
 
 
 def psycopg3():
@@ -24,20 +32,20 @@ def psycopg3():
 
     with ConnectionPool(URL, min_size=2, max_size=2, kwargs={"autocommit": True}) as pool:
         with pool.connection() as c:
-            c.execute(bind("transaction"))
+            bind("transaction")
             with c.transaction():
                 row = c.execute("INSERT INTO accounts VALUES (1, %s) RETURNING *", ["a"]).fetchone()
                 c.execute("UPDATE accounts SET balance = balance + %s WHERE id = %s", [5, 1])
             SEEN["transaction"] = row
         with pool.connection() as c:
-            c.execute(bind("error"))
+            bind("error")
             try:
                 c.execute("INSERT INTO accounts VALUES (%s, 'twice')", [1])
             except psycopg.errors.UniqueViolation as error:
                 SEEN["error"] = error.sqlstate
             c.execute("INSERT INTO accounts VALUES (%s, 'retried')", [2])
         with pool.connection() as c:
-            c.execute(bind("savepoint"))
+            bind("savepoint")
             with c.transaction():
                 c.execute("INSERT INTO accounts VALUES (3, 'kept')")
                 try:
@@ -47,9 +55,13 @@ def psycopg3():
                     pass
                 SEEN["savepoint"] = c.execute("SELECT count(*) FROM accounts").fetchone()
         with pool.connection() as c:
-            c.execute(bind("prepared"))
+            bind("prepared")
             ask = "SELECT balance + %s FROM accounts WHERE id = %s"
-            SEEN["prepared"] = [c.execute(ask, [n, 1]).fetchone()[0] for n in range(10)]
+            # Each replica goes over to binary results at another time.
+            since = 3 * int(parts()[0][1:])
+            SEEN["prepared"] = [
+                c.execute(ask, [n, 1], binary=n > since).fetchone()[0] for n in range(10)
+            ]
             many = [(10 + n, "many") for n in range(3)]
             with c.cursor() as cursor:
                 cursor.executemany("INSERT INTO accounts VALUES (%s, %s)", many)
@@ -60,7 +72,7 @@ def psycopg3():
 
         def one(n):
             with pool.connection() as c:
-                c.execute(bind(f"pool-{n}"))
+                bind(f"pool-{n}")
                 c.execute("UPDATE accounts SET balance = balance + 1 WHERE id = 2")
 
         in_threads(one)
@@ -75,8 +87,7 @@ def psycopg2():
 
     def session(name):
         c = pool.getconn()
-        with c.cursor() as cursor:
-            cursor.execute(bind(name))
+        bind(name)
         return c
 
     c = session("transaction")
@@ -136,8 +147,7 @@ def sqlalchemy():
 
     def session(name):
         c = engine.connect()
-        c.execute(text(bind(name)))
-        c.commit()
+        bind(name)
         return c
 
     with session("transaction") as c, c.begin():
@@ -198,8 +208,7 @@ def django():
 
     def session(name):
         connection.close()
-        with connection.cursor() as cursor:
-            cursor.execute(bind(name))
+        bind(name)
 
     session("transaction")
     with transaction.atomic():
@@ -243,20 +252,22 @@ async def asyncpg():
 
     async with driver.create_pool(URL, min_size=2, max_size=2) as pool:
         async with pool.acquire() as c:
-            await c.execute(bind("transaction"))
+            bind("transaction")
             async with c.transaction():
                 insert = "INSERT INTO accounts VALUES (1, $1) RETURNING id, name, balance"
                 SEEN["transaction"] = list(await c.fetchrow(insert, "a"))
                 await c.execute("UPDATE accounts SET balance = balance + $1 WHERE id = 1", 5)
         async with pool.acquire() as c:
-            await c.execute(bind("error"))
+            bind("error")
             try:
                 await c.execute("INSERT INTO accounts VALUES ($1, 'twice')", 1)
             except driver.UniqueViolationError as error:
                 SEEN["error"] = error.sqlstate
+        # The pool has reset the connection, and the request goes on.
+        async with pool.acquire() as c:
             await c.execute("INSERT INTO accounts VALUES ($1, 'retried')", 2)
         async with pool.acquire() as c:
-            await c.execute(bind("savepoint"))
+            bind("savepoint")
             async with c.transaction():
                 await c.execute("INSERT INTO accounts VALUES (3, 'kept')")
                 try:
@@ -266,7 +277,7 @@ async def asyncpg():
                     pass
                 SEEN["savepoint"] = [await c.fetchval("SELECT count(*) FROM accounts")]
         async with pool.acquire() as c:
-            await c.execute(bind("prepared"))
+            bind("prepared")
             ask = await c.prepare("SELECT balance + $1 FROM accounts WHERE id = 1")
             SEEN["prepared"] = [await ask.fetchval(n) for n in range(10)]
             many = [(10 + n, "many") for n in range(3)]
@@ -274,18 +285,16 @@ async def asyncpg():
 
         async def one(n):
             async with pool.acquire() as c:
-                await c.execute(bind(f"pool-{n}"))
+                bind(f"pool-{n}")
                 await c.execute("UPDATE accounts SET balance = balance + 1 WHERE id = 2")
 
         await asyncio.gather(*map(one, range(12)))
 
 
-def in_threads(one):
-    threads = [threading.Thread(target=one, args=[n]) for n in range(12)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+def in_threads(one: Callable[[int], None]) -> None:
+    """Lets sessions in as the client side does: in one order, and as many as the pool serves."""
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(one, range(12)))
 
 
 def parts():
@@ -295,6 +304,7 @@ def parts():
 
 
 if __name__ == "__main__":
+    drivers.install()
     run = globals()[DRIVER]
     asyncio.run(run()) if DRIVER == "asyncpg" else run()
     print(json.dumps(SEEN), flush=True)

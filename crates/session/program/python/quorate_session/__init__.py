@@ -34,6 +34,9 @@ def install() -> None:
         return stream
 
     servers.of_fields = of_fields
+    # Nothing orders requests of different sessions here. Instances that each waited for another
+    # one to end would never ask the gate for the same.
+    servers.OTHERS_MAX_S = 0.0
 
     from . import drivers
 

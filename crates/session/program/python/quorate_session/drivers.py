@@ -2,6 +2,7 @@
 
 import functools
 from typing import Any, Callable, Dict, Generator, Optional
+from weakref import WeakKeyDictionary
 
 from quorate_agreed.replace import when_imported, wrap_when_imported
 
@@ -20,6 +21,7 @@ def install() -> None:
     when_imported("psycopg2", _change_psycopg2)
     asyncpg = {"Connection.execute": _bound, "Connection._do_execute": _bound}
     asyncpg["Connection.prepare"] = _bound
+    asyncpg["Connection.reset"] = _reset
     wrap_when_imported("asyncpg.connection", asyncpg)
 
 
@@ -121,14 +123,28 @@ def _change_psycopg2(module: Any) -> None:
 
 # asyncpg: `SET` goes to the server directly, so that no statement is prepared for it.
 
+_names: "WeakKeyDictionary[Any, str]" = WeakKeyDictionary()
+"""The request that the gate knows for each connection, which takes no attribute of ours."""
+
 
 def _bound(real: Function) -> Function:
     @functools.wraps(real)
     async def call(self: Any, *args: Any, **named: Any) -> Any:
-        if not self._protocol.is_in_transaction():
-            name = _renamed(self)
-            if name is not None:
-                await self._protocol.query(f"SET quorate.session TO '{name}'", 10.0)
+        name = current()
+        if _names.get(self, "") != name and not self.is_closed() and not self.is_in_transaction():
+            await self._protocol.query(f"SET quorate.session TO '{name}'", None)
+            _names[self] = name
         return await real(self, *args, **named)
 
     return call
+
+
+def _reset(real: Function) -> Function:
+    """A pool sends `RESET ALL` when it takes a connection back, and the gate forgets the name."""
+
+    @functools.wraps(real)
+    async def reset(self: Any, *args: Any, **named: Any) -> None:
+        await real(self, *args, **named)
+        _names.pop(self, None)
+
+    return reset

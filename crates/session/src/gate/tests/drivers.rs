@@ -18,6 +18,10 @@ fn command(driver: &str, url: &str) -> Option<Command> {
     } else {
         let mut command = Command::new(&python);
         command.arg(folder.join("drivers.py")).args([driver, url]);
+        let modules = ["../program/python", "../../node/agreed/python"].map(|it| folder.join(it));
+        command
+            .env("PYTHONPATH", env::join_paths(modules).unwrap())
+            .env("PYTHONDONTWRITEBYTECODE", "1");
         let package = match driver {
             "psycopg3" => "psycopg_pool",
             other => other,
