@@ -2,6 +2,7 @@
 //! the program's replies are sealed on their way back.
 
 use crate::{
+    chain::{Heads, Link},
     front::Reply,
     seal::{MAC, SIGN, SIGNATURE, TierKey, answered_digest, request_digest, sealed_fields},
 };
@@ -43,6 +44,7 @@ struct Shared {
     key: TierKey,
     client: Client<HttpConnector, Full<Bytes>>,
     body_bytes_max: usize,
+    heads: Mutex<Heads>,
     seen: Mutex<(HashSet<String>, VecDeque<String>)>,
 }
 
@@ -63,7 +65,8 @@ impl Door {
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new()).build(connector);
         let program = RwLock::new(program);
-        let shared = Shared { program, key, client, body_bytes_max, seen: Mutex::default() };
+        let (heads, seen) = Default::default();
+        let shared = Shared { program, key, client, body_bytes_max, heads, seen };
         Ok(Self { shared: Arc::new(shared), listener, address })
     }
 
@@ -133,13 +136,20 @@ impl Shared {
         let body = body.to_bytes();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
         let line = (head.method.as_str(), target.as_str());
-        let asked = request_digest(line, &sealed_fields(&head.headers), &body);
+        let fields = sealed_fields(&head.headers);
+        let asked = request_digest(line, &fields, &body);
         let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
         let is_sealed = text(MAC).is_some_and(|mac| self.key.check_request(mac, &asked));
         let name = text("quorate-request").unwrap_or_default().to_owned();
         if !is_sealed || !self.is_new(&name) {
             let reason = "this middle tier takes new requests of its client side alone\n";
             return refused(StatusCode::FORBIDDEN, reason);
+        }
+        let link = Link::read(line, &fields, &body).ok_or("the request's name is not its hash");
+        let heads = || self.heads.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(reason) = link.and_then(|link| heads().follow(&link)) {
+            tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
+            return refused(StatusCode::CONFLICT, reason);
         }
         let is_signed = head.headers.remove(SIGN).is_some();
         head.headers.remove(MAC);

@@ -18,8 +18,10 @@
 //! | [`seal`] | keys between the client side and middle tiers |
 //! | [`saved`] | an exchange that f + 1 middle tiers signed, to be checked by anybody |
 //! | [`metrics`] | figures, in the text form that Prometheus reads |
+//! | `chain` | the hash chain over a session's requests |
 //! | `incident` | what is told of a replica that does what the others do not |
 
+mod chain;
 pub mod door;
 pub mod front;
 pub mod gate;

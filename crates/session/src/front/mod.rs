@@ -7,10 +7,12 @@
 //! |---|---|
 //! | this | options, the server for clients, the way of a request |
 //! | `sessions` | who a request belongs to, and in which order middle tiers get it |
+//! | `request` | what all middle tiers get |
 //! | `tier` | one middle tier: what it is sent, and its answer |
 //! | `reply` | the form in which replies are compared, and the vote |
 
 mod reply;
+mod request;
 mod sessions;
 mod tier;
 
@@ -19,18 +21,19 @@ pub use reply::{Field, Reply};
 use crate::{
     Incident,
     metrics::{PerReplica, write},
-    saved::{Asked, Saved},
+    saved::Saved,
     seal::ClientKey,
 };
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_client::Endpoint;
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId};
 use reply::{Ballot, Standing};
-use sessions::{COOKIE, Lanes, Sessions, request_name, shown};
+use request::Agreed;
+use sessions::{COOKIE, Lanes, Sessions, random_name, shown};
 use std::{
     convert::Infallible,
     io,
@@ -43,7 +46,7 @@ use std::{
     time::Duration,
 };
 use thiserror::Error;
-use tier::{Agreed, Tier};
+use tier::Tier;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, broadcast, mpsc},
@@ -283,7 +286,7 @@ impl Shared {
                 return problem(status, "session-too-large", &detail);
             }
         };
-        let Ok((name, time)) = request_name() else {
+        let Ok((name, time)) = random_name() else {
             let detail = "the system gives no randomness";
             return problem(StatusCode::INTERNAL_SERVER_ERROR, "key-randomness", detail);
         };
@@ -294,10 +297,8 @@ impl Shared {
         let Ok(_permit) = self.at_once.acquire().await else {
             return problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "it ends");
         };
-        let number = lanes.next;
-        lanes.next += 1;
-        let agreed = Agreed { request: name, session: session.name.clone(), number, time };
-        let mut response = self.ask(head, body, agreed, &mut lanes).await;
+        let agreed = Agreed::next(&head, body, &session.name, &mut lanes, time);
+        let mut response = self.ask(agreed, &mut lanes).await;
         if is_new {
             let cookie = format!("{COOKIE}={}; Path=/; HttpOnly; SameSite=Lax", session.name);
             if let Ok(cookie) = HeaderValue::from_str(&cookie) {
@@ -308,21 +309,15 @@ impl Shared {
     }
 
     /// Asks all middle tiers, and answers as soon as f + 1 agree. The others are still heard.
-    async fn ask(
-        self: &Arc<Self>,
-        head: Parts,
-        body: Bytes,
-        agreed: Agreed,
-        lanes: &mut Lanes,
-    ) -> Response<Full<Bytes>> {
-        let about = format!("{} {}", head.method, head.uri);
-        let request = Arc::new((head, body, agreed));
+    async fn ask(self: &Arc<Self>, agreed: Agreed, lanes: &mut Lanes) -> Response<Full<Bytes>> {
+        let request = Arc::new(agreed);
         let deadline = Instant::now() + self.timeout;
         let (replies, mut coming) = mpsc::channel(self.tiers.len());
         for (at, tier) in self.tiers.iter().enumerate() {
             let (before, done) = lanes.queue(at);
             let (tier, request) = (Arc::clone(tier), Arc::clone(&request));
-            let replies = replies.clone();
+            let (replies, shared) = (replies.clone(), Arc::clone(self));
+            let by = ReplicaId(u16::try_from(at).unwrap_or(0));
             tokio::spawn(async move {
                 let answer = async {
                     if let Some(before) = before {
@@ -330,9 +325,15 @@ impl Shared {
                     }
                     tier.ask(&request).await
                 };
-                let reply = timeout_at(deadline, answer).await.unwrap_or(None);
+                let reply = timeout_at(deadline, answer).await;
+                let reply = reply.unwrap_or_else(|_| Err("its time is over".to_owned()));
                 drop(done);
-                let _ = replies.send((ReplicaId(u16::try_from(at).unwrap_or(0)), reply)).await;
+                // An outage is told once, not with each request.
+                let was_silent = tier.is_silent.swap(reply.is_err(), Ordering::Relaxed);
+                if let (Err(reason), false) = (&reply, was_silent) {
+                    shared.tell(Some(by.0), &request, format!("it gives no answer: {reason}"));
+                }
+                let _ = replies.send((by, reply.ok())).await;
             });
         }
         drop(replies);
@@ -344,14 +345,14 @@ impl Shared {
                 Standing::Open if self.votes => {}
                 Standing::Agreed | Standing::Open => {
                     self.counters.agreed.fetch_add(1, Ordering::Relaxed);
-                    let response = accepted(&ballot, &request.2);
-                    self.save(&ballot, &request.2, signed).await;
+                    let response = accepted(&ballot, &request);
+                    self.save(&ballot, &request, signed).await;
                     let shared = Arc::clone(self);
                     tokio::spawn(async move {
                         while let Some((by, answer)) = coming.recv().await {
                             ballot.add(by, answer.map(|it| it.reply));
                         }
-                        shared.accuse(&ballot, &request.2, &about);
+                        shared.accuse(&ballot, &request);
                     });
                     return response;
                 }
@@ -360,24 +361,16 @@ impl Shared {
         }
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
         let reason = ballot.dispute();
-        let (request, about) = (request.2.request.clone(), about);
-        let incident = Incident { replica: None, request, about, reason: reason.clone() };
-        let _ = self.incidents.send(incident);
+        self.tell(None, &request, reason.clone());
         problem(StatusCode::BAD_GATEWAY, "session-no-agreement", &reason)
     }
 
     /// Saves an exchange with the signatures of those who agreed.
-    async fn save(
-        &self,
-        ballot: &Ballot,
-        agreed: &Agreed,
-        signed: Vec<(ReplicaId, (Asked, String))>,
-    ) {
+    async fn save(&self, ballot: &Ballot, agreed: &Agreed, signed: Vec<(ReplicaId, String)>) {
         let (Some(folder), Some((reply, by))) = (&self.save, ballot.agreed()) else { return };
-        let Some((_, (asked, _))) = signed.first() else { return };
-        let mut saved = Saved::new(&agreed.request, asked, reply);
+        let mut saved = Saved::new(&agreed.request, &agreed.asked, reply);
         let words = signed.iter().filter(|(replica, _)| by.contains(*replica));
-        saved.signatures = words.map(|(it, (_, signature))| (it.0, signature.clone())).collect();
+        saved.signatures = words.map(|(it, signature)| (it.0, signature.clone())).collect();
         let path = folder.join(format!("{}.json", agreed.request));
         let text = serde_json::to_vec(&saved).unwrap_or_default();
         if let Err(error) = tokio::fs::write(&path, text).await {
@@ -386,17 +379,22 @@ impl Shared {
     }
 
     /// Names who answered otherwise.
-    fn accuse(&self, ballot: &Ballot, agreed: &Agreed, about: &str) {
+    fn accuse(&self, ballot: &Ballot, agreed: &Agreed) {
         if !self.votes {
             return;
         }
         for (replica, reason) in ballot.others() {
             self.counters.deviations.add(replica);
-            tracing::warn!(replica, request = agreed.request, about, reason, "a reply differs");
-            let (request, about) = (agreed.request.clone(), about.to_owned());
-            let _ =
-                self.incidents.send(Incident { replica: Some(replica), request, about, reason });
+            tracing::warn!(replica, request = agreed.request, reason, "a reply differs");
+            self.tell(Some(replica), agreed, reason);
         }
+    }
+
+    fn tell(&self, replica: Option<u16>, agreed: &Agreed, reason: String) {
+        let about = format!("{} {}", agreed.asked.method, agreed.asked.target);
+        let request = agreed.request.clone();
+        // Nobody may listen.
+        let _ = self.incidents.send(Incident { replica, request, about, reason });
     }
 }
 

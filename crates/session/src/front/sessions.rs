@@ -1,5 +1,6 @@
 //! The sessions of clients: who a request belongs to, and in which order middle tiers get it.
 
+use quorate_types::Digest;
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex, PoisonError},
@@ -14,8 +15,8 @@ const IDLE_MAX: Duration = Duration::from_secs(3600);
 /// The cookie by which a client shows its session.
 pub(crate) const COOKIE: &str = "quorate-session";
 
-/// A new name for a request: 32 hexadecimal digits, of which the first 12 are the time.
-pub(crate) fn request_name() -> Result<(String, u64), getrandom::Error> {
+/// A new name for a session: 32 hexadecimal digits, of which the first 12 are the time.
+pub(crate) fn random_name() -> Result<(String, u64), getrandom::Error> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time = u64::try_from(since.as_millis()).unwrap_or(u64::MAX) & 0xffff_ffff_ffff;
     let mut random = [0; 16];
@@ -27,7 +28,7 @@ pub(crate) fn request_name() -> Result<(String, u64), getrandom::Error> {
 /// One client's session.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// The name of its first request.
+    /// What its cookie says.
     pub(crate) name: String,
     /// One request after the other.
     pub(crate) turn: Turn<Lanes>,
@@ -38,6 +39,10 @@ pub(crate) struct Session {
 pub(crate) struct Lanes {
     /// The number of the next request.
     pub(crate) next: u64,
+    /// The id of its hash chain. A session begins another at each client side, and after a restart.
+    pub(crate) chain: String,
+    /// The hash of the last request.
+    pub(crate) head: Digest,
     /// When each is done with the one before.
     busy: Vec<Option<oneshot::Receiver<()>>>,
 }
@@ -73,8 +78,8 @@ impl Sessions {
         Self { replicas, inner: Mutex::default() }
     }
 
-    /// The session that a client shows, or a new one that is called like this request.
-    pub(crate) fn of(&self, shown: Option<&str>, request: &str) -> (Arc<Session>, bool) {
+    /// The session that a client shows, or a new one with the fresh name.
+    pub(crate) fn of(&self, shown: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let Inner { live, order } = &mut *inner;
         // The oldest go first, as far as nobody used them since.
@@ -97,8 +102,13 @@ impl Sessions {
         // A name that a client kept from an earlier run is its name still.
         let is_name = |it: &&str| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
         let kept = shown.filter(is_name);
-        let name = kept.unwrap_or(request).to_owned();
-        let lanes = Lanes { next: 0, busy: (0..self.replicas).map(|_| None).collect() };
+        let name = kept.unwrap_or(fresh).to_owned();
+        let lanes = Lanes {
+            next: 0,
+            chain: fresh.to_owned(),
+            head: Digest([0; 32]),
+            busy: (0..self.replicas).map(|_| None).collect(),
+        };
         let session = Arc::new(Session { name: name.clone(), turn: Turn::new(lanes) });
         live.insert(name.clone(), (Arc::clone(&session), Instant::now()));
         order.push_back(name);
@@ -119,20 +129,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_called_like_its_first_request_and_found_by_its_cookie() {
+    fn a_session_is_named_at_its_first_request_and_found_by_its_cookie() {
         let sessions = Sessions::new(3);
-        let (name, _) = request_name().unwrap();
+        let (name, _) = random_name().unwrap();
         let (first, is_new) = sessions.of(None, &name);
         assert!(is_new && first.name == name);
         let cookies = format!("a=b; {COOKIE}={name}");
-        let (second, is_new) = sessions.of(shown(&cookies), &request_name().unwrap().0);
+        let (second, is_new) = sessions.of(shown(&cookies), &random_name().unwrap().0);
         assert!(!is_new && Arc::ptr_eq(&first, &second));
         assert_eq!(shown("a=b"), None);
     }
 
     #[test]
-    fn names_of_requests_are_in_the_order_of_time_and_never_the_same() {
-        let names: Vec<_> = (0..100).map(|_| request_name().unwrap().0).collect();
+    fn names_are_in_the_order_of_time_and_never_the_same() {
+        let names: Vec<_> = (0..100).map(|_| random_name().unwrap().0).collect();
         assert!(names.iter().all(|name| name.len() == 32));
         let different: std::collections::BTreeSet<_> = names.iter().collect();
         assert_eq!(different.len(), names.len());

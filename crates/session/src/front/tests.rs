@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 /// What each request to a middle tier said: its number in the session, and its path.
 type Heard = Arc<Mutex<Vec<String>>>;
 
-/// A middle tier that answers each path with this text and the path.
-async fn tier(text: &'static str, pause: Duration) -> (Endpoint, Heard) {
+/// A middle tier that answers each path with this text and the path, when it gets its turn.
+async fn tier(text: &'static str, turns: Option<Arc<Semaphore>>) -> (Endpoint, Heard) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
     let heard = Heard::default();
@@ -21,15 +21,17 @@ async fn tier(text: &'static str, pause: Duration) -> (Endpoint, Heard) {
     tokio::spawn(async move {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
-            let told = Arc::clone(&told);
+            let (told, turns) = (Arc::clone(&told), turns.clone());
             let service = service_fn(move |request: Request<Incoming>| {
-                let told = Arc::clone(&told);
+                let (told, turns) = (Arc::clone(&told), turns.clone());
                 async move {
                     let path = request.uri().path().to_owned();
                     let session = request.headers()["quorate-session"].to_str().unwrap().to_owned();
                     let number = session.split(' ').nth(1).unwrap();
                     told.lock().unwrap().push(format!("{number}{path}"));
-                    tokio::time::sleep(pause).await;
+                    if let Some(turns) = turns {
+                        turns.acquire().await.unwrap().forget();
+                    }
                     Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(format!(
                         "{text}{path}"
                     )))))
@@ -47,7 +49,7 @@ fn options(replicas: Vec<Endpoint>) -> Options {
         listen: "127.0.0.1:0".parse().unwrap(),
         replicas,
         at_once: 4,
-        timeout: Duration::from_secs(2),
+        timeout: Duration::from_secs(120),
         body_bytes_max: 1000,
         keys: Vec::new(),
         save: None,
@@ -69,7 +71,7 @@ async fn ask(address: SocketAddr, path: &str, cookie: &str) -> String {
 async fn one_that_answers_wrongly_is_outvoted_and_named() {
     let mut tiers = Vec::new();
     for text in ["right", "wrong", "right"] {
-        tiers.push(tier(text, Duration::ZERO).await.0);
+        tiers.push(tier(text, None).await.0);
     }
     let front = Front::open(options(tiers)).await.unwrap();
     let (address, mut incidents) = (front.address(), front.incidents());
@@ -83,21 +85,25 @@ async fn one_that_answers_wrongly_is_outvoted_and_named() {
 
 #[tokio::test]
 async fn with_more_than_f_wrong_there_is_no_answer_and_the_reason_is_told() {
-    let nobody = Endpoint::parse("127.0.0.1:1").unwrap();
-    let tiers = vec![tier("a", Duration::ZERO).await.0, tier("b", Duration::ZERO).await.0, nobody];
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let nobody = Endpoint::parse(&closed.local_addr().unwrap().to_string()).unwrap();
+    let tiers = vec![tier("a", None).await.0, tier("b", None).await.0, nobody];
     let front = Front::open(options(tiers)).await.unwrap();
-    let address = front.address();
+    let (address, mut incidents) = (front.address(), front.incidents());
     tokio::spawn(front.run());
     let answer = ask(address, "/", "").await;
+    let silent = incidents.recv().await.unwrap();
+    assert!(silent.replica == Some(2) && silent.reason.contains("no connection"), "{silent:?}");
     assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
     assert!(answer.contains("session-no-agreement") && answer.contains("elsewhere"), "{answer}");
 }
 
 #[tokio::test]
 async fn a_slow_one_gets_all_requests_of_a_session_in_their_order_and_delays_nobody() {
-    let (fast, slow) = (Duration::ZERO, Duration::from_millis(150));
-    let (slow, heard) = tier("a", slow).await;
-    let tiers = vec![tier("a", fast).await.0, slow, tier("a", fast).await.0];
+    let turns = Arc::new(Semaphore::new(0));
+    let (slow, heard) = tier("a", Some(Arc::clone(&turns))).await;
+    let tiers = vec![tier("a", None).await.0, slow, tier("a", None).await.0];
     let front = Front::open(options(tiers)).await.unwrap();
     let address = front.address();
     tokio::spawn(front.run());
@@ -107,8 +113,11 @@ async fn a_slow_one_gets_all_requests_of_a_session_in_their_order_and_delays_nob
     for path in ["/1", "/2", "/3"] {
         assert!(ask(address, path, &cookie).await.ends_with(path));
     }
-    assert!(began.elapsed() < Duration::from_millis(400), "they waited for the slow one");
-    tokio::time::sleep(Duration::from_millis(900)).await;
+    assert!(heard.lock().unwrap().len() <= 1);
+    turns.add_permits(4);
+    while heard.lock().unwrap().len() < 4 && began.elapsed().as_secs() < 120 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     assert_eq!(*heard.lock().unwrap(), ["0/0", "1/1", "2/2", "3/3"]);
 }
 
@@ -121,7 +130,7 @@ async fn an_exchange_behind_doors_is_saved_with_signatures_that_hold() {
     let mut doors = Vec::new();
     for (id, text) in ["a", "a", "b"].into_iter().enumerate() {
         let key = TierKey::read(&keys.join(format!("r{id}.key"))).unwrap();
-        let program = tier(text, Duration::ZERO).await.0;
+        let program = tier(text, None).await.0;
         let listen = "127.0.0.1:0".parse().unwrap();
         let door = Door::open(listen, program, key, 1000).await.unwrap();
         doors.push(Endpoint::parse(&door.address().to_string()).unwrap());
@@ -141,4 +150,33 @@ async fn an_exchange_behind_doors_is_saved_with_signatures_that_hold() {
     assert_eq!(exchange.check(&keys), Some(vec![0, 1]));
     let changed: Saved = serde_json::from_str(&text.replace("\"/x\"", "\"/y\"")).unwrap();
     assert_eq!(changed.check(&keys), None);
+}
+
+#[tokio::test]
+async fn a_door_finds_a_client_side_that_sends_different_requests() {
+    let folder = tempfile::tempdir().unwrap();
+    make_keys(folder.path(), 1).unwrap();
+    let key = TierKey::read(&folder.path().join("r0.key")).unwrap();
+    let (program, heard) = tier("a", None).await;
+    let door = Door::open("127.0.0.1:0".parse().unwrap(), program, key, 1000).await.unwrap();
+    let at = Endpoint::parse(&door.address().to_string()).unwrap();
+    tokio::spawn(door.run());
+    let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
+    let tier = Tier::new(at, key, false, 1000);
+    let chain = |paths: [&str; 5]| {
+        let session = Sessions::new(3).of(None, "ab").0;
+        let mut lanes = session.turn.try_lock().unwrap();
+        paths.map(|path| {
+            let head = Request::get(path).body(()).unwrap().into_parts().0;
+            Agreed::next(&head, Bytes::new(), "ab", &mut lanes, 7)
+        })
+    };
+    let (ours, theirs) =
+        (chain(["/a", "/b", "/c", "/d", "/e"]), chain(["/a", "/b", "/x", "/d", "/e"]));
+    assert!(ours[1].request == theirs[1].request && ours[3].request != theirs[3].request);
+    // To miss a request is no fault.
+    assert!(tier.ask(&ours[0]).await.is_ok() && tier.ask(&ours[2]).await.is_ok());
+    assert!(tier.ask(&theirs[3]).await.unwrap_err().contains("follows another one"));
+    assert!(tier.ask(&theirs[4]).await.unwrap_err().contains("chain is broken"));
+    assert_eq!(*heard.lock().unwrap(), ["0/a", "2/c"]);
 }

@@ -1,0 +1,120 @@
+//! The hash chain over a session's requests.
+//!
+//! Each request carries the hash of the one before it, and its name is made of its own hash. A door
+//! checks both. So middle tiers that got different requests from a faulty client side use different
+//! names at the gate: their votes never count together, and a correct one is not blamed there.
+
+use crate::{
+    front::Field,
+    seal::{hex, request_digest},
+};
+use quorate_types::Digest;
+use sha2::{Digest as _, Sha256};
+use std::collections::{HashMap, VecDeque};
+
+/// The field with a chain's id and the hash of the request before.
+pub(crate) const CHAIN: &str = "quorate-chain";
+
+/// The fields that follow from a request's hash, and so are no part of it.
+const DERIVED: [&str; 3] = ["quorate-request", "quorate-seed", "traceparent"];
+
+/// How many chains a door remembers.
+const CHAINS_MAX: usize = 100_000;
+
+/// The hash of a request, and through its field `Quorate-Chain` of all before it.
+pub(crate) fn hash(line: (&str, &str), mut fields: Vec<Field>, body: &[u8]) -> Digest {
+    fields.retain(|(name, _)| !DERIVED.contains(&name.as_str()));
+    request_digest(line, &fields, body)
+}
+
+/// A request's name, its seed and its trace. The name has 32 hexadecimal digits: 12 of the time,
+/// and 20 of the hash.
+pub(crate) fn derived(time_ms: u64, hash: &Digest) -> [(&'static str, String); 3] {
+    let name = format!("{time_ms:012x}{}", hex(&hash.0[..10]));
+    // Randomness is made of this, together with a secret of the middle tiers.
+    let seed = hex(&Sha256::digest(format!("quorate-seed/1 {name}")));
+    // Programs that write the trace into their SQL need nothing else.
+    let trace = format!("00-{name}-{}-01", &seed[..16]);
+    [(DERIVED[0], name), (DERIVED[1], seed), (DERIVED[2], trace)]
+}
+
+/// A request's place in its chain.
+#[derive(Debug)]
+pub(crate) struct Link {
+    chain: u128,
+    number: u64,
+    previous: String,
+    hash: Digest,
+}
+
+impl Link {
+    /// `None` where a request has no such place, or a name that is not made of its hash.
+    pub(crate) fn read(line: (&str, &str), fields: &[Field], body: &[u8]) -> Option<Self> {
+        let text = |name: &str| {
+            let mut all = fields.iter().filter(|field| field.0 == name);
+            std::str::from_utf8(&all.next().filter(|_| all.next().is_none())?.1).ok()
+        };
+        let (chain, previous) = text(CHAIN)?.split_once(' ')?;
+        let (chain, previous) = (u128::from_str_radix(chain, 16).ok()?, previous.to_owned());
+        let number = text("quorate-session")?.split_once(' ')?.1.parse().ok()?;
+        let hash = hash(line, fields.to_vec(), body);
+        let derived = derived(text("quorate-time")?.parse().ok()?, &hash);
+        let fits = derived.iter().all(|(name, value)| text(name) == Some(value));
+        fits.then_some(Self { chain, number, previous, hash })
+    }
+}
+
+/// The last request that a door saw of each chain.
+#[derive(Debug, Default)]
+pub(crate) struct Heads {
+    heads: HashMap<u128, (u64, Digest)>,
+    order: VecDeque<u128>,
+}
+
+impl Heads {
+    /// Takes a request as the next of its chain, or says why it is not. A gap is no fault: a middle
+    /// tier misses requests while it is down.
+    pub(crate) fn follow(&mut self, link: &Link) -> Result<(), &'static str> {
+        match self.heads.get_mut(&link.chain) {
+            Some((last, _)) if link.number <= *last => {
+                return Err("the session is past this request, or its chain is broken");
+            }
+            Some((last, hash)) if link.number - 1 == *last && link.previous != hex(&hash.0) => {
+                *last = u64::MAX;
+                return Err("the request follows another one than this middle tier got");
+            }
+            Some(_) => {}
+            None => self.order.push_back(link.chain),
+        }
+        self.heads.insert(link.chain, (link.number, link.hash));
+        if self.order.len() > CHAINS_MAX {
+            self.order.pop_front().map(|oldest| self.heads.remove(&oldest));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const LINE: (&str, &str) = ("POST", "/cart");
+
+    proptest! {
+        #![proptest_config(crate::seeded(300))]
+
+        #[test]
+        fn a_name_fits_one_request_alone(at in 0..6_usize, other in "[0-9a-f é]{0,40}") {
+            let own = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
+            let mut fields: Vec<Field> = own.map(|(name, it)| (name.into(), it.into())).into();
+            let made = derived(9, &hash(LINE, fields.clone(), b"tea"));
+            fields.extend(made.map(|(name, it)| (name.into(), it.into())));
+            prop_assert!(Link::read(LINE, &fields, b"tea").is_some());
+            prop_assert!(Link::read(LINE, &fields, other.as_bytes()).is_none());
+            prop_assume!(fields[at].1 != other.as_bytes());
+            fields[at].1 = other.into();
+            prop_assert!(Link::read(LINE, &fields, b"tea").is_none());
+        }
+    }
+}
