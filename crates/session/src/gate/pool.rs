@@ -49,7 +49,7 @@ impl Pool {
             same.map(|at| idle.swap_remove(at)).or_else(|| idle.pop())
         };
         let upstream = match idle {
-            Some(mut upstream) => match upstream.is_closed().await {
+            Some(mut upstream) => match upstream.is_closed() {
                 false => upstream,
                 // The database was started anew: the others are gone, too.
                 true => Upstream::connect(&self.database).await?,

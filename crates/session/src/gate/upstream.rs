@@ -18,7 +18,9 @@ use std::{
     collections::{BTreeMap, HashMap},
     fmt, io,
     path::Path,
+    pin::pin,
     sync::Arc,
+    task::{Context, Waker},
     time::Duration,
 };
 use tokio::{
@@ -333,8 +335,9 @@ impl Upstream {
     }
 
     /// Whether the server said something unasked, which is mostly that it ends.
-    pub(crate) async fn is_closed(&mut self) -> bool {
-        timeout(Duration::ZERO, self.frames.next()).await.is_ok()
+    pub(crate) fn is_closed(&mut self) -> bool {
+        // A time-out of zero would sleep until the timer's next tick, a millisecond.
+        pin!(self.frames.next()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
     /// Sends what was put.

@@ -13,10 +13,16 @@ program does outside of requests has no name, and may only read.
 import re
 from typing import Any, Iterable, Optional, Tuple
 
+from quorate_agreed import request
+
+_FIELDS = {"quorate-request", "quorate_request", "http_quorate_request"}
+"""The field as servers name it, in lower case."""
+
+_NAME = re.compile("[0-9a-f]{32}")
+
 
 def install() -> None:
     """Follows requests and drivers, if this program's values are agreed on."""
-    from quorate_agreed import request
     from quorate_agreed import servers as module
 
     if not request._secret:
@@ -45,17 +51,15 @@ def install() -> None:
 
 def current() -> str:
     """The name of the request that this code works for; empty outside of requests."""
-    from quorate_agreed.request import current as stream
-
-    lease = getattr(stream.get(), "lease", None)
+    lease = getattr(request.current.get(), "lease", None)
     return getattr(lease, "request", "")
 
 
 def _name(fields: Iterable[Tuple[Any, Any]]) -> Optional[str]:
     for name, value in fields:
-        if re.fullmatch("(?:HTTP_)?QUORATE[-_]REQUEST", _text(name), re.IGNORECASE):
+        if _text(name).lower() in _FIELDS:
             value = _text(value)
-            return value if re.fullmatch("[0-9a-f]{32}", value) else ""
+            return value if _NAME.fullmatch(value) else ""
     return ""
 
 
