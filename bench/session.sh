@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The paper's shopping cart, 20 steps a session, with three instances of examples/session/shop.py:
 # as it is, with HMACs and without votes, and behind the session tier. One run, one machine.
+# Then what the gate adds to one read and to one write.
 #
 #   bench/session.sh                          1, 10 and 50 clients, 1,000 sessions each
 #   bench/session.sh --sessions 200 --clients '1 10' --rounds 5
@@ -17,7 +18,7 @@ while [ $# -gt 0 ]; do
         --sessions) sessions=$2 ;;
         --clients) clients=$2 ;;
         --rounds) rounds=$2 ;;
-        *) sed -n '2,10s/^# \{0,1\}//p' "$0" && exit 2 ;;
+        *) sed -n '2,11s/^# \{0,1\}//p' "$0" && exit 2 ;;
     esac
     shift 2
 done
@@ -91,6 +92,8 @@ for n in $clients; do
         for row in "unmodified 8380" "with-HMAC 8381" "session-tier 8350"; do
             read -r name port <<< "$row"
             echo -e "$name\t$("$SHOPPERS" "http://127.0.0.1:$port" "$n" $((sessions / rounds)))"
+            # Instances that lag finish their requests, which would otherwise slow the next turn.
+            sleep 0.3
         done
     done
 done > "$dir/rounds"
@@ -103,3 +106,11 @@ for n in $clients; do
             "$(awk '{ print $4 }' <<< "$rows" | median)"
     done
 done
+
+"$QUORATE" gate --upstream "$database/shop" --listen 127.0.0.1:8382 --dir "$dir/gate" > /dev/null &
+pids+=($!)
+wait_for 8382
+mapfile -t urls < <(awk '{ print "postgres://r" NR - 1 ":" $0 "@127.0.0.1:8382/shop" }' \
+    "$dir/gate/passwords")
+echo
+"$python" examples/session/statements.py "$sessions" "$database/shop" "${urls[@]}"
