@@ -22,7 +22,8 @@ const ASK_XID: &str = "SELECT xid || ' ' || (pg_catalog.pg_current_wal_flush_lsn
     FROM pg_catalog.pg_current_xact_id_if_assigned() AS xid WHERE xid IS NOT NULL";
 
 /// The same, for a transaction that gets its id now.
-const TAKE_XID: &str = "SELECT pg_catalog.pg_current_xact_id() || ' ' || (pg_catalog.pg_current_wal_flush_lsn() - '0/0')";
+const TAKE_XID: &str = "SELECT pg_catalog.pg_current_xact_id() || ' ' \
+    || (pg_catalog.pg_current_wal_flush_lsn() - '0/0')";
 
 /// How long the gate asks a database that went away what became of a commit.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
@@ -308,7 +309,8 @@ impl Core {
             tracing::warn!(%session, transaction, "a transaction cannot go on, and is dropped");
             if let Some(xid) = &open.xid {
                 let line = json!({
-                    "do": "aborted", "session": &*session, "transaction": transaction, "xid": xid.number,
+                    "do": "aborted", "session": &*session, "transaction": transaction,
+                    "xid": xid.number,
                 });
                 self.journal.write(line);
             }

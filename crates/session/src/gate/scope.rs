@@ -267,7 +267,7 @@ impl Scope {
         let mut waiting = Tally::new(self.committee);
         let mut other = None;
         for step in self.transactions.iter().filter_map(|it| it.steps.first()) {
-            for vote in step.votes.iter().filter(|_| step.decided.is_none()) {
+            for vote in step.votes.iter().filter(|_| step.decided.is_none() && !step.is_closed()) {
                 waiting.extend(vote.by.members().chain(step.withdrawn.members()));
                 if !vote.by.contains(by) {
                     other = Some(&vote.operation);

@@ -120,8 +120,8 @@ const CONSTANT: &str = " version current_schema current_schemas current_database
     pg_postmaster_start_time extract numeric ";
 
 /// Parts of the names of functions that reach beyond a read-only transaction, or that run SQL from
-/// a text. They are looked for in the raw text, so no way to quote or to call hides them; `U&` would
-/// spell a name with escapes.
+/// a text. They are looked for in the raw text, so no way to quote or to call hides them; `U&`
+/// would spell a name with escapes.
 const NEVER_PRIVATE: [&str; 14] = [
     "pg_terminate_backend",
     "pg_cancel_backend",

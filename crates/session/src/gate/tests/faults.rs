@@ -187,7 +187,7 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
 /// Finds the process of a commit that is held.
 const HELD: &str = "SELECT pid FROM pg_locks WHERE NOT granted";
 
-/// Has two replicas insert a row, and holds their COMMIT at the database until the result is dropped.
+/// Has two replicas insert a row, and holds their COMMIT until the result is dropped.
 async fn hold_commit(stage: &Stage, replicas: &mut [Upstream]) -> Upstream {
     let mut holder = Upstream::connect(&stage.postgres.database()).await.unwrap();
     let hold = "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS \
