@@ -73,7 +73,10 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
         return Err(Failure::usage("dev-session", message).hint("leave it out with --session"));
     }
     let folder = Folder::open(dev.dir.as_deref())?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // The instances need most of this machine, and idle threads would only wake each other.
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(4));
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
     let ended = runtime.block_on(serve(dev, &folder.path, console));
     drop(runtime);
@@ -138,10 +141,10 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
                 Ok(incident) = gate_incidents.recv() => say_incident(console, &incident),
                 Ok(incident) = front_incidents.recv() => say_incident(console, &incident),
                 Some(event) = coming.recv() => {
-                    say(console, &event);
-                    if let Event::Started(id, at) = event {
-                        mover(id, doors.before(id, &at).await?);
+                    if let Event::Started(id, at) = &event {
+                        mover(*id, doors.before(*id, at).await?);
                     }
+                    say(console, &event);
                 }
             }
         }
