@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The shops of this folder behind `quorate dev --session`: each unchanged, and with an instance that
-# makes orders a hundred times as dear. Clients have to see right answers, the database right rows.
+# makes orders a hundred times as dear. Another one is killed before that.
+# Clients have to see right answers, the database right rows.
 #
 #   examples/session/check.sh                     those shops whose packages are installed
 #   REQUIRED=1 examples/session/check.sh          fails where one is missing
@@ -24,8 +25,25 @@ sql -f "$here/schema.sql"
 
 # ask METHOD PATH CONTENT: with the cookies of this client.
 ask() {
-    curl -sS -m 20 -X "$1" -b "$dir/cookies" -c "$dir/cookies" -H 'Content-Type: application/json' \
+    curl -sS -m 60 -X "$1" -b "$dir/cookies" -c "$dir/cookies" -H 'Content-Type: application/json' \
         ${3:+-d "$3"} "http://127.0.0.1:8200$2"
+}
+
+# said NAME PATTERN: waits for such a line of the shop's output.
+said() {
+    for _ in $(seq 600); do
+        if grep -q "$2" "$dir/$1.log"; then break; fi
+        sleep 0.1
+    done
+    grep -m1 "$2" "$dir/$1.log" | sed "s/^/$1: right, and /"
+}
+
+# kill_below PID NAME: kills those of a process and its descendants that work in such a folder.
+kill_below() {
+    local child children
+    children=$(grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d/ -f3) || true
+    if [[ $(readlink "/proc/$1/cwd") == */"$2" ]]; then kill -9 "$1" 2> /dev/null || true; fi
+    for child in $children; do kill_below "$child" "$2"; done
 }
 
 # check NAME FILE LIE COMMAND: instance 2 runs the file with this change.
@@ -44,6 +62,11 @@ check() {
         kill -0 "${pids[-1]}" 2> /dev/null || { cat "$dir/$name.log" && exit 1; }
         sleep 0.2
     done
+    # One fault at a time: three instances survive no more.
+    kill_below "${pids[-1]}" 0
+    [ "$(ask GET /items | grep -o '"price"' | wc -l)" = 50 ]
+    said "$name" "^r0's instance ended"
+    said "$name" "^r0's instance runs again" > /dev/null
     rm -f "$dir/cookies"
     ask POST /session "{\"customer\": \"$name\"}" > /dev/null
     [ "$(ask GET /items | grep -o '"price"' | wc -l)" = 50 ]
@@ -52,11 +75,7 @@ check() {
     [[ $answer == *'"total"'*140* ]] || { echo "$name: $answer" && cat "$dir/$name.log" && exit 1; }
     rows=$(sql -c "SELECT string_agg(total::text, ' ') FROM orders WHERE customer = '$name'")
     [ "$rows" = 140 ] || { echo "$name: the database holds $rows" && exit 1; }
-    for _ in $(seq 100); do
-        if grep -q '^r2 differs' "$dir/$name.log"; then break; fi
-        sleep 0.1
-    done
-    grep -m1 '^r2 differs' "$dir/$name.log" | sed "s/^/$name: right, and /"
+    said "$name" '^r2 differs'
     kill "${pids[-1]}" && wait "${pids[-1]}" || true
     unset 'pids[-1]'
 }
