@@ -3,16 +3,23 @@
 use super::{
     core::Core,
     entry::Entered,
+    format::described_as,
+    listen::Listening,
     operation::{Outcome, Settings, Stage},
     scope::Place,
     sessions::Session,
+    settings::Defaults,
     sql::{self, Class, Statement},
     upstream::{CancelKey, error},
     wire::{Asked, Frame, Frames, Value, put, put_ready, rows},
 };
 use bytes::{Bytes, BytesMut};
 use quorate_types::ReplicaId;
-use std::{collections::HashMap, io, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    io,
+    sync::Arc,
+};
 use tokio::{
     io::AsyncWriteExt as _,
     net::tcp::{OwnedReadHalf, OwnedWriteHalf},
@@ -20,6 +27,9 @@ use tokio::{
 
 /// How many statements and portals a connection may keep.
 const KEPT_MAX: usize = 10_000;
+
+/// How many messages are read ahead.
+const AHEAD_MAX: usize = 8;
 
 /// What waits to be sent before it is, in bytes.
 const OUT_BYTES_MAX: usize = 256 << 10;
@@ -46,6 +56,8 @@ pub(super) struct Connection {
     pub(super) core: Arc<Core>,
     pub(super) replica: ReplicaId,
     pub(super) settings: Arc<Settings>,
+    /// The settings with which it connected, to which `RESET` goes back.
+    pub(super) defaults: Arc<Defaults>,
     pub(super) session: Option<String>,
     /// By what its statements can be cancelled.
     pub(super) cancel_key: CancelKey,
@@ -63,10 +75,13 @@ pub(super) struct Connection {
     /// Names of savepoints, in the order in which they were made.
     pub(super) names: Vec<String>,
     pub(super) statements: HashMap<String, Prepared>,
+    pub(super) listening: Listening,
+    /// Whether the last group is answered and no transaction is open.
+    is_idle: bool,
     portals: HashMap<String, Portal>,
     frames: Frames<OwnedReadHalf>,
-    /// A message that was read ahead.
-    ahead: Option<Asked>,
+    /// Messages that were read ahead.
+    ahead: VecDeque<Asked>,
     socket: OwnedWriteHalf,
     out: BytesMut,
     /// Where the answer to the last Parse stands in what waits to be sent.
@@ -122,11 +137,12 @@ impl From<io::Error> for Ended {
 
 impl Connection {
     pub(super) fn new(core: Arc<Core>, entered: Entered) -> Self {
-        let Entered { replica, frames, socket, settings, session, cancel_key } = entered;
+        let Entered { replica, frames, socket, defaults, session, cancel_key } = entered;
         Self {
             core,
             replica,
-            settings,
+            settings: Arc::clone(&defaults.settings),
+            defaults,
             session,
             cancel_key,
             transaction: Transaction::None,
@@ -137,9 +153,11 @@ impl Connection {
             cursors: HashMap::new(),
             names: Vec::new(),
             statements: HashMap::new(),
+            listening: Listening::default(),
+            is_idle: true,
             portals: HashMap::new(),
             frames,
-            ahead: None,
+            ahead: VecDeque::new(),
             socket,
             out: BytesMut::new(),
             parsed_at: None,
@@ -165,10 +183,39 @@ impl Connection {
     }
 
     async fn next(&mut self) -> Result<Option<Asked>, Ended> {
-        if let Some(asked) = self.ahead.take() {
-            return Ok(Some(asked));
+        self.peek(0).await?;
+        Ok(self.ahead.pop_front())
+    }
+
+    /// The message after so many others that are not answered yet.
+    async fn peek(&mut self, at: usize) -> Result<Option<&Asked>, Ended> {
+        while self.ahead.len() <= at {
+            let Some(asked) = self.read().await? else { break };
+            self.ahead.push_back(asked);
         }
-        let Some(frame) = self.frames.next().await? else { return Ok(None) };
+        Ok(self.ahead.get(at))
+    }
+
+    /// Whether the group ends here. A driver's cache decides what it closes before that.
+    async fn is_group_over(&mut self) -> Result<bool, Ended> {
+        for at in 0..AHEAD_MAX {
+            match self.peek(at).await? {
+                Some(Asked::Close { .. }) => {}
+                next => return Ok(matches!(next, Some(Asked::Sync))),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn read(&mut self) -> Result<Option<Asked>, Ended> {
+        let frame = loop {
+            tokio::select! {
+                frame = self.frames.next() => break frame?,
+                heard = self.listening.next(), if self.is_idle => self.notify(heard).await?,
+            }
+        };
+        self.is_idle = false;
+        let Some(frame) = frame else { return Ok(None) };
         match Asked::read(&frame) {
             Ok(Asked::Terminate) => Ok(None),
             Ok(asked) => Ok(Some(asked)),
@@ -178,6 +225,15 @@ impl Connection {
                 Err(Ended::Socket)
             }
         }
+    }
+
+    /// Passes a notification on. Where some are lost the connection ends, so the program knows.
+    async fn notify(&mut self, heard: Option<Bytes>) -> Result<(), Ended> {
+        let reason = "notifications are lost: the database went away, or too many were not read";
+        let lost = || error("FATAL", "08006", reason, Some("connect and LISTEN again"));
+        self.out.extend_from_slice(&heard.clone().unwrap_or_else(lost));
+        self.flush().await?;
+        heard.map(drop).ok_or(Ended::Socket)
     }
 
     async fn answer(&mut self, asked: Asked) -> Result<(), Ended> {
@@ -207,6 +263,8 @@ impl Connection {
                 let hint = "large objects and calls by number are not possible: use `bytea`";
                 self.fail(&error("ERROR", "0A000", "the gate calls no functions", Some(hint)))
                     .await?;
+                // No Sync follows a call.
+                self.sync().await?;
             }
             Asked::Other(_) => {
                 let reason = "a message of this kind makes no sense here";
@@ -247,6 +305,7 @@ impl Connection {
             self.portals.clear();
         }
         let status = self.status();
+        self.is_idle = status == b'I';
         put_ready(&mut self.out, status);
         self.flush().await
     }
@@ -373,9 +432,8 @@ impl Connection {
 
     /// Drivers ask this right before they execute: the result knows it.
     async fn describe_portal(&mut self, name: &str) -> Result<(), Ended> {
-        let next = self.next().await?;
-        let is_executed = matches!(&next, Some(Asked::Execute { portal, .. }) if portal == name);
-        self.ahead = next;
+        let next = self.peek(0).await?;
+        let is_executed = matches!(next, Some(Asked::Execute { portal, .. }) if portal == name);
         if let Some(columns) = self.cursors.get(name).and_then(|it| it.outcome.columns.as_ref()) {
             self.out.extend_from_slice(columns);
             return Ok(());
@@ -388,14 +446,16 @@ impl Connection {
             portal.is_described = true;
             return Ok(());
         }
-        let statement = portal.name.clone();
+        let (statement, formats) = (portal.name.clone(), portal.bound.formats.clone());
         let before = self.out.len();
         self.describe(&statement).await?;
         // Of the two messages it wants the second.
         if !self.is_skipping && self.out.len() > before {
             let both = self.out.split_off(before).freeze();
             let (_, at) = rows(&both, 0, 1);
-            self.out.extend_from_slice(&both[at..]);
+            let columns = both.slice(at..);
+            self.out
+                .extend_from_slice(&described_as(&columns, &formats).map_or(columns, |it| it.0));
         }
         Ok(())
     }
@@ -411,11 +471,9 @@ impl Connection {
             let (statement, bound) = (Arc::clone(&portal.statement), portal.bound.clone());
             let prepared = portal.name.clone();
             // What does not end its group here belongs together with what follows.
-            let next = self.next().await?;
-            if !matches!(next, Some(Asked::Sync) | None) {
+            if !self.is_group_over().await? {
                 self.begin_implicit();
             }
-            self.ahead = next;
             let outcome = self.run_statement(&statement, bound).await?;
             self.out.extend_from_slice(&outcome.notices);
             if outcome.stage != Stage::Done {
@@ -425,6 +483,7 @@ impl Connection {
                 }
                 return self.fail(&outcome.end).await;
             }
+            self.parsed_at = None;
             outcome
         };
         let Some(portal) = self.portals.get_mut(name) else { return Ok(()) };

@@ -3,7 +3,9 @@
 use super::{
     core::Core,
     operation::Settings,
+    scope::Trouble,
     scram::{MECHANISM, Verifier},
+    settings::Defaults,
     sql,
     upstream::{CancelKey, error},
     wire::{Frames, Malformed, Parts, put, put_ready, put_text},
@@ -32,7 +34,7 @@ pub(super) struct Entered {
     pub(super) replica: ReplicaId,
     pub(super) frames: Frames<OwnedReadHalf>,
     pub(super) socket: OwnedWriteHalf,
-    pub(super) settings: Arc<Settings>,
+    pub(super) defaults: Arc<Defaults>,
     pub(super) session: Option<String>,
     pub(super) cancel_key: CancelKey,
 }
@@ -108,20 +110,33 @@ pub(super) async fn enter(
         }
         let replica = authenticate(core, verifiers, &start, (&mut frames, &mut socket), &mut out);
         let replica = replica.await?;
-        let settings = Arc::new(start.settings);
+        let defaults = admit(core, replica, start.settings).await?;
         let key = core.cancels.key().map_err(|error| io::Error::other(error.to_string()))?;
-        greet(core, replica, &settings, key, &mut out).await?;
-        Ok((replica, settings, start.session, key))
+        greet(core, replica, &defaults.settings, key, &mut out).await?;
+        Ok((replica, defaults, start.session, key))
     };
     match entered.await {
-        Ok((replica, settings, session, cancel_key)) => {
+        Ok((replica, defaults, session, cancel_key)) => {
             socket.write_all(&out).await?;
             frames.trust();
-            Ok(Some(Entered { replica, frames, socket, settings, session, cancel_key }))
+            Ok(Some(Entered { replica, frames, socket, defaults, session, cancel_key }))
         }
         Err(Refused(error)) => {
             socket.write_all(&error).await?;
             Ok(None)
+        }
+    }
+}
+
+/// Refuses a replica whose settings would lose it every vote.
+async fn admit(core: &Core, by: ReplicaId, settings: Settings) -> Result<Arc<Defaults>, Refused> {
+    match core.connected.admit(core.committee, by, settings).await {
+        Ok(defaults) => Ok(defaults),
+        Err(reason) => {
+            let hint = "give all replicas the same settings: see their URLs, PGOPTIONS and PGTZ";
+            let refused = Refused::new("22023", &reason, hint);
+            core.accuse(by, "none", "the start of a connection", &Trouble::Differs(reason));
+            Err(refused)
         }
     }
 }
@@ -168,8 +183,7 @@ fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
     let name = name.to_ascii_lowercase();
     match name.as_str() {
         "client_encoding" => {
-            let plain: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
-            if !matches!(plain.to_ascii_uppercase().as_str(), "UTF8" | "UNICODE") {
+            if !is_utf8(&value) {
                 let message = format!("client_encoding is {value}, and replicas have to agree");
                 return Err(Refused::new("22023", &message, "set client_encoding to UTF8"));
             }
@@ -188,6 +202,12 @@ fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
         }
     }
     Ok(())
+}
+
+/// Whether this is one of the names of UTF-8.
+pub(super) fn is_utf8(encoding: &str) -> bool {
+    let plain: String = encoding.chars().filter(char::is_ascii_alphanumeric).collect();
+    matches!(plain.to_ascii_uppercase().as_str(), "UTF8" | "UNICODE")
 }
 
 async fn authenticate(
@@ -280,7 +300,7 @@ pub(super) fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::{collection::vec, prelude::*, test_runner::Config};
+    use proptest::{collection::vec, prelude::*};
 
     fn read(text: &str) -> Result<Start, Refused> {
         start(&mut Parts(Bytes::copy_from_slice(text.as_bytes())))
@@ -303,7 +323,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(300) })]
+        #![proptest_config(crate::seeded(300))]
 
         #[test]
         fn whatever_comes_first_is_read_or_refused(bytes in vec(any::<u8>(), 0..60)) {

@@ -41,7 +41,7 @@ pub(crate) struct Operation {
     pub(crate) types: Vec<u32>,
     /// Their values.
     pub(crate) values: Vec<Value>,
-    /// In which formats the first replica wants the columns; no part of the vote.
+    /// In which formats the columns are wanted; no part of the vote.
     pub(crate) formats: Vec<i16>,
     /// No part of the vote either, since it follows from the statement.
     pub(crate) effect: Effect,
@@ -112,17 +112,8 @@ impl Operation {
 
     /// What another replica asked for instead, in a few words.
     pub(crate) fn difference(&self, other: &Self) -> String {
-        for (name, value) in &*other.settings {
-            let agreed = self.settings.get(name).map_or("the default", String::as_str);
-            if agreed != value {
-                return format!("the setting {name} is `{value}`, elsewhere {agreed}");
-            }
-        }
-        if let Some(name) = self.settings.keys().find(|it| !other.settings.contains_key(*it)) {
-            return format!(
-                "the setting {name} is the default, elsewhere `{}`",
-                self.settings[name]
-            );
+        if let Some(difference) = settings_difference(&self.settings, &other.settings) {
+            return difference;
         }
         if self.sql != other.sql {
             let (ours, theirs) = apart(&self.sql, &other.sql);
@@ -145,6 +136,17 @@ impl Operation {
     }
 }
 
+/// The first setting that a replica has otherwise, in a few words.
+pub(crate) fn settings_difference(agreed: &Settings, own: &Settings) -> Option<String> {
+    let name = own.keys().chain(agreed.keys()).find(|it| own.get(*it) != agreed.get(*it))?;
+    let shown = |settings: &Settings| {
+        settings
+            .get(name)
+            .map_or("the default".to_owned(), |it| format!("`{}`", short(it, SHOWN_MAX)))
+    };
+    Some(format!("the setting {name} is {}, elsewhere {}", shown(own), shown(agreed)))
+}
+
 /// A value in the one form for its type, and whether that is text.
 fn one_form(kind: u32, value: &Value) -> Option<(u8, Cow<'_, [u8]>)> {
     let bytes = value.bytes.as_ref()?;
@@ -159,7 +161,7 @@ fn one_form(kind: u32, value: &Value) -> Option<(u8, Cow<'_, [u8]>)> {
         (16, 1) => if bytes[0] == 0 { "f" } else { "t" }.to_owned(),
         (20, 8) | (21, 2) | (23, 4) => number(),
         // Texts are the same in both formats.
-        (18 | 19 | 25 | 114 | 1042 | 1043, _) => return Some((b't', Cow::Borrowed(bytes))),
+        (25 | 114 | 1042 | 1043, _) => return Some((b't', Cow::Borrowed(bytes))),
         _ => return Some((b'b', Cow::Borrowed(bytes))),
     };
     Some((b't', Cow::Owned(text.into_bytes())))
@@ -204,8 +206,6 @@ pub(crate) struct Outcome {
     pub(crate) stage: Stage,
     /// How the transaction stands after it: `I`, `T` or `E`.
     pub(crate) status: u8,
-    /// The formats of the columns.
-    pub(crate) formats: Vec<i16>,
 }
 
 /// Where an error came.
@@ -228,7 +228,7 @@ impl Outcome {
         put_complete(&mut end, tag);
         let (end, stage) = (end.freeze(), Stage::Done);
         let (rows, notices) = (Bytes::new(), Bytes::new());
-        Self { columns: None, rows, end, notices, stage, status, formats: Vec::new() }
+        Self { columns: None, rows, end, notices, stage, status }
     }
 
     /// A statement that failed.

@@ -3,7 +3,7 @@
 use super::{
     cancel::Waiting,
     connection::{Bound, Connection, Ended, Transaction},
-    entry::put_parameter,
+    entry::{is_utf8, put_parameter},
     operation::{Effect, Operation, Outcome, Stage},
     scope::{Place, Trouble, Verdict},
     sql::{Argument, Class, SESSION, Statement},
@@ -36,6 +36,12 @@ impl Connection {
 
     /// Runs a statement, or has it voted on.
     pub(super) async fn run_statement(&mut self, statement: &Statement, bound: Bound) -> Done {
+        let formats = bound.formats.clone();
+        let outcome = self.run_by_class(statement, bound).await?;
+        self.in_formats(outcome, &formats).await
+    }
+
+    async fn run_by_class(&mut self, statement: &Statement, bound: Bound) -> Done {
         let goes_back = word(&statement.text) == "rollback" && self.is_open();
         let is_over = matches!(statement.class, Class::Commit | Class::Rollback | Class::Empty);
         if self.has_failed && !goes_back && !is_over {
@@ -46,6 +52,7 @@ impl Connection {
             Class::Refused(what) => {
                 self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"))
             }
+            Class::Listen(verb, channel) => self.listen(verb, channel.as_deref()).await,
             Class::Nothing(tag) => self.tag(tag),
             Class::Begin(begin) => {
                 self.is_implicit = false;
@@ -60,7 +67,7 @@ impl Connection {
             Class::Declare { name, holds, query } => {
                 self.declare((name, *holds), &statement.text[*query..], bound).await
             }
-            Class::Fetch { name, rows, moves } => self.fetch(name, *rows, *moves, &bound),
+            Class::Fetch { name, rows, moves } => self.fetch(name, *rows, *moves),
             Class::Close(name) => {
                 match name {
                     Some(name) => drop(self.cursors.remove(name)),
@@ -74,8 +81,11 @@ impl Connection {
                 self.set(&name.unwrap_or_default(), value.as_deref(), true).await
             }
             Class::ResetAll => {
+                if statement.text.eq_ignore_ascii_case("discard all") {
+                    self.listen("UNLISTEN", None).await?;
+                }
                 self.cursors.clear();
-                (self.settings, self.session) = (Arc::default(), None);
+                (self.settings, self.session) = (Arc::clone(&self.defaults.settings), None);
                 self.tag("RESET")
             }
             Class::Deallocate(name) => {
@@ -93,7 +103,10 @@ impl Connection {
     async fn ask(&mut self, statement: &Statement, bound: Bound) -> Done {
         match &statement.class {
             Class::Private => self.privately(self.operation(statement, bound, Effect::Read)).await,
-            Class::Read if self.session.is_none() => {
+            Class::Read
+                if self.session.is_none()
+                    && !matches!(self.transaction, Transaction::Open { .. }) =>
+            {
                 self.privately(self.operation(statement, bound, Effect::Read)).await
             }
             Class::Named { .. } if matches!(self.transaction, Transaction::None) => {
@@ -103,14 +116,18 @@ impl Connection {
             Class::Named { makes, at } => match self.savepoint(statement, at.clone()) {
                 Some(tag) => self.tag(tag),
                 None => {
-                    self.mark_savepoints().await?;
+                    if let Some(failed) = self.mark_savepoints().await? {
+                        return Ok(failed);
+                    }
                     let text = self.renamed(&statement.text, *makes, at.clone());
                     let renamed = Statement { text, class: Class::Write };
                     self.vote(self.operation(&renamed, bound, Effect::Read)).await
                 }
             },
             class => {
-                self.mark_savepoints().await?;
+                if let Some(failed) = self.mark_savepoints().await? {
+                    return Ok(failed);
+                }
                 let effect = match class {
                     Class::Read => Effect::Read,
                     Class::Write => Effect::Write,
@@ -147,9 +164,22 @@ impl Connection {
 
     /// Ends the transaction.
     async fn end(&mut self, tag: &str, effect: Effect) -> Done {
+        let outcome = self.end_at_database(tag, effect).await?;
+        if effect != Effect::Commit || outcome.stage != Stage::Done {
+            self.listening.pending.clear();
+        }
+        if let Err(reason) = self.commit_listening().await {
+            let message = format!("the transaction is committed, but its LISTEN failed: {reason}");
+            return Err(Ended::Told(error("FATAL", "08006", &message, None)));
+        }
+        Ok(outcome)
+    }
+
+    async fn end_at_database(&mut self, tag: &str, effect: Effect) -> Done {
         (self.is_implicit, self.has_failed) = (false, false);
         let has_written = std::mem::take(&mut self.has_written);
         self.savepoints.clear();
+        self.names.clear();
         self.cursors.retain(|_, cursor| cursor.holds);
         match self.transaction {
             Transaction::None | Transaction::Begun(_) => {
@@ -161,9 +191,12 @@ impl Connection {
                 self.tag("ROLLBACK")
             }
             Transaction::Open { .. } => {
-                self.names.clear();
                 let end = Operation::plain(tag, &Arc::default(), effect);
-                if has_written { self.vote(end).await } else { self.end_reading(tag, end) }
+                let ended =
+                    if has_written { self.vote(end).await } else { self.end_reading(tag, end) };
+                // A commit that fails ends its transaction, too.
+                self.transaction = Transaction::None;
+                ended
             }
         }
     }
@@ -207,6 +240,10 @@ impl Connection {
     async fn set(&mut self, name: &str, value: Option<&str>, gives_row: bool) -> Done {
         let name = name.to_ascii_lowercase();
         let own = value.unwrap_or_default();
+        if name == "client_encoding" && value.is_some_and(|it| !is_utf8(it)) {
+            let message = format!("client_encoding is {own}, and replicas have to agree");
+            return self.refuse("22023", &message, "set client_encoding to UTF8");
+        }
         if name == SESSION {
             self.session = Some(own.to_owned()).filter(|it| !it.is_empty());
         }
@@ -219,7 +256,10 @@ impl Connection {
             }
             return self.done(outcome);
         }
-        let settings = Arc::clone(&self.settings);
+        let tag = if value.is_some() { "SET" } else { "RESET" };
+        let (settings, defaults) =
+            (Arc::clone(&self.settings), Arc::clone(&self.defaults.settings));
+        let value = value.or_else(|| defaults.get(&name).map(String::as_str));
         let set = self.core.set(self.replica, &settings, (&name, value)).await;
         let outcome = match set {
             Ok(outcome) => outcome,
@@ -232,7 +272,6 @@ impl Connection {
                 None => drop(settings.remove(&name)),
             }
             if !gives_row {
-                let tag = if value.is_some() { "SET" } else { "RESET" };
                 let plain = Outcome::complete(tag, b'I');
                 return self.done(Outcome { notices: outcome.notices, ..plain });
             }
@@ -269,11 +308,6 @@ impl Connection {
         self.core.cancels.wait(self.cancel_key, None);
         match outcome {
             Ok(outcome) => {
-                if outcome.formats != operation.formats && !outcome.rows.is_empty() {
-                    let hint = "ask for results in one format at all replicas";
-                    let message = "another replica got the result in other formats";
-                    return self.refuse("0A000", message, hint);
-                }
                 self.has_failed = outcome.status == b'E';
                 self.transaction = if outcome.status == b'I' {
                     self.has_written = false;
@@ -285,7 +319,7 @@ impl Connection {
                 Ok(outcome)
             }
             Err(trouble) => {
-                self.core.accuse(self.replica, &session.name, &operation.sql, &trouble).await;
+                self.core.accuse(self.replica, &session.name, &operation.sql, &trouble);
                 self.in_trouble(&trouble)
             }
         }

@@ -1,6 +1,7 @@
 //! A connection to the database.
 
 use super::{
+    listen::NOTIFICATIONS_MAX,
     operation::{Operation, Outcome, Settings, Stage},
     wire::{Frame, Frames, MESSAGE_BYTES_MAX, Parts, put, put_text},
 };
@@ -17,7 +18,9 @@ use std::{
     collections::{BTreeMap, HashMap},
     fmt, io,
     path::Path,
+    pin::pin,
     sync::Arc,
+    task::{Context, Waker},
     time::Duration,
 };
 use tokio::{
@@ -27,7 +30,7 @@ use tokio::{
 };
 
 /// How long the database may take to let the gate in.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_MAX: Duration = Duration::from_secs(15);
 
 /// Asks when the server was started.
 const STARTED: &str =
@@ -47,6 +50,8 @@ pub struct Database {
     user: String,
     password: Option<String>,
     name: String,
+    /// Settings for the server, as `-c name=value`.
+    options: String,
 }
 
 /// A database's URL cannot be read.
@@ -92,8 +97,10 @@ impl Database {
             _ => (decoded(address), "5432"),
         };
         let mut port = port.parse().map_err(|_| no("its port is no number"))?;
+        let mut options = String::new();
         for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             match key {
+                "options" => options = decoded(value),
                 "host" => host = decoded(value),
                 "port" => port = value.parse().map_err(|_| no("its port is no number"))?,
                 "sslmode" if matches!(value, "disable" | "allow" | "prefer") => {}
@@ -107,7 +114,7 @@ impl Database {
         let user = decoded(user);
         let name = if name.is_empty() { user.clone() } else { decoded(name) };
         let host = host.trim_matches(['[', ']']).to_owned();
-        Ok(Self { host, port, user, password, name })
+        Ok(Self { host, port, user, password, name, options })
     }
 
     /// The database's name.
@@ -189,12 +196,18 @@ pub(crate) struct Upstream {
     out: BytesMut,
     /// What the next statements run under.
     pub(crate) settings: Arc<Settings>,
+    /// Whether a rollback would change them.
+    has_set_in_transaction: bool,
     /// The names and types of prepared statements, by their texts.
     statements: HashMap<String, (String, Vec<u32>)>,
+    /// How many it ever prepared, so that each gets a new name.
+    prepared: u64,
     /// Before which change of tables they were prepared.
     pub(crate) schema: u64,
     /// What the server tells of itself and of the settings.
     pub(crate) parameters: BTreeMap<String, String>,
+    /// Notifications that came, and that nobody took yet.
+    pub(crate) notifications: Vec<Bytes>,
     /// How many groups were put whose answers have to be good, and come first.
     pub(crate) owed: usize,
     /// By what its statements can be cancelled.
@@ -226,9 +239,12 @@ impl Upstream {
             socket,
             out: BytesMut::new(),
             settings: Arc::default(),
+            has_set_in_transaction: false,
             statements: HashMap::new(),
+            prepared: 0,
             schema: 0,
             parameters: BTreeMap::new(),
+            notifications: Vec::new(),
             owed: 0,
             cancel_key: CancelKey::default(),
             status: b'I',
@@ -240,7 +256,8 @@ impl Upstream {
             ("application_name", "quorate gate"),
             ("client_encoding", "UTF8"),
         ];
-        frontend::startup_message(start, &mut it.out)?;
+        let options = Some(("options", database.options.as_str())).filter(|it| !it.1.is_empty());
+        frontend::startup_message(start.into_iter().chain(options), &mut it.out)?;
         it.send().await?;
         it.authenticate(database).await?;
         loop {
@@ -269,13 +286,13 @@ impl Upstream {
                 return Err(io::Error::other(error_message(&frame.body())));
             }
             let mut parts = Parts(frame.body());
-            let kind = parts.long().map_err(|_| garbled())?;
+            let kind = parts.long()?;
             match (kind, &mut scram) {
                 (0, _) => return Ok(()),
                 (3, _) => frontend::password_message(password()?.as_bytes(), &mut self.out)?,
                 (5, _) => {
-                    let salt = parts.bytes(4).map_err(|_| garbled())?;
-                    let salt = <[u8; 4]>::try_from(&*salt).map_err(|_| garbled())?;
+                    let salt = parts.bytes(4)?;
+                    let salt = <[u8; 4]>::try_from(&*salt).map_err(io::Error::other)?;
                     let hash = md5_hash(database.user.as_bytes(), password()?.as_bytes(), salt);
                     frontend::password_message(hash.as_bytes(), &mut self.out)?;
                 }
@@ -300,8 +317,14 @@ impl Upstream {
     }
 
     /// The next message. Settings may change and notices may come at any time.
-    async fn next(&mut self) -> io::Result<Frame> {
+    pub(crate) async fn next(&mut self) -> io::Result<Frame> {
         let frame = self.frames.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        if frame.tag() == b'A' {
+            if self.notifications.len() >= NOTIFICATIONS_MAX {
+                return Err(io::Error::other("too many notifications wait"));
+            }
+            self.notifications.push(frame.bytes().clone());
+        }
         if frame.tag() == b'S' {
             let mut parts = Parts(frame.body());
             if let (Ok(name), Ok(value)) = (parts.text(), parts.text()) {
@@ -312,8 +335,9 @@ impl Upstream {
     }
 
     /// Whether the server said something unasked, which is mostly that it ends.
-    pub(crate) async fn is_closed(&mut self) -> bool {
-        timeout(Duration::ZERO, self.frames.next()).await.is_ok()
+    pub(crate) fn is_closed(&mut self) -> bool {
+        // A time-out of zero would sleep until the timer's next tick, a millisecond.
+        pin!(self.frames.next()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
     /// Sends what was put.
@@ -339,13 +363,28 @@ impl Upstream {
         if self.settings == *settings {
             return Ok(());
         }
-        self.put_certain("RESET ALL")?;
-        for (name, value) in &**settings {
-            self.owed += 1;
-            self.put_set_config(name, Some(value))?;
+        if self.status == b'I' {
+            // `RESET ALL` leaves out who the user is.
+            self.put_certain("RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL")?;
+            self.settings = Arc::default();
+        } else {
+            self.has_set_in_transaction = true;
+        }
+        let before = Arc::clone(&self.settings);
+        let dropped = before.keys().filter(|name| !settings.contains_key(*name));
+        for name in dropped.chain(settings.keys()) {
+            if before.get(name) != settings.get(name) {
+                self.owed += 1;
+                self.put_set_config(name, settings.get(name).map(String::as_str))?;
+            }
         }
         self.settings = Arc::clone(settings);
         Ok(())
+    }
+
+    /// Has the next user set everything anew: nobody has a setting without a name.
+    pub(crate) fn forget_settings(&mut self) {
+        self.settings = Arc::new(Settings::from([(String::new(), String::new())]));
     }
 
     /// Sends what was put, and reads the answers that have to be good.
@@ -419,7 +458,8 @@ impl Upstream {
                 if self.statements.len() == STATEMENTS_MAX {
                     self.forget_statements()?;
                 }
-                name = format!("q{}", self.statements.len());
+                self.prepared += 1;
+                name = format!("q{}", self.prepared);
                 self.statements.insert(sql.clone(), (name.clone(), types.clone()));
             }
             _ => {}
@@ -442,11 +482,12 @@ impl Upstream {
         operation: &Operation,
         from: Stage,
     ) -> io::Result<Outcome> {
-        let mut outcome = self.outcome(from).await?;
-        outcome.formats.clone_from(&operation.formats);
-        if outcome.stage == Stage::Parse {
-            // It is not prepared. Its name stays taken, so that no other statement gets it.
-            self.statements.insert(operation.sql.clone(), (String::new(), vec![u32::MAX]));
+        let outcome = self.outcome(from).await?;
+        // It was not prepared, or a migration may have changed its tables since.
+        if matches!(outcome.stage, Stage::Parse | Stage::Bind)
+            && let Some((name, _)) = self.statements.remove(&operation.sql)
+        {
+            frontend::close(b'S', &name, &mut self.out)?;
         }
         Ok(outcome)
     }
@@ -471,19 +512,23 @@ impl Upstream {
                 b'D' if rows.len() + frame.bytes().len() > RESULT_BYTES_MAX => is_too_long = true,
                 b'D' => rows.extend_from_slice(frame.bytes()),
                 b'C' | b'I' => (end, stage) = (frame.bytes().clone(), Stage::Done),
+                b'E' if stage == Stage::Done => {
+                    (end, stage) = (frame.bytes().clone(), Stage::Execute)
+                }
                 b'E' => end = frame.bytes().clone(),
                 b'N' | b'S' => notices.extend_from_slice(frame.bytes()),
                 b'G' => {
-                    frontend::copy_fail("COPY is not possible through the gate", &mut self.out)?
+                    frontend::copy_fail("COPY is not possible through the gate", &mut self.out)?;
+                    self.send().await?;
                 }
                 b'Z' => {
                     self.status = frame.body().first().copied().unwrap_or(b'I');
+                    if self.status == b'I' && std::mem::take(&mut self.has_set_in_transaction) {
+                        self.forget_settings();
+                    }
                     break;
                 }
                 _ => {}
-            }
-            if !self.out.is_empty() {
-                self.send().await?;
             }
         }
         if is_too_long {
@@ -493,8 +538,7 @@ impl Upstream {
             rows.clear();
         }
         let (rows, notices) = (rows.freeze(), notices.freeze());
-        let (status, formats) = (self.status, Vec::new());
-        Ok(Outcome { columns, rows, end, notices, stage, status, formats })
+        Ok(Outcome { columns, rows, end, notices, stage, status: self.status })
     }
 
     /// Runs a statement that gives one text, or none.
@@ -541,12 +585,8 @@ pub(crate) struct Described {
     pub(crate) error: Option<Bytes>,
 }
 
-fn garbled() -> io::Error {
-    io::Error::other("it does not speak PostgreSQL's protocol")
-}
-
 /// The first column of the first row.
-fn first_text(rows: &Bytes) -> Option<String> {
+pub(crate) fn first_text(rows: &Bytes) -> Option<String> {
     let mut parts = Parts(rows.slice(rows.len().min(7)..));
     let length = usize::try_from(parts.long().ok()?).ok()?;
     String::from_utf8(parts.bytes(length).ok()?.into()).ok()

@@ -92,6 +92,12 @@ fn whole(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Option<usize
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Malformed;
 
+impl From<Malformed> for io::Error {
+    fn from(_: Malformed) -> Self {
+        Self::other("it does not speak PostgreSQL's protocol")
+    }
+}
+
 /// Reads the parts of a message.
 #[derive(Debug)]
 pub(crate) struct Parts(pub(crate) Bytes);
@@ -112,9 +118,19 @@ impl Parts {
         self.0.try_get_i32().map_err(|_| Malformed)
     }
 
+    /// A format: 0 is text, 1 is binary. Another would fail the operation of all replicas.
+    pub(crate) fn format(&mut self) -> Result<i16, Malformed> {
+        Some(self.short()?.cast_signed()).filter(|it| matches!(it, 0 | 1)).ok_or(Malformed)
+    }
+
     /// So many bytes.
     pub(crate) fn bytes(&mut self, length: usize) -> Result<Bytes, Malformed> {
         if self.0.len() < length { Err(Malformed) } else { Ok(self.0.split_to(length)) }
+    }
+
+    /// Bytes whose length stands before them; `None` is NULL.
+    pub(crate) fn value(&mut self) -> Result<Option<Bytes>, Malformed> {
+        usize::try_from(self.long()?).ok().map(|length| self.bytes(length)).transpose()
     }
 
     /// A text that ends with a zero.
@@ -197,11 +213,8 @@ impl Asked {
 
 fn bind(parts: &mut Parts) -> Result<Asked, Malformed> {
     let (portal, statement) = (parts.text()?, parts.text()?);
-    let formats = parts.list(|it| Ok(it.short()?.cast_signed()))?;
-    let values = parts.list(|it| {
-        let length = it.long()?;
-        usize::try_from(length).ok().map(|length| it.bytes(length)).transpose()
-    })?;
+    let formats = parts.list(Parts::format)?;
+    let values = parts.list(Parts::value)?;
     let format = |at: usize| match formats.as_slice() {
         [] => Ok(0),
         [one] => Ok(*one),
@@ -213,7 +226,7 @@ fn bind(parts: &mut Parts) -> Result<Asked, Malformed> {
         portal,
         statement,
         values: values.collect::<Result<_, Malformed>>()?,
-        formats: parts.list(|it| Ok(it.short()?.cast_signed()))?,
+        formats: parts.list(Parts::format)?,
     })
 }
 
@@ -258,7 +271,7 @@ pub(crate) fn rows(messages: &Bytes, from: usize, rows_max: usize) -> (Bytes, us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::{collection::vec, prelude::*, test_runner::Config};
+    use proptest::{collection::vec, prelude::*};
 
     fn frame(tag: u8, body: &[u8]) -> Frame {
         let mut out = BytesMut::new();
@@ -293,7 +306,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(Config { failure_persistence: None, ..Config::with_cases(500) })]
+        #![proptest_config(crate::seeded(500))]
 
         #[test]
         fn whatever_comes_is_read_or_refused(tag in any::<u8>(), body in vec(any::<u8>(), 0..80)) {

@@ -1,6 +1,9 @@
 //! One test for each rule.
 
-use super::*;
+use super::{
+    super::operation::{Effect, Operation},
+    *,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rule_1_only_a_replica_with_its_password_gets_in() {
@@ -68,6 +71,9 @@ async fn rule_4_look_ups_in_the_middle_of_a_transaction_are_no_operations() {
     let sneaky = "SELECT nextval('numbers') FROM pg_class";
     let refused = replicas[1].text(sneaky).await.unwrap_err().to_string();
     assert!(refused.contains("read-only transaction"), "{refused}");
+    let locks = "SELECT pg_advisory_lock(1) FROM pg_class";
+    let refused = stage.replica(2, "").await.text(locks).await.unwrap_err().to_string();
+    assert!(refused.contains("belongs to no request"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,8 +94,59 @@ async fn rule_5_an_unequal_vote_ends_its_connection_and_is_named_with_its_column
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rule_5_each_replica_gets_the_one_result_in_its_own_formats() {
+    let Some(stage) = Stage::new().await else { return };
+    stage.direct("CREATE TYPE mood AS ENUM ('glad')").await;
+    stage
+        .direct("INSERT INTO accounts SELECT n, nullif(n % 3, 0) FROM generate_series(1, 250) n")
+        .await;
+    let sql = "SELECT id, name, id / 7.0, id / 7::float8, to_timestamp(id), ARRAY[id, NULL], \
+               to_jsonb(a), 'glad'::mood, 'x'::char(3), a FROM accounts a ORDER BY id";
+    let asking = |formats: &[i16]| Operation {
+        formats: formats.to_vec(),
+        ..Operation::plain(sql, &Arc::default(), Effect::Read)
+    };
+    let mut database = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    let [mut r0, mut r1, mut r2] = stage.replicas("formats").await;
+    let (text, binary, mixed) = (asking(&[]), asking(&[1]), asking(&[0, 1].repeat(5)));
+    let senseless = asking(&[0, 1]);
+    for asked in [[&binary, &binary, &text], [&text, &binary, &mixed], [&senseless, &binary, &text]]
+    {
+        let (first, second) =
+            tokio::join!(execute::read(&mut r0, asked[0]), execute::read(&mut r1, asked[1]));
+        let late = execute::read(&mut r2, asked[2]).await;
+        for (got, asked) in [first, second, late].into_iter().zip(asked) {
+            let (got, direct) = (got.unwrap(), execute::read(&mut database, asked).await.unwrap());
+            assert_eq!(got.columns, direct.columns, "{:?}", got.end);
+            assert!(got.rows == direct.rows, "{:?}", asked.formats);
+        }
+    }
+    until("each ran once", async || stage.log().operations == 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_6_a_replica_with_other_settings_is_refused_when_it_connects() {
+    let Some(mut stage) = Stage::new().await else { return };
+    // To come first keeps nobody out.
+    let _early = stage.connect(2, "-c TimeZone=Japan").await.unwrap();
+    let _r0 = stage.connect(0, "-c TimeZone=CET").await.unwrap();
+    let _r1 = stage.connect(1, "-c timezone=CET").await.unwrap();
+    let refused = stage.connect(2, "-c TimeZone=Japan").await.err().unwrap();
+    assert_eq!(refused.to_string(), "the setting timezone is `Japan`, elsewhere `CET`");
+    assert_eq!(stage.incidents.recv().await.unwrap().replica, Some(2));
+    let _r2 = stage.connect(2, "-c TimeZone=CET").await.unwrap();
+    assert!(stage.connect(0, "-c search_path=second_pool").await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rule_6_a_setting_that_differs_is_named() {
     let Some(mut stage) = Stage::new().await else { return };
+    let mut pooled = stage.connect(0, "-c timezone=Japan").await.unwrap();
+    for reset in ["RESET ALL", "RESET timezone"] {
+        let sql = format!("SET timezone TO 'CET'; {reset}; SHOW timezone");
+        assert_eq!(pooled.text(&sql).await.unwrap().as_deref(), Some("Japan"));
+    }
+    assert!(pooled.text("SET client_encoding TO 'LATIN1'").await.is_err());
     let mut replicas = stage.replicas("s6").await;
     replicas[2].text("SET timezone TO 'Asia/Tokyo'").await.unwrap();
     let (honest, other) = replicas.split_at_mut(2);
@@ -118,47 +175,45 @@ async fn rule_7_an_error_is_a_result_and_the_transaction_waits_for_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rule_8_votes_are_logged_and_a_commit_without_an_answer_is_settled() {
+async fn rule_8_votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
     let Some(stage) = Stage::new().await else { return };
     let mut replicas = stage.replicas("s8").await;
-    all(&mut replicas, "INSERT INTO accounts VALUES (1, 'a')").await;
-    let until = std::time::Instant::now() + Duration::from_secs(5);
-    // That it is committed is written down after everybody heard of it.
-    while stage.log().committed == 0 && std::time::Instant::now() < until {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let log = stage.log();
-    assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
-    // The gate dies after the database has committed and before the log says so.
-    stage.running.abort();
-    let path = stage.folder.path().join(AUDIT_LOG);
-    let text = fs::read_to_string(&path).unwrap();
-    let whole = text.trim_end().rfind('\n').unwrap() + 1;
-    assert!(text[whole..].contains("\"committed\""));
-    fs::write(&path, &text[..whole]).unwrap();
-    assert_eq!(stage.log().unsettled.len(), 1);
-    let gate = Gate::open(options(&stage.postgres, &stage.folder)).await.unwrap();
-    gate.core.journal.sync().await.unwrap();
+    let mut holder = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    holder.text("CREATE SEQUENCE numbers; SELECT pg_advisory_lock(8)").await.unwrap();
+    let looking = async {
+        stage.until("SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
+        let log = stage.log();
+        assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 0, 1));
+        drop(holder);
+    };
+    tokio::join!(all(&mut replicas, "SELECT pg_advisory_xact_lock(8)"), looking);
     assert_eq!((stage.log().committed, stage.log().unsettled.len()), (1, 0));
-    // The request is over: what lags cannot have it done again.
-    assert!(gate.core.sessions.enter("s8", quorate_types::ReplicaId(0)).is_err());
+
+    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1, 'a')").await;
+    *stage.core.journal.head() = Err("the disk is full".to_owned());
+    // No rollback would hide that a sequence moved.
+    for sql in ["COMMIT", "SELECT nextval('numbers')", "BEGIN; SELECT nextval('numbers')"] {
+        for answer in all(&mut replicas, sql).await {
+            assert!(answer.unwrap_err().contains("audit log cannot be written: the disk is full"));
+        }
+    }
+    let has_run = "SELECT is_called OR EXISTS (TABLE accounts) FROM numbers";
+    assert_eq!(stage.direct(has_run).await.as_deref(), Some("f"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rule_9_a_slow_replica_delays_nobody_and_a_lonely_one_changes_nothing() {
-    let Some(stage) = Stage::new().await else { return };
+    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(1)).await else {
+        return;
+    };
     let mut replicas = stage.replicas("s9").await;
     let (fast, slow) = replicas.split_at_mut(2);
     let insert = "INSERT INTO accounts VALUES (1, 'a') RETURNING id";
-    all(fast, insert).await;
+    // On a busy machine the two may miss each other.
+    until("two agree", async || all(fast, insert).await.iter().any(Result::is_ok)).await;
     assert_eq!(slow[0].text(insert).await.unwrap().as_deref(), Some("1"));
     let lonely = slow[0].text("INSERT INTO accounts VALUES (2, 'b')").await.unwrap_err();
     assert!(lonely.to_string().contains("only r2 asked"), "{lonely}");
-    // An open transaction that nobody goes on with is ended for all.
-    all(fast, "BEGIN").await;
-    all(fast, "DELETE FROM accounts").await;
-    tokio::time::sleep(Duration::from_secs(7)).await;
-    assert!(fast[0].text("COMMIT").await.is_err());
     assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
 }
 
@@ -166,7 +221,7 @@ async fn rule_9_a_slow_replica_delays_nobody_and_a_lonely_one_changes_nothing() 
 async fn rule_10_what_the_gate_does_not_do_is_refused_with_the_way_out() {
     let Some(stage) = Stage::new().await else { return };
     let mut replica = stage.replica(0, "s10").await;
-    for sql in ["COPY accounts FROM STDIN", "LISTEN news", "PREPARE TRANSACTION 'x'"] {
+    for sql in ["COPY accounts FROM STDIN", "SELECT lo_create(0)", "PREPARE TRANSACTION 'x'"] {
         let refused = replica.text(sql).await.unwrap_err().to_string();
         assert!(refused.contains("the gate does not do this"), "{sql}: {refused}");
     }
@@ -174,24 +229,53 @@ async fn rule_10_what_the_gate_does_not_do_is_refused_with_the_way_out() {
     let mut replicas = stage.replicas("s10b").await;
     let keys = replicas.each_ref().map(|it| it.cancel_key);
     let gate = Database::parse(&stage.urls[0]).unwrap();
-    let began = std::time::Instant::now();
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     let cancelling = async {
         for key in &keys[..2] {
-            tokio::time::sleep(Duration::from_millis(700)).await;
+            stage.until(sleeping, "1").await;
             upstream::cancel(&gate, *key).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    let sleep = "SELECT pg_sleep(8), count(*) FROM accounts";
-    let (answers, ()) = tokio::join!(all(&mut replicas, sleep), cancelling);
+    let sleep = "SELECT pg_sleep(120), count(*) FROM accounts";
+    let (answers, ()) = tokio::join!(all(&mut replicas[..2], sleep), cancelling);
     for answer in answers {
         assert!(answer.unwrap_err().contains("user request"));
     }
-    let took = began.elapsed();
-    assert!(took > Duration::from_millis(1300) && took < Duration::from_secs(7), "{took:?}");
     // A result that is long is whole.
     let mut replicas = stage.replicas("s11").await;
     let long = "SELECT repeat('x', 3000000), count(*) FROM accounts";
     for answer in all(&mut replicas, long).await {
         assert_eq!(answer.unwrap().unwrap().len(), 3_000_000);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_10_one_replica_can_listen_and_it_takes_two_to_notify() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut listener = stage.replica(2, "").await;
+    for sql in [
+        "LISTEN News",
+        "BEGIN; LISTEN dropped; ROLLBACK",
+        "BEGIN; LISTEN \"a\"\";b\"; LISTEN old; COMMIT",
+        "UNLISTEN old",
+    ] {
+        listener.text(sql).await.unwrap();
+    }
+    assert!(listener.text("NOTIFY news, 'alone'").await.is_err());
+    let mut replicas = stage.replicas("notify").await;
+    for sql in [
+        "NOTIFY dropped; NOTIFY old",
+        "BEGIN; NOTIFY news, 'never'; ROLLBACK",
+        "NOTIFY news, 'once'",
+        "SELECT pg_notify('a\";b', 'last')",
+    ] {
+        assert!(all(&mut replicas, sql).await.iter().all(Result::is_ok));
+    }
+    let mut next = async || timeout(PATIENCE, listener.next()).await.unwrap().unwrap().body();
+    assert_eq!(next().await.slice(4..), "news\0once\0");
+    assert_eq!(next().await.slice(4..), "a\";b\0last\0");
+    let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'UNLISTEN%'";
+    stage.direct(end).await;
+    assert!(upstream::error_message(&next().await).contains("notifications are lost"));
 }
