@@ -81,10 +81,6 @@ bugs! {
     VotesForgottenAtRestart = "votes-forgotten-at-restart",
     /// A slot is filled with what a lane proposed, before the lane has decided.
     LaneDecisionNotAwaited = "lane-decision-not-awaited",
-    /// A reference counts although it does not name the lane's next place.
-    ReferenceOutOfTurnCounts = "reference-out-of-turn-counts",
-    /// Nobody has a lane decide on a place that a slot names.
-    NamedPlaceNotFilled = "named-place-not-filled",
     /// When the order forgets its old records, those of the lanes go with them.
     LaneRecordsForgotten = "lane-records-forgotten",
     /// The lanes go on under their names after a replica lost its disk.

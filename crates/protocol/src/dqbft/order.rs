@@ -194,7 +194,7 @@ impl<E: Instances> Dqbft<E> {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
-        if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
+        if leads && lane.engine.assigned() < through {
             self.tell(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }
@@ -362,5 +362,5 @@ pub(super) fn references(named: Option<&Batch>) -> impl Iterator<Item = &Referen
 fn next_place<'a>(lanes: &'a mut Lanes, reference: &Reference) -> Option<&'a mut Slot> {
     let owner = lanes.owner(reference.instance)?;
     let position = lanes.positions.get_mut(owner.position());
-    position.filter(|it| it.next() == reference.number || seeded(Bug::ReferenceOutOfTurnCounts))
+    position.filter(|it| it.next() == reference.number)
 }
