@@ -8,7 +8,7 @@
 //! | none | once it is as much as the last batch had, or after twice the time that one took |
 //! | none, but the service's instances execute one | after [`Limits::linger`] |
 //! | fewer than the pipeline holds | after [`Limits::linger`] |
-//! | any | when it fills a batch |
+//! | more | when it fills a batch, up to [`Limits::undecided_bytes_max`] |
 //!
 //! So a lone request after a lone one never waits. Under load a batch fills while the one before it
 //! is decided, and then for the moment in which those come back who were just answered: the slower
@@ -124,8 +124,9 @@ pub(crate) struct Batcher {
     in_flight: usize,
     /// Whether the instances of the service execute a batch, so that no other is executed yet.
     executing: bool,
-    /// How many items the last batch had.
+    /// How many items and bytes the last batch had.
     last: usize,
+    last_bytes: usize,
     /// When it was proposed.
     proposed: Time,
     /// How long a batch took to be decided, the last time that no other followed it meanwhile.
@@ -155,6 +156,7 @@ impl Batcher {
             in_flight: 0,
             executing: false,
             last: 0,
+            last_bytes: 0,
             proposed: Time::default(),
             took: Duration::ZERO,
             answer_bytes: 0,
@@ -443,7 +445,10 @@ impl Batcher {
         let waiting = self.queue.len() + self.rejoins.len();
         let enough = self.in_flight == 0 && !self.executing && waiting >= self.last;
         let waited = self.over.is_some() && self.over == self.pause();
-        enough || waited || waiting >= self.items_max()
+        let undecided = self.in_flight.saturating_mul(self.last_bytes);
+        let has_room =
+            self.in_flight < self.limits.pipeline || undecided < self.limits.undecided_bytes_max;
+        enough || waited || has_room && waiting >= self.items_max()
     }
 
     /// The next batch, if it should be proposed now. Where the window is `crowded`, there is room
@@ -486,6 +491,7 @@ impl Batcher {
         self.in_flight = self.in_flight.saturating_add(1);
         self.room = self.room.saturating_sub(1);
         (self.last, self.proposed, self.over) = (items.len(), at.now, None);
+        self.last_bytes = bytes;
         Some(Batch { time: at.clock, items })
     }
 

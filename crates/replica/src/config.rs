@@ -53,6 +53,9 @@ pub struct Limits {
     pub batch_bytes_max: usize,
     /// How many own batches may be undecided before only a full one is proposed.
     pub pipeline: usize,
+    /// About how many bytes the undecided batches may take on all links together before no further
+    /// one follows. One that waits there for longer than [`Self::clock_skew_max`] gets no votes.
+    pub undecided_bytes_max: usize,
     /// How long requests wait for others while no own batch is undecided, at most: twice the time
     /// that the last batch took. Not at all where they are as many as that one had.
     pub gather_max: Duration,
@@ -107,6 +110,7 @@ impl Default for Limits {
             batch_items_max: 512,
             batch_bytes_max: 2 << 20,
             pipeline: 8,
+            undecided_bytes_max: 96 << 20,
             gather_max: Duration::from_millis(50),
             linger: Duration::from_millis(40),
             waiting_max: 16_384,

@@ -131,6 +131,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let origin = config.domain.origin().to_owned();
         let execution = Execution::genesis(service, Rules::from(&config));
         let mut limits = config.limits.clone();
+        limits.undecided_bytes_max /= committee.n().saturating_sub(1).max(1);
         if config.lanes {
             // Together lanes bring no more batches than one primary: each costs everybody's votes.
             let lanes = u32::try_from(committee.n()).unwrap_or(u32::MAX);

@@ -72,3 +72,13 @@ fn many_lanes_send_each_batch_once_over_long_ways() {
     assert!(repeated * 20 < messages["PrePrepare"], "{messages:?}");
     assert!(messages["Cosign"] < 2 * messages["PrePrepare"], "{messages:?}");
 }
+
+#[test]
+fn a_primary_queues_no_more_proposals_than_arrive_in_time() {
+    // All at once would take 2.4 s.
+    let (payload, batch, clients, time_max) = (512 << 10, 1, 96, Duration::from_secs(10));
+    let setting = Setting::worldwide(EngineKind::Pbft, 4);
+    let setting = Setting { payload, batch, clients, time_max, requests: 130, ..setting };
+    let load = Setting { bits_per_s: 500_000_000, ..setting }.run().unwrap();
+    assert_eq!(load.answers.len(), 130);
+}
