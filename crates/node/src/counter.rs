@@ -218,17 +218,22 @@ fn serve_in(data: &Path, origin: &str) -> Result<(), RunError> {
         counter: Mutex::new(Counter::new(origin, &seed)),
         connected: AtomicU64::new(0),
         ended: AtomicBool::new(false),
+        folder,
+        lock,
     });
     let accepting = Arc::clone(&served);
     thread::spawn(move || accepting.accept(&listener));
     let mut last = Instant::now();
-    while !served.ended.load(SeqCst) && data.join(SOCKET).exists() && last.elapsed() < LINGER {
+    while !served.ended.load(SeqCst)
+        && socket_in(&served.folder).exists()
+        && last.elapsed() < LINGER
+    {
         thread::sleep(LOOK);
         if served.connected.load(SeqCst) > 0 {
             last = Instant::now();
         }
     }
-    let _ = std::fs::remove_file(data.join(SOCKET));
+    served.end();
     Ok(())
 }
 
@@ -236,9 +241,20 @@ struct Served {
     counter: Mutex<Counter>,
     connected: AtomicU64,
     ended: AtomicBool,
+    /// The very folder: another may have its path by now.
+    folder: File,
+    lock: File,
 }
 
 impl Served {
+    /// Makes way for the next counter, which may start before this process is gone.
+    fn end(&self) {
+        if !self.ended.swap(true, SeqCst) {
+            let _ = std::fs::remove_file(socket_in(&self.folder));
+            let _ = flock(&self.lock, FlockOperation::Unlock);
+        }
+    }
+
     fn accept(self: Arc<Self>, listener: &UnixListener) {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
@@ -263,7 +279,7 @@ impl Served {
                 Err(error) => Answer::Certified(Err(error)),
             },
             Order::End => {
-                self.ended.store(true, SeqCst);
+                self.end();
                 Answer::Ended
             }
         }
@@ -283,14 +299,29 @@ mod tests {
     /// Serves in a thread, and connects.
     fn served(origin: &str) -> CounterProcess {
         // Removed with the last connection's process, by the system that runs the tests.
-        let data = tempfile::tempdir().unwrap().keep();
-        let (folder, origin) = (data.clone(), origin.to_owned());
-        thread::spawn(move || serve_in(&folder, &origin).unwrap());
-        let open = File::open(&data).unwrap();
+        served_in(&tempfile::tempdir().unwrap().keep(), origin).0
+    }
+
+    fn served_in(data: &Path, origin: &str) -> (CounterProcess, thread::JoinHandle<()>) {
+        let (folder, origin) = (data.to_owned(), origin.to_owned());
+        let serving = thread::spawn(move || serve_in(&folder, &origin).unwrap());
+        let open = File::open(data).unwrap();
         while UnixStream::connect(socket_in(&open)).is_err() {
             thread::sleep(Duration::from_millis(1));
         }
-        CounterProcess::open(&data, "").unwrap()
+        (CounterProcess::open(data, "").unwrap(), serving)
+    }
+
+    #[test]
+    fn a_counter_that_ends_leaves_the_next_one_alone() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut first, serving) = served_in(data.path(), "a");
+        let key = first.public().unwrap();
+        first.end();
+        let (mut next, _) = served_in(data.path(), "a");
+        serving.join().unwrap();
+        assert_ne!(next.public().unwrap(), key);
+        assert!(data.path().join(SOCKET).exists());
     }
 
     #[test]
