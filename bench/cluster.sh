@@ -31,6 +31,7 @@ trap 'stop; remove "$folder"' EXIT
 start() {
     stop
     remove "$folder/cluster"
+    : > "$folder/told"
     "$QUORATE" dev --output json --dir "$folder/cluster" --port "$PORT" "$@" > "$folder/told" &
     running=$!
     for _ in $(seq 600); do
