@@ -33,6 +33,10 @@ const FORWARD_PATIENCE: Duration = Duration::from_secs(60);
 /// What a whole message takes of its sender's share of the inbox at most: votes must still fit.
 const INBOX_BYTES_MAX: usize = 20 << 20;
 
+/// The longest message outside a state transfer. An engine may write it as one record.
+const ORDERED_BYTES_MAX: usize = BODY_BYTES_MAX + (1 << 20);
+const _: () = assert!(ORDERED_BYTES_MAX < quorate_ledger::wal::RECORD_BYTES_MAX);
+
 /// Sends a frame to a peer.
 pub(crate) type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
@@ -46,6 +50,8 @@ pub(crate) struct Parts<M> {
     pub(crate) malformed: Counter,
     /// Whether a message asks for requests to be ordered.
     pub(crate) is_forward: fn(&M) -> bool,
+    /// Whether it is of a state transfer. No other has both a request and its answer.
+    pub(crate) is_transfer: fn(&M) -> bool,
 }
 
 /// See the module.
@@ -120,24 +126,26 @@ impl<M: Wire + Send + 'static> Carrier<M> {
     /// Ends when a request with this body may be ordered: at once, unless it is large. What it
     /// gives is to be kept until the request is answered.
     pub(crate) async fn prepare(self: &Arc<Self>, bytes: &Bytes) -> Option<SemaphorePermit<'_>> {
-        if !self.parts.outlines || !(LARGE_BYTES + 1..=BODY_BYTES_MAX).contains(&bytes.len()) {
+        if !self.parts.outlines || !is_offered(bytes) {
             return None;
         }
         let turn = self.turns.acquire_many(u32::try_from(bytes.len()).ok()?).await.ok()?;
         let bytes = bytes.clone();
-        self.spread(&spawn_blocking(|| Body::new(bytes)).await.ok()?).await;
+        self.spread(&spawn_blocking(|| Body::new(bytes)).await.ok()?, self.parts.me).await;
         Some(turn)
     }
 
-    /// Offers a body until a quorum has it.
-    async fn spread(self: &Arc<Self>, body: &Body) {
+    /// Offers a body until a quorum has it. It stays in the share of the gateway that it came to.
+    async fn spread(self: &Arc<Self>, body: &Body, gateway: ReplicaId) {
         let Parts { me, committee, .. } = self.parts;
         let mut alone = Tally::new(committee);
         alone.add(me);
         let new = || watch::Sender::new(alone);
         let mut holders = locked(&self.holders).entry(body.name()).or_insert_with(new).subscribe();
         loop {
-            self.handle(Input::Keep(body.clone()));
+            if gateway == me {
+                self.handle(Input::Keep(body.clone()));
+            }
             let others = committee.replicas().filter(|peer| *peer != me);
             others.for_each(|peer| self.tell(peer, &Message::Offer(body.name())));
             if timeout(OFFER_EVERY, holders.wait_for(|it| it.is_quorum())).await.is_ok() {
@@ -183,17 +191,25 @@ impl<M: Wire + Send + 'static> Carrier<M> {
         let weight = u32::try_from(bytes.max(LARGE_BYTES)).ok()?;
         let _arriving = self.arriving.get(from.position())?.try_acquire_many(weight).ok()?;
         let decoded = spawn_blocking(|| whole.decode::<M>()).await.ok()?;
-        let message = decoded.inspect_err(|_| self.blame(from)).ok()?;
+        let fits = |message: &M| bytes <= ORDERED_BYTES_MAX || (self.parts.is_transfer)(message);
+        let Some(message) = decoded.ok().filter(fits) else {
+            self.blame(from);
+            return None;
+        };
         if (self.parts.is_forward)(&message) {
             // A Byzantine gateway may have offered it to nobody else, to make the order wait.
-            for body in bodies.iter().filter(|body| body.bytes().len() <= BODY_BYTES_MAX) {
-                timeout(FORWARD_PATIENCE, self.spread(body)).await.ok()?;
+            for body in bodies.iter().filter(|body| is_offered(body.bytes())) {
+                timeout(FORWARD_PATIENCE, self.spread(body, from)).await.ok()?;
             }
         }
         let room = self.parts.inbox.room(from, bytes.min(INBOX_BYTES_MAX)).await?;
         self.parts.inbox.put(from, message, room);
         Some(())
     }
+}
+
+fn is_offered(body: &[u8]) -> bool {
+    (LARGE_BYTES + 1..=BODY_BYTES_MAX).contains(&body.len())
 }
 
 fn frame(message: &Message) -> Bytes {
@@ -206,4 +222,38 @@ fn frame(message: &Message) -> Bytes {
 // Nothing that holds a lock can panic half-way through a change.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inbox::Round;
+    use quorate_types::FaultModel;
+
+    #[tokio::test]
+    async fn only_a_state_transfer_may_be_longer_than_one_request() {
+        let (inbox, malformed) = (Arc::new(Inbox::new(4, 1)), Counter::default());
+        let carrier = Carrier::<(bool, Vec<Bytes>)>::new(Parts {
+            me: ReplicaId(0),
+            committee: Committee::new(4, FaultModel::Bft).unwrap(),
+            outlines: true,
+            inbox: Arc::clone(&inbox),
+            malformed: malformed.clone(),
+            is_forward: |_| false,
+            is_transfer: |message| message.0,
+        });
+        for is_transfer in [false, true] {
+            let frame = carrier.encode(&(is_transfer, vec![Bytes::from(vec![7; 2 << 20]); 17]));
+            assert!(frame.len() < 1_000 && carrier.receive(ReplicaId(1), &frame));
+        }
+        let mut round = Round::default();
+        let both = async {
+            while round.messages.len() as u64 + malformed.get() < 2 {
+                sleep(Duration::from_millis(10)).await;
+                inbox.take(Some(Instant::now()), &mut round);
+            }
+        };
+        timeout(Duration::from_secs(60), both).await.unwrap();
+        assert_eq!(round.messages.iter().map(|it| it.message.0).collect::<Vec<_>>(), [true]);
+    }
 }

@@ -82,6 +82,7 @@ mod tests {
                 inbox: Arc::clone(&inbox),
                 malformed: standing.figures.messages_malformed.clone(),
                 is_forward: |_| false,
+                is_transfer: |_| false,
             }),
             shares: None,
             checkpoints: None,

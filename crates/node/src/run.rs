@@ -619,6 +619,7 @@ fn links(
         inbox: Arc::clone(inbox),
         malformed: standing.figures.messages_malformed.clone(),
         is_forward: |message| matches!(message, Message::Forward(_)),
+        is_transfer: |message| matches!(message, Message::Sync(_)),
     });
     let receive = Arc::new(FromPeers {
         carrier: Arc::clone(&carrier),

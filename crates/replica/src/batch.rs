@@ -446,9 +446,10 @@ impl Batcher {
         let enough = self.in_flight == 0 && !self.executing && waiting >= self.last;
         let waited = self.over.is_some() && self.over == self.pause();
         let undecided = self.in_flight.saturating_mul(self.last_bytes);
-        let has_room =
-            self.in_flight < self.limits.pipeline || undecided < self.limits.undecided_bytes_max;
-        enough || waited || has_room && waiting >= self.items_max()
+        let is_usual =
+            self.in_flight < self.limits.pipeline && self.last_bytes <= self.limits.batch_bytes_max;
+        let has_room = is_usual || undecided < self.limits.undecided_bytes_max;
+        enough || has_room && (waited || waiting >= self.items_max())
     }
 
     /// The next batch, if it should be proposed now. Where the window is `crowded`, there is room
@@ -491,7 +492,7 @@ impl Batcher {
         self.in_flight = self.in_flight.saturating_add(1);
         self.room = self.room.saturating_sub(1);
         (self.last, self.proposed, self.over) = (items.len(), at.now, None);
-        self.last_bytes = bytes;
+        self.last_bytes = items.iter().map(Item::bytes).sum();
         Some(Batch { time: at.clock, items })
     }
 

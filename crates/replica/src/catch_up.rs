@@ -14,12 +14,12 @@ use crate::{
     sync::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, Piece, Step, Stored, by_slot},
 };
 use quorate_proof::{Frontier, leaf_hash, verify_stable};
-use quorate_protocol::{self as protocol, Accusation, Protocol, Stable, To};
+use quorate_protocol::{self as protocol, Accusation, Protocol, Stable, To, view_change::carriage};
 use quorate_types::{
     Batch, Digest, Index, LogItem, Moment, RejoinReport, ReplicaId, Slot, StableCertificate, View,
     bug::{Bug, seeded},
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// Questions of state transfer that one peer is answered between two ticks. Each costs a page at
 /// most, and who asks for more than it can use is not served.
@@ -234,7 +234,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// Puts the transfer's next question, and sees to it that it is answered in time.
     pub(crate) fn ask(&mut self, out: &mut Effects<P>) {
         let question = self.syncer.question();
-        let after = question.as_ref().map(|_| self.config.limits.sync_patience);
+        let after =
+            question.as_ref().map(|_| self.config.limits.sync_patience + self.sync_carriage);
         out.push(Effect::Timer { timer: Timer::Sync, after });
         if let Some((peer, question)) = question {
             out.push(Effect::Send { to: To::One(peer), message: Message::Sync(question) });
@@ -249,6 +250,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         message: Sync,
         out: &mut Effects<P>,
     ) {
+        // Also of an answer that comes too late: the next one would as well.
+        let carriage = carriage(borsh::object_length(&message).into_iter());
+        self.sync_carriage = self.sync_carriage.max(carriage);
         let step = match message {
             Sync::Certificate(certificate) => {
                 let far = self.ticks_unmoved > 0 || !self.votes;
@@ -506,6 +510,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             return self.give_up_transfer(at, out);
         }
         self.syncer.finish();
+        self.sync_carriage = Duration::ZERO;
         // What this replica proposed, if it leads, may lie in what came: it hears no more of it.
         self.batcher.forget_proposed();
         self.mark_ordered();

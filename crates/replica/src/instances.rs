@@ -537,6 +537,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             return;
         }
         let Some(known) = self.instances.known.get(&slot) else { return };
+        // Looking through large answers counts as many questions.
+        let mebibytes = known.answers.iter().map(|it| it.body.len() >> 20).sum::<usize>();
+        *self.served.entry(to).or_default() += u32::try_from(mebibytes).unwrap_or(0);
         let mut own = known.own.iter().flatten().flatten();
         let own = own.find(|own| own.digest == digest).map(|own| &own.answer);
         let agreed = || known.answers.iter().find(|it| answers::digest(it) == digest);
@@ -621,12 +624,14 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 own.get(call).and_then(Option::as_ref).map(|own| &own.answer) == Some(answer);
             (!given).then(|| answer.clone())
         });
-        let (about, answers) = (Some(slot), others.collect());
+        let (about, answers) = (Some(slot), others.collect::<Vec<_>>());
         // What proves it to others goes along: who lost power may ask when no instance answers. It
         // is durable with this replica's next vote, on which later slots build.
         let is_ordered = self.instances.ordered.contains_key(&slot);
         let reports = known.reports.values().filter(|_| !is_ordered).cloned().collect();
-        if self.votes {
+        // Answers of several instances may not fit into a record. Who gave them has written them.
+        let bytes: usize = answers.iter().flatten().map(|answer| answer.body.len()).sum();
+        if self.votes && bytes <= answers::slot_bytes_max(quorate_proof::ChainRules::NEWEST) {
             let record = Record::Settled { slot, answers, reports };
             out.push(Effect::Note { slot: about, record });
         }

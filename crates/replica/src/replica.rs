@@ -33,6 +33,7 @@ use quorate_types::{
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 /// Of so many lanes each waits as long for more requests as one primary.
@@ -63,6 +64,8 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     pub(crate) collectors: Collectors,
     pub(crate) instances: Instances,
     pub(crate) syncer: Syncer,
+    /// How much longer answers may take in this state transfer, which has brought large bodies.
+    pub(crate) sync_carriage: Duration,
     pub(crate) rejoining: Option<Rejoining>,
     /// Where the members made their files by themselves.
     pub(crate) bootstrap: Option<Bootstrap>,
@@ -150,6 +153,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             certifier: Certifier::new(me, committee, cosigner, origin, window),
             collectors: Collectors::new(committee),
             syncer: Syncer::new(me, committee, config.limits.snapshot_lag),
+            sync_carriage: Duration::ZERO,
             rejoining: None,
             bootstrap: None,
             candidates: VecDeque::new(),

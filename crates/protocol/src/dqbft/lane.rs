@@ -29,6 +29,9 @@ const PROBATION: Duration = Duration::from_secs(60);
 /// It doubles each time that the owner is replaced soon after the last one, up to this.
 const PROBATION_MAX: Duration = Duration::from_secs(64 * 60);
 
+/// For so long a large proposal may keep replicas busy: it is written, executed and logged.
+const LARGE_LASTS: Duration = Duration::from_secs(10);
+
 /// A proposal that a lane had for a place, whatever becomes of it.
 #[derive(Debug)]
 struct Proposed {
@@ -57,7 +60,7 @@ pub(super) struct Lane<E> {
     /// A decided place that waits to be named, since when, and since which slot.
     pub(super) owed: Option<(Slot, Time, Slot)>,
     /// When the last large proposal came, and its bytes.
-    pub(super) large: Option<(Time, usize)>,
+    large: Option<(Time, usize)>,
     /// How often the owner got it back, and when last.
     pub(super) returned: (u32, Time),
     /// Where the log stood when the oldest record that is needed was written: of what concerns no
@@ -135,7 +138,9 @@ impl<E> Lane<E> {
         if let Some((digest, batch)) = self.decided.get(&number) {
             return Some((*digest, batch.as_ref()));
         }
+        // A lane that is given more time must not keep the order waiting for as long.
         let works = self.primary == Some(self.owner)
+            && self.large(now).is_none()
             && self.probation.is_none_or(|(since, lasts)| now.since(since) >= lasts);
         let newest = self.proposed.get(&number).filter(|_| works)?.last()?;
         newest.is_good.then_some((newest.digest, Some(&newest.batch)))
@@ -146,6 +151,11 @@ impl<E> Lane<E> {
         let doubled = self.probation.map(|(since, lasts)| (since, lasts.saturating_mul(2)));
         let recent = doubled.filter(|(since, doubled)| now.since(*since) < *doubled);
         self.probation = Some((now, recent.map_or(PROBATION, |it| it.1.min(PROBATION_MAX))));
+    }
+
+    /// The bytes of a large proposal that came just now.
+    pub(super) fn large(&self, now: Time) -> Option<usize> {
+        self.large.filter(|(at, _)| now.since(*at) < LARGE_LASTS).map(|(_, bytes)| bytes)
     }
 
     /// Whether there may be anything to name.

@@ -232,6 +232,9 @@ impl<E: Instances> Dqbft<E> {
     /// R3 and R6, for a fresh proposal; `None` as long as something is missing that may come.
     pub(super) fn verdict(&self, slot: Slot, question: &Question) -> Option<Verdict> {
         let Batch { items, .. } = &*question.batch;
+        if items.len() > self.lanes.len() {
+            return Some(Verdict::Refused);
+        }
         if slot > self.last_for_references() {
             return None;
         }

@@ -11,8 +11,6 @@ const PAUSE: Duration = Duration::from_secs(3);
 const RETURN: Duration = Duration::from_secs(2);
 /// Each time within an hour it takes twice as long, at most so often.
 const RETURN_DOUBLINGS_MAX: u32 = 7;
-/// For so long a large proposal may keep replicas busy: it is written, executed and logged.
-const LARGE_LASTS: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl<E: Instances> Dqbft<E> {
@@ -27,8 +25,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// How much longer than usual anything may take, because lanes had large proposals just now.
     pub(super) fn carriage(&self, now: Time) -> Duration {
-        let large = self.lanes.iter().filter_map(|lane| lane.large);
-        carriage(large.filter(|(at, _)| now.since(*at) < LARGE_LASTS).map(|(_, bytes)| bytes))
+        carriage(self.lanes.iter().filter_map(|lane| lane.large(now)))
     }
 
     /// Whether anything has to be looked at after a while.

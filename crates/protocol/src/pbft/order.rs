@@ -9,12 +9,15 @@ use super::{
     },
     slot::{Counted, Judgement, Proposal},
 };
-use crate::{Accusation, Effect, Stable, To, Verdict};
+use crate::{Accusation, Effect, Stable, To, Verdict, window::padding};
 use quorate_types::{
     Digest, ReplicaId, Slot,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
+
+/// How much the large proposals that are open may have before no further one is taken.
+const OPEN_MEBIBYTES_MAX: u64 = 96;
 
 impl<C: Command> Pbft<C> {
     /// How many more slots the primary may open.
@@ -106,7 +109,7 @@ impl<C: Command> Pbft<C> {
             self.early_message(vote.signer, view, Body::PrePrepare(proposal));
             return;
         }
-        if !self.is_current(view) || !self.window.is_known(slot) {
+        if !self.is_current(view) || !self.window.is_known(slot) || !self.has_room(&proposal) {
             return;
         }
         if self.trusted.is_some() {
@@ -137,6 +140,14 @@ impl<C: Command> Pbft<C> {
         if self.trusted.is_some() {
             self.try_decide(slot, out);
         }
+    }
+
+    /// Whether a proposal is kept now; one that is not is sent again. Large ones cost their sender
+    /// a digest each, and must not fill a window before any is decided.
+    fn has_room(&self, proposal: &PrePrepare<C>) -> bool {
+        proposal.vote.header.slot <= self.window.committed().next()
+            || padding(borsh::object_length(&proposal.command).unwrap_or(0)) == 0
+            || self.open_sizes().map(padding).sum::<u64>() < OPEN_MEBIBYTES_MAX
     }
 
     /// Shows both of a primary's proposals to everyone, so that all suspect it.

@@ -5,7 +5,7 @@ use super::{
     Body, Command, Out, Pbft, Timer,
     message::{Fetch, Payload, PrePrepare, Stage, Status},
 };
-use crate::{Effect, To, view_change::carriage};
+use crate::{Effect, To, view_change::carriage, window::padding};
 use quorate_types::{
     Digest, ReplicaId, Slot, Tally, Time, View,
     bug::{Bug, seeded},
@@ -33,6 +33,7 @@ const STUCK_MAX: u32 = 8;
 const OPENING_DOUBLINGS_MAX: u32 = 5;
 /// Answers a peer may cause within one busy interval, in windows.
 const QUOTA_WINDOWS: u64 = 4;
+const ANSWERS_A_MEBIBYTE: u64 = 16;
 
 /// What is remembered about a peer.
 #[derive(Clone, Debug, Default)]
@@ -208,7 +209,8 @@ impl<C: Command> Pbft<C> {
     pub(super) fn on_progress_timer(&mut self, out: &mut Out<C>) {
         self.progress_is_armed = false;
         let Some(since) = self.waiting_since else { return };
-        let timeout = self.patience.timeout().saturating_add(self.carriage());
+        let carriage = carriage(self.open_sizes()).max(self.allowed);
+        let timeout = self.patience.timeout().saturating_add(carriage);
         let waited = self.now.since(since);
         if waited < timeout {
             self.arm_progress(timeout.saturating_sub(waited), out);
@@ -220,11 +222,11 @@ impl<C: Command> Pbft<C> {
         }
     }
 
-    /// How long disks may take for the large proposals that are open.
-    fn carriage(&self) -> Duration {
+    /// The bytes of each proposal that is open.
+    pub(super) fn open_sizes(&self) -> impl Iterator<Item = usize> + '_ {
         let open = self.slots.range(self.window.committed().next()..);
         let commands = open.filter_map(|(_, state)| state.preprepare(&self.noop)?.command);
-        carriage(commands.map(|it| borsh::object_length(&it).unwrap_or(0))).max(self.allowed)
+        commands.map(|command| borsh::object_length(&command).unwrap_or(0))
     }
 
     fn suspects(&self) -> bool {
@@ -455,6 +457,14 @@ impl<C: Command> Pbft<C> {
         may
     }
 
+    /// Sends what [`Self::may_answer`] allowed. What is large counts as many answers.
+    pub(super) fn answer(&mut self, to: ReplicaId, body: Body<C>, out: &mut Out<C>) {
+        let mebibytes = padding(borsh::object_length(&body).unwrap_or(0));
+        let peer = self.peers.entry(to).or_default();
+        peer.quota = peer.quota.saturating_sub(mebibytes.saturating_mul(ANSWERS_A_MEBIBYTE));
+        self.send(To::One(to), body, out);
+    }
+
     /// Whether a peer is to be told again how to come into this replica's view.
     fn may_open(&mut self, peer: ReplicaId) -> bool {
         let (now, view, pause) = (self.now, self.view, self.config.pause());
@@ -525,7 +535,7 @@ impl<C: Command> Pbft<C> {
             if !self.may_answer(from) {
                 return;
             }
-            self.send(To::One(from), Body::Decided(decided), out);
+            self.answer(from, Body::Decided(decided), out);
         }
         if self.may_answer(from) {
             self.tell_status(To::One(from), false, out);
@@ -574,7 +584,7 @@ impl<C: Command> Pbft<C> {
         }
         for body in bodies {
             if self.may_answer(from) {
-                self.send(To::One(from), body, out);
+                self.answer(from, body, out);
             }
         }
     }
@@ -621,6 +631,6 @@ impl<C: Command> Pbft<C> {
         if let Some(proposal) = proposal.filter(|it| self.config.instance != 0 && is_asked(it)) {
             self.send(To::One(from), Body::PrePrepare(proposal), out);
         }
-        self.send(To::One(from), Body::Payload(Payload { slot, command, digest }), out);
+        self.answer(from, Body::Payload(Payload { slot, command, digest }), out);
     }
 }
