@@ -31,7 +31,9 @@ pub(crate) fn free_ports() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
         let process = u16::try_from(std::process::id() % 40).unwrap();
-        let base = 11_000 + process * 500 + NEXT.fetch_add(4, Ordering::Relaxed) % 90;
+        // None comes twice in a run: a cluster's ports are free while it is killed.
+        let turn = NEXT.fetch_add(1, Ordering::Relaxed);
+        let base = 11_000 + (process + turn / 10) % 40 * 500 + turn % 10 * 10;
         let mut ports = (0..4).flat_map(|step| (0..4).map(move |i| base + 100 * step + i));
         if ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return base;
@@ -44,8 +46,10 @@ pub(crate) fn free_ports() -> u16 {
 pub(crate) fn instance_listeners(instances: u16) -> (String, Vec<TcpListener>) {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
-        let process = u16::try_from(std::process::id() % 100).unwrap();
-        let tens = 3_500 + process * 20 + NEXT.fetch_add(1, Ordering::Relaxed) % 20;
+        // Below the ports that the system gives to connections, and each to one test alone: they
+        // are free while its instances are killed.
+        let process = u16::try_from(std::process::id() % 170).unwrap();
+        let tens = 200 + (process + NEXT.fetch_add(1, Ordering::Relaxed)) % 170;
         let bind = |i| TcpListener::bind(("127.0.0.1", tens * 10 + i));
         if let Ok(listeners) = (0..instances).map(bind).collect() {
             return (format!("http://127.0.0.1:{tens}{{i}}"), listeners);
