@@ -122,14 +122,15 @@ fn a_running_gateway_refuses_ambiguous_framing_floods_and_path_tricks_by_a_code(
 }
 
 #[test]
-fn a_hundred_megabytes_sent_all_the_same_are_not_read_to_their_end() {
+fn two_hundred_megabytes_sent_all_the_same_are_not_read_to_their_end() {
     let site = Site::start();
     let mut stream = TcpStream::connect(site.address(0, 0)).unwrap();
     stream.write_all(head("PUT /kv/a", "Transfer-Encoding: chunked\r\n").as_bytes()).unwrap();
     let chunk = format!("100000\r\n{}\r\n", "a".repeat(1 << 20)).into_bytes();
     stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
-    let sent = (0..100).take_while(|_| stream.write_all(&chunk).is_ok()).count();
-    assert!(sent < 100, "all of it was taken");
+    // 32 MiB may be a body, and 64 more are swallowed so that the client can read the refusal.
+    let sent = (0..200).take_while(|_| stream.write_all(&chunk).is_ok()).count();
+    assert!(sent < 200, "all of it was taken");
     site.ends_unharmed();
 }
 
