@@ -48,11 +48,6 @@ impl Default for Options {
     }
 }
 
-/// How much longer a request with this content may take: a second for each MiB, as at gateways.
-fn carriage(body: &[u8]) -> Duration {
-    Duration::from_secs((body.len() >> 20) as u64)
-}
-
 /// What is asked of the service.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Call {
@@ -164,10 +159,9 @@ impl Client {
         let mut passed_over: Vec<(Endpoint, SendError)> = Vec::new();
         let mut endpoints = endpoints.to_vec();
         let mut round = Round::default();
-        let deadline = self.options.deadline.saturating_add(carriage(&sent.body));
         loop {
             for endpoint in endpoints.clone() {
-                let left = deadline.saturating_sub(start.elapsed());
+                let left = self.options.deadline.saturating_sub(start.elapsed());
                 if left.is_zero() {
                     return Err(passed_over);
                 }
@@ -196,7 +190,7 @@ impl Client {
                 }
             }
             let pause = round.pause(endpoints.len());
-            let left = deadline.saturating_sub(start.elapsed());
+            let left = self.options.deadline.saturating_sub(start.elapsed());
             match pause {
                 Some(pause) if pause < left => tokio::time::sleep(pause).await,
                 _ => return Err(passed_over),
@@ -245,7 +239,7 @@ impl Client {
         sent: &SentRequest,
         left: Duration,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse), SendError> {
-        let within = left.min(self.options.attempt.saturating_add(carriage(&sent.body)));
+        let within = left.min(self.options.attempt);
         let mut response = self.transport.exchange(endpoint, sent, within).await?;
         if let Some(refused) = refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
