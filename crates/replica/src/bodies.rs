@@ -171,10 +171,10 @@ impl Bodies {
         match message {
             Message::Outline(outline) if outline.is_bounded() => {
                 let names = outline.names().collect();
-                self.expect(from, Waiting { names, outline: Some(outline), since: now }, out);
+                self.admit(from, Waiting { names, outline: Some(outline), since: now }, out);
             }
             Message::Offer(name) if (1..=BODY_BYTES_MAX).contains(&name.length()) => {
-                self.expect(from, Waiting { names: vec![name], outline: None, since: now }, out);
+                self.admit(from, Waiting { names: vec![name], outline: None, since: now }, out);
             }
             Message::Outline(_) | Message::Offer(_) => out.push(Effect::Malformed(from)),
             Message::Have(name) => out.push(Effect::Held(from, name)),
@@ -208,7 +208,7 @@ impl Bodies {
     }
 
     /// Passes on at once what lacks nothing; queues the rest, where there is room.
-    fn expect(&mut self, from: ReplicaId, new: Waiting, out: &mut Vec<Effect>) {
+    fn admit(&mut self, from: ReplicaId, new: Waiting, out: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(from.position()) else { return };
         let found: Option<_> = new.names.iter().map(|it| self.store.find(new.since, it)).collect();
         if let Some(bodies) = found.filter(|_| peer.delivered < MESSAGE_BYTES_MAX) {
