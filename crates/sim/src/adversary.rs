@@ -509,9 +509,11 @@ impl Adversary {
                 self.boast(&mut status);
                 Order { instance, body: Body::Status(status) }
             }
-            Body::Statuses(mut all) if self.tempted(Behaviour::Boast, 500) => {
+            Body::Statuses(mut all, _) if self.tempted(Behaviour::Boast, 500) => {
                 Arc::make_mut(&mut all).iter_mut().for_each(|(_, status)| self.boast(status));
-                Order { instance, body: Body::Statuses(all) }
+                let lanes = all.iter().take(self.cluster.committee.n());
+                let wishes = lanes.map(|(lane, _)| (*lane, View(u64::MAX))).collect();
+                Order { instance, body: Body::Statuses(all, wishes) }
             }
             Body::ViewChange(mut report)
                 if report.signer == self.me

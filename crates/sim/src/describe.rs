@@ -158,13 +158,16 @@ fn of_instance(order: &Order<Batch>) -> Described {
             described("NewView", format!("v{}", opening.view), reports.join(", "))
         }
         Body::Status(status) => of_status(status),
-        Body::Statuses(all) => {
+        Body::Statuses(all, wishes) => {
             let each = all.iter().map(|(instance, status)| {
                 let of = owner_of(*instance).map_or("order".to_owned(), |it| format!("lane {it}"));
                 let said = of_status(status);
                 format!("{of} {} {}", said.place, said.rest)
             });
-            described("Status", "", each.collect::<Vec<_>>().join("; "))
+            let wishes = wishes.iter().filter_map(|(instance, view)| {
+                Some(format!("wishes {} back in v{view}", owner_of(*instance)?))
+            });
+            described("Status", "", each.chain(wishes).collect::<Vec<_>>().join("; "))
         }
         Body::Fetch(fetch) => described("Fetch", format!("s{}", fetch.slot), short(&fetch.digest)),
         Body::Payload(payload) => {

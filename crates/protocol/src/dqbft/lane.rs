@@ -1,6 +1,6 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
-use super::{Dqbft, Instances, Out, Tagged, Timer};
+use super::{Dqbft, Instances, Out, Tagged, Timer, reinstate::Wishes};
 use crate::{Effect, Input, Stable, Verdict, window::padding};
 use quorate_types::{
     Batch, Digest, ReplicaId, Slot, Time, View,
@@ -61,8 +61,7 @@ pub(super) struct Lane<E> {
     pub(super) owed: Option<(Slot, Time, Slot)>,
     /// When the last large proposal came, and its bytes.
     large: Option<(Time, usize)>,
-    /// How often the owner got it back, and when last.
-    pub(super) returned: (u32, Time),
+    pub(super) wishes: Wishes,
     /// Where the log stood when the oldest record that is needed was written: of what concerns no
     /// place, and by place.
     slotless: Slot,
@@ -83,7 +82,7 @@ impl<E> Lane<E> {
             decided: BTreeMap::new(),
             owed: None,
             large: None,
-            returned: (0, Time(0)),
+            wishes: Wishes::default(),
             slotless: Slot(0),
             numbered: BTreeMap::new(),
             earlier: Slot(0),

@@ -65,19 +65,22 @@
 //! | `mod` | the parts, and who hands what to whom |
 //! | `lane` | one lane beside its engine: its decisions, its leader, its records |
 //! | `order` | what the order names, votes for, and passes on |
-//! | `watch` | who is suspected, and who gets its lane back |
+//! | `watch` | who is suspected |
+//! | `reinstate` | who gets its lane back |
 //! | `status` | one `Status` for all instances |
 //! | [`record`] | records with the name of their instance |
 
 mod lane;
 mod order;
 pub mod record;
+mod reinstate;
 mod status;
 #[cfg(test)]
 mod tests;
 mod watch;
 
 pub use record::Tagged;
+pub use reinstate::Wish;
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict, adversary::Equivocates,
@@ -105,8 +108,11 @@ pub trait Instances: Protocol<Command = Batch> {
     /// Whether a message tells where one instance stands.
     fn is_status(message: &Self::Message) -> bool;
 
-    /// One message of the order for the statuses of several instances.
-    fn bundle(statuses: Vec<Self::Message>) -> Self::Message;
+    /// One message of the order for the statuses of several instances, and for wishes.
+    fn bundle(statuses: Vec<Self::Message>, wishes: Vec<Wish>) -> Self::Message;
+
+    /// The wishes in such a message.
+    fn wishes_in(message: &Self::Message) -> &[Wish];
 
     /// The statuses in such a message; `None` for any other.
     fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
@@ -428,6 +434,7 @@ impl<E: Instances> Dqbft<E> {
         self.hear_of(at.now, via);
         self.stirred = false;
         let high = self.order.high();
+        E::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, via, *wish, out));
         let mut tell = |message: Verified<E::Message>| {
             let instance = E::instance_of(message.get());
             self.tell(at, instance, Input::Message { signer, via, message }, out);

@@ -73,8 +73,8 @@ impl<E: Instances> Dqbft<E> {
 
     /// Sends what the instances said during one input.
     pub(super) fn send_statuses(&mut self, out: &mut Out<E>) {
-        for (to, statuses) in self.statuses.leaving.drain(..) {
-            out.send(to, E::bundle(statuses));
+        for (to, statuses) in std::mem::take(&mut self.statuses.leaving) {
+            out.send(to, E::bundle(statuses, self.wishes()));
         }
     }
 }

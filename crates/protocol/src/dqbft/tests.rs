@@ -128,7 +128,7 @@ impl Subject for Cluster {
 
     fn word(&self, message: &Message<Batch>) -> &'static str {
         match message.body {
-            Body::Status(_) | Body::Statuses(_) => "status",
+            Body::Status(_) | Body::Statuses(..) => "status",
             _ if message.instance == 0 => "order",
             _ => "lane",
         }

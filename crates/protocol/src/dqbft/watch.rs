@@ -1,28 +1,11 @@
-//! Who keeps others waiting, and who gets its lane back.
+//! Who keeps others waiting.
 
 use super::{Dqbft, Instances, Out, Timer};
 use crate::{Effect, Input, To, view_change::carriage};
-use quorate_types::{Moment, ReplicaId, Slot, Time, View};
+use quorate_types::{Moment, ReplicaId, Slot, Time};
 use std::time::Duration;
 
-/// Who was not heard of for so long was away.
-const PAUSE: Duration = Duration::from_secs(3);
-/// An owner gets its lane back after so long, at first.
-const RETURN: Duration = Duration::from_secs(2);
-/// Each time within an hour it takes twice as long, at most so often.
-const RETURN_DOUBLINGS_MAX: u32 = 7;
-const HOUR: Duration = Duration::from_secs(3600);
-
 impl<E: Instances> Dqbft<E> {
-    pub(super) fn hear_of(&mut self, now: Time, peer: ReplicaId) {
-        if let Some((last, since)) = self.heard.get_mut(peer.position()) {
-            if now.since(*last) > PAUSE {
-                *since = now;
-            }
-            *last = now;
-        }
-    }
-
     /// How much longer than usual anything may take, because lanes had large proposals just now.
     pub(super) fn carriage(&self, now: Time) -> Duration {
         carriage(self.lanes.iter().filter_map(|lane| lane.large(now)))
@@ -49,7 +32,7 @@ impl<E: Instances> Dqbft<E> {
         }
         self.press(at, out);
         self.ask_for_proposals(out);
-        self.give_back(at, out);
+        self.config.committee.replicas().for_each(|owner| self.give_back(at, owner, out));
     }
 
     /// A slot waits for a lane for too long: the lane's leader is to be replaced.
@@ -113,28 +96,5 @@ impl<E: Instances> Dqbft<E> {
             }
         }
         ignored
-    }
-
-    /// Lanes that others lead go back to their owners, once these are there again.
-    fn give_back(&mut self, at: Moment, out: &mut Out<E>) {
-        let n = u64::try_from(self.config.committee.n()).unwrap_or(u64::MAX);
-        let mut changes = Vec::new();
-        for lane in &mut self.lanes {
-            let (times, last) = lane.returned;
-            let times = if at.now.since(last) > HOUR { 0 } else { times };
-            let wait = RETURN.saturating_mul(1 << times.min(RETURN_DOUBLINGS_MAX));
-            let is_me = lane.owner == self.config.me;
-            let heard = self.heard.get(lane.owner.position()).copied().unwrap_or_default();
-            let is_there = is_me || at.now.since(heard.0) <= PAUSE && at.now.since(heard.1) >= wait;
-            let acts = lane.primary.is_some_and(|primary| primary != lane.owner);
-            if acts && is_there && at.now.since(last) >= wait {
-                lane.returned = (times.saturating_add(1), at.now);
-                let rounds = lane.view.0.checked_div(n).unwrap_or(0).saturating_add(1);
-                changes.push((lane.owner, View(rounds.saturating_mul(n))));
-            }
-        }
-        for (owner, to) in changes {
-            self.tell(at, self.state.instance(owner), Input::Change { to }, out);
-        }
     }
 }

@@ -4,6 +4,7 @@ use super::{
     Command,
     hybster::message::{Ack, Collected, Established, Leave, Opening, vote_claim},
 };
+use crate::dqbft::Wish;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner};
 use quorate_types::{
@@ -55,8 +56,9 @@ pub enum Body<C: Clone> {
     Established(Arc<Established>),
     /// With trusted counters and a collector: a quorum's votes for a proposal.
     Collected(Collected),
-    /// Where there are lanes: the statuses of several instances, each with its name.
-    Statuses(Arc<Vec<(u32, Status)>>),
+    /// Where there are lanes: the statuses of several instances, each with its name; and which
+    /// lanes are to go back to their owners.
+    Statuses(Arc<Vec<(u32, Status)>>, Arc<[Wish]>),
 }
 
 /// The three votes on a slot.
@@ -410,7 +412,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Opening(opening) => Some(opening.signer),
             Body::Ack(ack) => Some(ack.signer),
             Body::Established(_) | Body::Collected(_) => None,
-            Body::Decided(_) | Body::Status(_) | Body::Statuses(_) | Body::Fetch(_) => None,
+            Body::Decided(_) | Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => None,
             Body::Payload(_) | Body::Stable(_) => None,
         }
     }
@@ -469,7 +471,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Stable(certificate) => {
                 out.push(Claim::Stable(Arc::clone(certificate)));
             }
-            Body::Status(_) | Body::Statuses(_) | Body::Fetch(_) => {}
+            Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => {}
         }
     }
 }

@@ -103,7 +103,7 @@ pub use message::{Body, Message, Record};
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, To,
     adversary::Equivocates,
-    dqbft::Instances,
+    dqbft::{Instances, Wish},
     view_change::{Patience, Reports},
     window::Window,
 };
@@ -381,7 +381,7 @@ impl<C: Command> Pbft<C> {
             Body::NewView(opening) => self.on_new_view(opening, out),
             Body::Status(status) => self.on_status(via, status, out),
             // Who owns the instances takes it apart.
-            Body::Statuses(_) => {}
+            Body::Statuses(..) => {}
             Body::Fetch(fetch) => self.on_fetch(via, fetch, out),
             Body::Payload(payload) => self.on_payload(payload, out),
             Body::Stable(certificate) => {
@@ -461,7 +461,10 @@ impl<C: Command> Protocol for Pbft<C> {
                     certificate.position(self.config.instance) > Some(self.window.known().slot)
                 }
                 Body::Status(_) | Body::Fetch(_) => true,
-                Body::Statuses(all) => all.len() <= committee.n().saturating_mul(STATUSES_MAX),
+                Body::Statuses(all, wishes) => {
+                    all.len() <= committee.n().saturating_mul(STATUSES_MAX)
+                        && wishes.len() <= committee.n()
+                }
             }
     }
 
@@ -503,16 +506,20 @@ impl Instances for Pbft<Batch> {
         matches!(message.body, Body::Status(_))
     }
 
-    fn bundle(statuses: Vec<Message<Batch>>) -> Message<Batch> {
+    fn bundle(statuses: Vec<Message<Batch>>, wishes: Vec<Wish>) -> Message<Batch> {
         let named = statuses.into_iter().filter_map(|message| match message.body {
             Body::Status(status) => Some((message.instance, status)),
             _ => None,
         });
-        Message { instance: 0, body: Body::Statuses(Arc::new(named.collect())) }
+        Message { instance: 0, body: Body::Statuses(Arc::new(named.collect()), wishes.into()) }
+    }
+
+    fn wishes_in(message: &Message<Batch>) -> &[Wish] {
+        if let Body::Statuses(_, wishes) = &message.body { wishes } else { &[] }
     }
 
     fn unbundle(message: &Verified<Message<Batch>>) -> Option<Vec<Verified<Message<Batch>>>> {
-        let Body::Statuses(all) = &message.get().body else { return None };
+        let Body::Statuses(all, _) = &message.get().body else { return None };
         let part = |(instance, status)| {
             message.clone().map(|_| Message { instance, body: Body::Status(status) })
         };

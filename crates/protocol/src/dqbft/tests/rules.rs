@@ -244,3 +244,18 @@ fn a_replica_sends_one_status_for_all_its_instances() {
     network.run_for(Duration::from_secs(10));
     assert_eq!(network.carried, [("status", 10 * 7 * 6)].into());
 }
+
+#[test]
+fn a_lane_is_left_for_its_owner_only_when_a_quorum_wishes_it() {
+    let cluster = Cluster::new(7);
+    let mut engine = cluster.dqbft(ReplicaId(6));
+    let start = Input::Start { records: Vec::new(), stable: Stable::genesis() };
+    engine.handle(Time(0).into(), start, &mut Outbox::new());
+    let wish = (engine.state.instance(ReplicaId(5)), View(7));
+    for (from, wishes, view) in [(0, 0, 0), (1, 0, 0), (1, 0, 0), (2, 1, 0), (3, 1, 7)] {
+        let said = cluster.verify(ReplicaId(from), Pbft::bundle(Vec::new(), vec![wish]));
+        let Delivery { signer, via, message } = said.unwrap();
+        engine.handle(Time(0).into(), Input::Message { signer, via, message }, &mut Outbox::new());
+        assert_eq!((engine.wishes(), engine.lanes[5].view), (vec![wish; wishes], View(view)));
+    }
+}
