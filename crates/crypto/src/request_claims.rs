@@ -56,7 +56,7 @@ impl Claims for Batch {
             match item {
                 Item::Request(asked) => asked.request.claims(domain, out),
                 Item::Rejoin(rejoin) => rejoin.claims(domain, out),
-                Item::Reference(_) => {}
+                Item::Reference(_) | Item::Strike(..) => {}
                 Item::Outcome(outcome) => {
                     outcome.reports.iter().for_each(|report| report.claims(domain, out));
                 }

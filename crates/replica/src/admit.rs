@@ -52,7 +52,7 @@ fn once_each(batch: &Batch) -> bool {
     batch.items.iter().all(|item| match item {
         Item::Rejoin(rejoin) => replicas.insert(rejoin.replica),
         Item::Request(_) => true,
-        Item::Reference(_) => false,
+        Item::Reference(_) | Item::Strike(..) => false,
         Item::Outcome(_) => {
             outcomes += 1;
             outcomes == 1
@@ -145,7 +145,7 @@ impl Admission {
             Item::Request(asked) => self.admit(Proposal(asked.request.clone())).is_ok(),
             Item::Rejoin(rejoin) => self.may_rejoin(rejoin),
             // The engine makes and reads them, and no lane orders any.
-            Item::Reference(_) => false,
+            Item::Reference(_) | Item::Strike(..) => false,
             Item::Outcome(it) => {
                 self.instances && outcome::is_sound(it, self.committee, self.items_max)
             }

@@ -307,7 +307,7 @@ impl Batcher {
                 }
                 Item::Rejoin(rejoin) => self.enqueue_rejoin(rejoin),
                 Item::Outcome(outcome) => self.outcome = Some(outcome),
-                Item::Reference(_) => {}
+                Item::Reference(_) | Item::Strike(..) => {}
             }
         }
     }

@@ -322,7 +322,7 @@ impl Execution {
                     outcomes.push(self.apply(&asked.request, time, answers, &mut fresh));
                 }
                 // It is about an earlier slot, which is recorded.
-                Item::Outcome(_) | Item::Reference(_) => {}
+                Item::Outcome(_) | Item::Reference(_) | Item::Strike(..) => {}
                 Item::Rejoin(rejoin) => {
                     fresh.push(Fresh { kind: EntryKind::Rejoin(rejoin.replica), exchange: None });
                     self.record.next_index = self.record.next_index.next();

@@ -295,7 +295,7 @@ fn of(command: Option<&Batch>) -> String {
     let others = batch.items.iter().filter_map(|item| match item {
         Item::Rejoin(rejoin) => Some(format!("rejoin of {}", rejoin.replica)),
         Item::Outcome(outcome) => Some(format!("outcome of s{}", outcome.slot)),
-        Item::Reference(it) => {
+        Item::Reference(it) | Item::Strike(it, _) => {
             let owner = owner_of(it.instance).unwrap_or_default();
             Some(format!("{} of {owner}", it.number))
         }

@@ -39,6 +39,8 @@ pub enum Item {
     Outcome(Outcome),
     /// What a lane decided, where every replica proposes. The engine puts its items in its place.
     Reference(Reference),
+    /// The same, where the lane is in a higher view than the log knows: its probation begins.
+    Strike(Reference, crate::View),
 }
 
 impl Item {
@@ -47,7 +49,7 @@ impl Item {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Request(asked) => asked.request.bytes(),
-            Self::Rejoin(_) | Self::Reference(_) => 0,
+            Self::Rejoin(_) | Self::Reference(_) | Self::Strike(..) => 0,
             Self::Outcome(outcome) => outcome.bytes(),
         }
     }

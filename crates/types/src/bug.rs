@@ -81,6 +81,8 @@ bugs! {
     VotesForgottenAtRestart = "votes-forgotten-at-restart",
     /// A slot is filled with what a lane proposed, before the lane has decided.
     LaneDecisionNotAwaited = "lane-decision-not-awaited",
+    /// A reference counts whichever place of its lane it names.
+    ReferenceOutOfTurn = "reference-out-of-turn",
     /// When the order forgets its old records, those of the lanes go with them.
     LaneRecordsForgotten = "lane-records-forgotten",
     /// The lanes go on under their names after a replica lost its disk.

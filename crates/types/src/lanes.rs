@@ -5,17 +5,20 @@
 //! passed is replicated state, and stands in every certificate behind the last entry:
 //!
 //! ```text
-//! lanes 1 17 3 0 12 r2=1f2e3d4c5b6a7988
+//! lanes 1 17 3 0 12 r2=1f2e3d4c5b6a7988 p1=4,2,130
 //! ```
 //!
 //! The first number is the lanes' generation. All begin anew, under other names, when a replica
 //! that lost its disk is to vote again: so none of its earlier votes counts in any lane. It is
-//! named at the end, with the value that it drew at its start.
+//! named after the positions, with the value that it drew at its start. Last come the lanes that
+//! changed their views, each with its [`Probation`].
 
 use crate::{
+    batch::Reference,
+    bug::{Bug, seeded},
     committee::Committee,
     digest::Digest,
-    ids::{ReplicaId, Slot},
+    ids::{ReplicaId, Slot, View},
 };
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -28,6 +31,39 @@ pub struct Lanes {
     pub positions: Vec<Slot>,
     /// Who lost its disk, and how its last start began.
     pub rejoined: BTreeMap<ReplicaId, u64>,
+    /// By owner: the lanes of which the log knows that they changed their views.
+    pub probation: BTreeMap<ReplicaId, Probation>,
+}
+
+/// For how long a lane's places are ordered only after the lane has decided them.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Probation {
+    /// The highest view of the lane that the log names.
+    pub view: View,
+    /// How often it named a higher one, less what was forgiven.
+    pub strikes: u8,
+    /// The last place on probation.
+    pub through: Slot,
+}
+
+impl Probation {
+    /// With so many it lasts for 4,096 places.
+    const STRIKES_MAX: u8 = 7;
+
+    /// 64 places after the first strike, and twice as many after each further one.
+    fn places(strikes: u8) -> u64 {
+        32 << strikes.min(Self::STRIKES_MAX)
+    }
+
+    /// The log names a higher view at this place. A strike is forgiven each time that the lane has
+    /// worked for as many places again.
+    fn strike(&mut self, number: Slot, view: View) {
+        let clean = number.0.saturating_sub(self.through.next().0);
+        let forgiven = u8::try_from(clean / Self::places(self.strikes)).unwrap_or(u8::MAX);
+        let strikes = self.strikes.saturating_sub(forgiven).min(Self::STRIKES_MAX - 1) + 1;
+        let through = Slot(number.0.saturating_add(Self::places(strikes) - 1));
+        *self = Self { view, strikes, through };
+    }
 }
 
 /// The text does not tell where lanes stand.
@@ -46,13 +82,36 @@ impl Lanes {
     /// Before the first slot.
     #[must_use]
     pub fn new(committee: Committee) -> Self {
-        Self { generation: 0, positions: vec![Slot(0); committee.n()], rejoined: BTreeMap::new() }
+        let (rejoined, probation) = (BTreeMap::new(), BTreeMap::new());
+        Self { generation: 0, positions: vec![Slot(0); committee.n()], rejoined, probation }
+    }
+
+    /// Counts a reference that names this view of its lane, and gives the lane's owner. `None`
+    /// where it is void: only the place right after the lane's position counts.
+    pub fn pass(&mut self, reference: &Reference, view: View) -> Option<ReplicaId> {
+        let owner = self.owner(reference.instance)?;
+        let position = self.positions.get_mut(owner.position())?;
+        if position.next() != reference.number && !seeded(Bug::ReferenceOutOfTurn) {
+            return None;
+        }
+        *position = reference.number;
+        if view > self.probation_of(owner).view {
+            self.probation.entry(owner).or_default().strike(reference.number, view);
+        }
+        Some(owner)
+    }
+
+    /// The probation of a replica's lane; one through place 0 where it never had any.
+    #[must_use]
+    pub fn probation_of(&self, owner: ReplicaId) -> Probation {
+        self.probation.get(&owner).copied().unwrap_or_default()
     }
 
     /// A replica that lost its disk is to vote again: all lanes begin anew.
     pub fn begin_anew(&mut self, replica: ReplicaId, nonce: &Digest) {
         self.generation = self.generation.saturating_add(1);
         self.positions.fill(Slot(0));
+        self.probation.clear();
         self.rejoined.insert(replica, start_of(nonce));
     }
 
@@ -113,7 +172,12 @@ impl fmt::Display for Lanes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "lanes {}", self.generation)?;
         self.positions.iter().try_for_each(|position| write!(f, " {position}"))?;
-        self.rejoined.iter().try_for_each(|(replica, start)| write!(f, " {replica}={start:016x}"))
+        self.rejoined
+            .iter()
+            .try_for_each(|(replica, start)| write!(f, " {replica}={start:016x}"))?;
+        self.probation.iter().try_for_each(|(owner, Probation { view, strikes, through })| {
+            write!(f, " p{}={view},{strikes},{through}", owner.0)
+        })
     }
 }
 
@@ -125,19 +189,29 @@ impl FromStr for Lanes {
         let mut words = text.strip_prefix("lanes ").ok_or(LanesError)?.split(' ');
         let generation = words.next().and_then(|it| it.parse().ok()).ok_or(LanesError)?;
         let (mut positions, mut rejoined) = (Vec::new(), BTreeMap::new());
+        let mut probation = BTreeMap::new();
         for word in words {
             if let Some((replica, start)) = word.strip_prefix('r').and_then(|it| it.split_once('='))
             {
                 let replica = replica.parse().map_err(|_| LanesError)?;
                 let start = u64::from_str_radix(start, 16).map_err(|_| LanesError)?;
                 rejoined.insert(ReplicaId(replica), start);
+            } else if let Some(word) = word.strip_prefix('p') {
+                probation.extend(probation_in(word));
             } else {
                 positions.push(Slot(word.parse().map_err(|_| LanesError)?));
             }
         }
-        let lanes = Self { generation, positions, rejoined };
+        let lanes = Self { generation, positions, rejoined, probation };
         if lanes.to_string() == text { Ok(lanes) } else { Err(LanesError) }
     }
+}
+
+fn probation_in(word: &str) -> Option<(ReplicaId, Probation)> {
+    let mut parts = word.split(['=', ',']);
+    let (owner, view) = (parts.next()?.parse().ok()?, View(parts.next()?.parse().ok()?));
+    let (strikes, through) = (parts.next()?.parse().ok()?, Slot(parts.next()?.parse().ok()?));
+    Some((ReplicaId(owner), Probation { view, strikes, through }))
 }
 
 #[cfg(test)]
@@ -149,7 +223,7 @@ mod tests {
     fn positions_are_read_as_they_were_written_and_in_no_other_form() {
         let positions = vec![Slot(17), Slot(0), Slot(u64::MAX)];
         let rejoined = BTreeMap::from([(ReplicaId(2), 0x1f)]);
-        let lanes = Lanes { generation: 2, positions, rejoined };
+        let lanes = Lanes { generation: 2, positions, rejoined, probation: BTreeMap::new() };
         assert_eq!(lanes.to_string(), "lanes 2 17 0 18446744073709551615 r2=000000000000001f");
         assert_eq!(lanes.to_string().parse(), Ok(lanes));
         for other in [
@@ -162,10 +236,30 @@ mod tests {
             "lanes 1  2",
             "lanes 1 x",
             "lanes 1 r2=1",
+            "lanes 1 p2=1,1",
+            "lanes 1 p2,1=1,1",
+            "lanes 1 p2=1,1,1 4",
             "lanes 1 r2=000000000000001f 4",
         ] {
             assert_eq!(other.parse::<Lanes>(), Err(LanesError), "{other:?}");
         }
+    }
+
+    #[test]
+    fn probation_doubles_up_to_a_bound_and_is_forgiven() {
+        let mut lanes = Lanes::new(Committee::new(4, FaultModel::Bft).unwrap());
+        let mut lasts = |number: u64, view| {
+            lanes.positions[0] = Slot(number - 1);
+            let reference = Reference { instance: 1, number: Slot(number), digest: Digest::ZERO };
+            let owner = lanes.pass(&reference, View(view)).unwrap();
+            assert_eq!(lanes.to_string().parse().as_ref(), Ok(&lanes));
+            lanes.probation_of(owner).through.0 + 1 - number
+        };
+        let doubled = [64, 128, 256, 512, 1_024, 2_048, 4_096, 4_096];
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|it| lasts(it, it)), doubled);
+        assert_eq!(lasts(9, 8), 4_095, "a view that is known is no strike");
+        assert_eq!(lasts(8 + 3 * 4_096, 9), 2_048);
+        assert_eq!(lasts(1 << 40, 10), 64);
     }
 
     #[test]

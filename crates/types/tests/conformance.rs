@@ -382,7 +382,7 @@ proptest! {
                 Item::Request(asked) => hold(asked, place, flip, &more),
                 Item::Rejoin(rejoin) => hold(rejoin, place, flip, &more),
                 Item::Outcome(outcome) => hold(outcome, place, flip, &more),
-                Item::Reference(reference) => hold(reference, place, flip, &more),
+                Item::Reference(it) | Item::Strike(it, _) => hold(it, place, flip, &more),
             }
         }
     }

@@ -23,11 +23,6 @@ const RECORDS_WINDOWS: u64 = 8;
 
 /// One comes with each view that a place is proposed in again.
 const PROPOSALS_MAX: usize = 4;
-/// For so long after a lane had another leader its places are named only once they are decided: who
-/// fails again then holds up nobody.
-const PROBATION: Duration = Duration::from_secs(60);
-/// It doubles each time that the owner is replaced soon after the last one, up to this.
-const PROBATION_MAX: Duration = Duration::from_secs(64 * 60);
 
 /// For so long a large proposal may keep replicas busy: it is written, executed and logged.
 const LARGE_LASTS: Duration = Duration::from_secs(10);
@@ -51,8 +46,8 @@ pub(super) struct Lane<E> {
     /// The view that it is in, or on its way to, and who leads it.
     pub(super) view: View,
     pub(super) primary: Option<ReplicaId>,
-    /// When its owner got it back last, and how long the probation from then on lasts.
-    probation: Option<(Time, Duration)>,
+    /// The last view that it entered after its first, and when.
+    pub(super) changed: (View, Time),
     /// What was proposed for places that no slot has passed yet.
     proposed: BTreeMap<Slot, Vec<Proposed>>,
     /// Decided places that no slot has passed yet.
@@ -77,7 +72,7 @@ impl<E> Lane<E> {
             owner,
             view: View(0),
             primary: None,
-            probation: None,
+            changed: (View(0), Time(0)),
             proposed: BTreeMap::new(),
             decided: BTreeMap::new(),
             owed: None,
@@ -133,23 +128,19 @@ impl<E> Lane<E> {
 
     /// What to name for a place: the lane's decision, or what its owner proposed, which a lane that
     /// works will decide.
-    pub(super) fn to_name(&self, now: Time, number: Slot) -> Option<(Digest, Option<&Arc<Batch>>)> {
+    pub(super) fn to_name(
+        &self,
+        now: Time,
+        number: Slot,
+        is_late: bool,
+    ) -> Option<(Digest, Option<&Arc<Batch>>)> {
         if let Some((digest, batch)) = self.decided.get(&number) {
             return Some((*digest, batch.as_ref()));
         }
         // A lane that is given more time must not keep the order waiting for as long.
-        let works = self.primary == Some(self.owner)
-            && self.large(now).is_none()
-            && self.probation.is_none_or(|(since, lasts)| now.since(since) >= lasts);
+        let works = self.primary == Some(self.owner) && self.large(now).is_none() && !is_late;
         let newest = self.proposed.get(&number).filter(|_| works)?.last()?;
         newest.is_good.then_some((newest.digest, Some(&newest.batch)))
-    }
-
-    /// R8. Earlier faults are forgiven once the lane has worked for as long again.
-    fn begin_probation(&mut self, now: Time) {
-        let doubled = self.probation.map(|(since, lasts)| (since, lasts.saturating_mul(2)));
-        let recent = doubled.filter(|(since, doubled)| now.since(*since) < *doubled);
-        self.probation = Some((now, recent.map_or(PROBATION, |it| it.1.min(PROBATION_MAX))));
     }
 
     /// The bytes of a large proposal that came just now.
@@ -175,8 +166,8 @@ impl<E> Lane<E> {
 impl<E: Instances> Lane<E> {
     fn enter(&mut self, now: Time, view: View, primary: ReplicaId) {
         (self.view, self.primary) = (view, Some(primary));
-        if primary == self.owner && view > self.engine.first_view() {
-            self.begin_probation(now);
+        if view > self.engine.first_view() {
+            self.changed = (view, now);
         }
     }
 

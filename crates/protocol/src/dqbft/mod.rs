@@ -24,9 +24,10 @@
 //!   reference executes as nothing, and the owner proposes its batch again.
 //! - **R7** Who leads a lane has it decide on every place that a decided slot names, with a no-op
 //!   where there is nothing else, also on what it learns after its view began.
-//! - **R8** The order's primary names a lane's proposals only while the owner leads, and for a
-//!   minute after it was replaced only decisions, twice as long each time: who fails again holds up
-//!   nobody. That is the primary's own choice, to which no vote is bound.
+//! - **R8** Probation follows from the log ([`quorate_types::lanes::Probation`]). A reference that
+//!   names a higher view of its lane begins it. While it lasts, a backup votes only for places that
+//!   the lane has decided, so that an owner which fails again holds up nobody. A backup does the
+//!   same where the primary has kept silent about a lane's view for half its patience.
 //! - **R9** A proposal counts for R6 only with its whole batch, judged good.
 //! - What the instances of an outside service answered is no client's request: the order's primary
 //!   proposes it in a slot of its own, without a lane, and the replica judges it.

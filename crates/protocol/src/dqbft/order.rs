@@ -24,6 +24,7 @@ pub(super) struct Question {
     pub(super) digest: Digest,
     pub(super) batch: Arc<Batch>,
     pub(super) timely: bool,
+    pub(super) arrived: Time,
 }
 
 /// A slot with the batches that it names.
@@ -69,7 +70,7 @@ impl<E: Instances> Dqbft<E> {
                     return inputs.push_back((instance, input));
                 };
                 let timely = batch.time.distance(at.clock) <= self.config.clock_skew_max;
-                self.asked.insert(slot, Question { view, digest, batch, timely });
+                self.asked.insert(slot, Question { view, digest, batch, timely, arrived: at.now });
             }
             Effect::Commit { slot, digest, command, decided: proof, .. } => {
                 self.decided.insert(slot, Decided { digest, command, proof });
@@ -137,11 +138,9 @@ impl<E: Instances> Dqbft<E> {
     /// The slot that names these; `None` as long as a lane's decision is missing (R1).
     pub(super) fn join(&self, named: Option<&Batch>) -> Option<Joined> {
         let (mut lanes, mut batches, mut misses_own) = (self.state.clone(), Vec::new(), false);
-        for reference in references(named) {
-            let Some(position) = next_place(&mut lanes, reference) else { continue };
-            let owner = self.state.owner(reference.instance)?;
+        for (reference, view) in references(named) {
+            let Some(owner) = lanes.pass(reference, view) else { continue };
             let lane = self.lanes.get(owner.position())?;
-            *position = reference.number;
             if seeded(Bug::LaneDecisionNotAwaited)
                 && let Some(batch) = lane.known(reference.number, &reference.digest)
             {
@@ -179,10 +178,8 @@ impl<E: Instances> Dqbft<E> {
     pub(super) fn waits_for(&self) -> Option<(ReplicaId, Slot)> {
         let decided = self.decided.get(&self.passed.next())?;
         let mut lanes = self.state.clone();
-        references(decided.command.as_deref()).find_map(|reference| {
-            let position = next_place(&mut lanes, reference)?;
-            *position = reference.number;
-            let owner = self.state.owner(reference.instance)?;
+        references(decided.command.as_deref()).find_map(|(reference, view)| {
+            let owner = lanes.pass(reference, view)?;
             let lane = self.lanes.get(owner.position())?;
             (!lane.decided.contains_key(&reference.number)).then_some((owner, reference.number))
         })
@@ -205,10 +202,8 @@ impl<E: Instances> Dqbft<E> {
         for lower in (self.passed.next().0..slot.0).map(Slot) {
             let decided = self.decided.get(&lower).map(|decided| &decided.command);
             let named = decided.or_else(|| self.proposed.get(&lower))?;
-            for reference in references(named.as_deref()) {
-                if let Some(position) = next_place(&mut lanes, reference) {
-                    *position = reference.number;
-                }
+            for (reference, view) in references(named.as_deref()) {
+                lanes.pass(reference, view);
             }
         }
         Some(lanes)
@@ -229,7 +224,7 @@ impl<E: Instances> Dqbft<E> {
         true
     }
 
-    /// R3 and R6, for a fresh proposal; `None` as long as something is missing that may come.
+    /// R3, R6 and R8, for a fresh proposal; `None` as long as something is missing that may come.
     pub(super) fn verdict(&self, slot: Slot, question: &Question) -> Option<Verdict> {
         let Batch { items, .. } = &*question.batch;
         if items.len() > self.lanes.len() {
@@ -241,7 +236,7 @@ impl<E: Instances> Dqbft<E> {
         let mut lanes = self.stands_before(slot)?;
         let (mut count, mut bytes, mut named) = (0_usize, 0_usize, Vec::new());
         for item in items {
-            let Item::Reference(reference) = item else { return Some(Verdict::Refused) };
+            let Some((reference, view)) = reference_in(item) else { return Some(Verdict::Refused) };
             let generation = generation_of(reference.instance);
             if generation < lanes.generation {
                 // Its primary did not know yet that the lanes begin anew. It executes as nothing.
@@ -250,19 +245,21 @@ impl<E: Instances> Dqbft<E> {
             if generation > lanes.generation {
                 return None;
             }
-            let (position, owner) =
-                (next_place(&mut lanes, reference), self.state.owner(reference.instance));
-            let (Some(position), Some(owner)) = (position, owner) else {
+            let Some(owner) = lanes.pass(reference, view).filter(|it| !named.contains(it)) else {
                 return Some(Verdict::Refused);
             };
-            *position = reference.number;
-            if named.contains(&owner) {
-                return Some(Verdict::Refused);
-            }
             named.push(owner);
             // R6: it need not be what the lane decides, but its leader must have asked for it.
             let lane = self.lanes.get(owner.position())?;
             let batch = lane.known(reference.number, &reference.digest)?;
+            // R8: a primary can neither invent a change of the lane's view, nor hide one for long.
+            let (probation, (changed, since)) = (lanes.probation_of(owner), lane.changed);
+            let had_time = question.arrived.since(since).saturating_mul(2) > self.config.patience;
+            let is_late =
+                reference.number <= probation.through || changed > probation.view && had_time;
+            if view > lane.view || is_late && !lane.decided.contains_key(&reference.number) {
+                return None;
+            }
             if let Some(batch) = batch {
                 count = count.saturating_add(batch.items.len());
                 bytes = bytes.saturating_add(batch.bytes());
@@ -323,7 +320,10 @@ impl<E: Instances> Dqbft<E> {
         for lane in self.lanes.iter().cycle().skip(skip).take(n) {
             let instance = lanes.instance(lane.owner);
             let Some(number) = lanes.position(instance).map(Slot::next) else { continue };
-            let Some((digest, batch)) = lane.to_name(now, number) else { continue };
+            let probation = lanes.probation_of(lane.owner);
+            let strike = Some(lane.changed.0).filter(|view| *view > probation.view);
+            let is_late = strike.is_some() || number <= probation.through;
+            let Some((digest, batch)) = lane.to_name(now, number, is_late) else { continue };
             if let Some(batch) = batch {
                 count = count.saturating_add(batch.items.len());
                 bytes = bytes.saturating_add(batch.bytes());
@@ -332,7 +332,8 @@ impl<E: Instances> Dqbft<E> {
             if !fits && !items.is_empty() {
                 break;
             }
-            items.push(Item::Reference(Reference { instance, number, digest }));
+            let reference = Reference { instance, number, digest };
+            items.push(strike.map_or(Item::Reference(reference), |it| Item::Strike(reference, it)));
         }
         (items, count)
     }
@@ -354,16 +355,15 @@ pub(super) fn is_outcome(batch: &Batch) -> bool {
     matches!(batch.items[..], [Item::Outcome(_)])
 }
 
-pub(super) fn references(named: Option<&Batch>) -> impl Iterator<Item = &Reference> {
-    named.map_or(&[][..], |named| &named.items).iter().filter_map(|item| match item {
-        Item::Reference(reference) => Some(reference),
-        _ => None,
-    })
+/// The references of a slot, each with the view of its lane that it names.
+pub(super) fn references(named: Option<&Batch>) -> impl Iterator<Item = (&Reference, View)> {
+    named.map_or(&[][..], |named| &named.items).iter().filter_map(reference_in)
 }
 
-/// The lane's position, where the reference names the place right after it (R2).
-fn next_place<'a>(lanes: &'a mut Lanes, reference: &Reference) -> Option<&'a mut Slot> {
-    let owner = lanes.owner(reference.instance)?;
-    let position = lanes.positions.get_mut(owner.position());
-    position.filter(|it| it.next() == reference.number)
+fn reference_in(item: &Item) -> Option<(&Reference, View)> {
+    match item {
+        Item::Reference(reference) => Some((reference, View(0))),
+        Item::Strike(reference, view) => Some((reference, *view)),
+        _ => None,
+    }
 }

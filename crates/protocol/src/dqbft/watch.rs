@@ -58,7 +58,7 @@ impl<E: Instances> Dqbft<E> {
             return;
         };
         let Some(question) = self.asked.values().next() else { return };
-        for reference in super::order::references(Some(&question.batch)) {
+        for (reference, _) in super::order::references(Some(&question.batch)) {
             let owner = self.state.owner(reference.instance).map(ReplicaId::position);
             let Some(lane) = owner.and_then(|at| self.lanes.get(at)) else { continue };
             if lane.known(reference.number, &reference.digest).is_none() {

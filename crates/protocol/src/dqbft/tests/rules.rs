@@ -139,20 +139,27 @@ fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
 }
 
 #[test]
-fn r8_probation_doubles_and_binds_no_vote() {
+fn r8_probation_follows_from_the_log_and_binds_votes() {
     let (mut engine, reference) = told_of_a_proposal();
     approve(&mut engine, reference);
-    let second = |count| Time(0).plus(Duration::from_secs(count));
-    assert!(engine.lanes[2].to_name(second(0), Slot(1)).is_some());
-    // The last comes after a long time without a fault.
-    for (view, from, until) in [(4, 0, 60), (8, 100, 220), (12, 300, 540), (16, 9_000, 9_060)] {
-        let (primary, view) = (ReplicaId(2), View(view));
-        let entered = (reference.instance, Effect::Enter { view, primary, proposer: primary });
-        engine.lift_of_lane(second(from), entered, &mut VecDeque::new(), &mut Outbox::new());
-        assert!(engine.lanes[2].to_name(second(until - 1), Slot(1)).is_none());
-        assert!(engine.lanes[2].to_name(second(until), Slot(1)).is_some());
-        assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
-    }
+    let striking = |view| {
+        let items = vec![Item::Strike(reference, View(view))];
+        Question { batch: Arc::new(Batch { time: UnixMillis(0), items }), ..question(reference) }
+    };
+    let hiding =
+        |ms| Question { arrived: Time(0).plus(Duration::from_millis(ms)), ..question(reference) };
+    let (primary, view) = (ReplicaId(2), View(4));
+    let entered = (reference.instance, Effect::Enter { view, primary, proposer: primary });
+    engine.lift_of_lane(Time(0), entered, &mut VecDeque::new(), &mut Outbox::new());
+    let asked = [hiding(400), hiding(600), striking(4), striking(5)];
+    let votes = |engine: &Dqbft<_>| {
+        asked.each_ref().map(|it| engine.verdict(Slot(1), it) == Some(Verdict::Accepted))
+    };
+    assert_eq!(votes(&engine), [true, false, false, false]);
+    engine.lanes[2].decided.insert(Slot(1), (reference.digest, None));
+    assert_eq!(votes(&engine), [true, true, true, false]);
+    let after = engine.join(Some(&striking(4).batch)).unwrap().lanes;
+    assert_eq!(after.to_string(), "lanes 0 0 0 1 0 p2=4,1,64");
 }
 
 fn approve(engine: &mut Dqbft<Pbft<Batch>>, reference: Reference) {
@@ -183,7 +190,7 @@ fn told_of_a_proposal() -> (Dqbft<Pbft<Batch>>, Reference) {
 
 fn question(reference: Reference) -> Question {
     let batch = Arc::new(Batch { time: UnixMillis(0), items: vec![Item::Reference(reference)] });
-    Question { view: View(0), digest: Digest([1; 32]), batch, timely: true }
+    Question { view: View(0), digest: Digest([1; 32]), batch, timely: true, arrived: Time(0) }
 }
 
 #[test]
