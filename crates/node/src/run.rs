@@ -36,9 +36,7 @@ use quorate_crypto::{
 use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
-use quorate_protocol::{
-    Engine, EngineKind, Protocol, cometbft::CometBftConfig, dqbft::DqbftConfig, pbft::PbftConfig,
-};
+use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::PbftConfig};
 use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
 use quorate_types::{FaultModel, PublicKey, UnixMillis};
@@ -341,7 +339,7 @@ fn replica(
     coverage: Coverage,
     trust: &Trust,
 ) -> Result<Replica<Engine>, RunError> {
-    let engine = engine(config, keys.vote_signer(), trust);
+    let engine = engine(config, keys.vote_signer(), trust)?;
     let (signer, cosigner, verifier) = (keys.vote_signer(), keys.cosigner(), verifier(config)?);
     let config = replica_config(config, coverage);
     Ok(Replica::new(config, engine, service, signer, cosigner, verifier))
@@ -564,27 +562,20 @@ impl Trust {
     }
 }
 
-fn engine(config: &Config, key: VoteSigner, trust: &Trust) -> Engine {
+fn engine(config: &Config, key: VoteSigner, trust: &Trust) -> Result<Engine, RunError> {
     let ordering = &config.file().ordering;
     let pbft = PbftConfig {
         window: ordering.window,
         view_timeout: ordering.view_timeout(),
         counter: trust.key,
-        linear: config.engine().is_linear(),
         ..PbftConfig::new(config.me(), config.committee(), trust.domain.clone())
     };
-    if config.engine() == EngineKind::CometBft {
-        let (me, committee) = (config.me(), config.committee());
-        return Engine::cometbft(CometBftConfig { me, committee, window: ordering.window });
-    }
-    if !config.engine().has_lanes() {
-        return Engine::pbft(pbft, key);
-    }
     let (items, bytes) = (ordering.batch_requests_max, ordering.batch_bytes_max);
     let lanes = DqbftConfig::new(config.me(), config.committee());
     let lanes = DqbftConfig { patience: ordering.view_timeout(), ..lanes };
     let lanes = lanes.with_batches(items, bytes, config.instance().is_some());
-    Engine::dqpbft(lanes, pbft, key)
+    Engine::new(config.engine(), pbft, lanes, key)
+        .ok_or_else(|| RunError::new("counter-start", "the engine has no trusted counter"))
 }
 
 /// The links to the other replicas, and what goes over them beside the replicas' protocol.

@@ -6,23 +6,56 @@ use crate::{
     adversary::Equivocates,
     cometbft::{CometBft, CometBftConfig},
     dqbft::{Dqbft, DqbftConfig, Tagged, Timer},
-    pbft::{self, Pbft, PbftConfig},
+    pbft::{
+        self, Pbft, PbftConfig,
+        hybster::{Hybster, LinearHybster},
+    },
 };
 use quorate_crypto::VoteSigner;
 use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View};
 
 /// PBFT in lanes: every replica proposes.
 pub type DqPbft = Dqbft<Pbft<Batch>>;
+/// Hybster in lanes.
+pub type DqHybster = Dqbft<Hybster<Batch>>;
+/// Linear Hybster in lanes.
+pub type Destiny = Dqbft<LinearHybster<Batch>>;
 
 /// The engine of one replica.
 #[derive(Debug)]
 pub enum Engine {
-    /// `pbft`, and with trusted counters `hybster`: one replica proposes.
+    /// `pbft`: one replica proposes.
     Pbft(Box<Pbft<Batch>>),
-    /// `dqpbft`, and with trusted counters `dqhybster`: every replica proposes.
+    /// `dqpbft`: every replica proposes.
     DqPbft(Box<DqPbft>),
+    /// `hybster`: one replica proposes, and trusted counters certify votes.
+    Hybster(Box<Hybster<Batch>>),
+    /// `dqhybster`: the same where every replica proposes.
+    DqHybster(Box<DqHybster>),
+    /// `linear-hybster`: `hybster` with a collector of votes.
+    LinearHybster(Box<LinearHybster<Batch>>),
+    /// `destiny`: the same where every replica proposes.
+    Destiny(Box<Destiny>),
     /// `cometbft`: a program beside each replica orders.
     CometBft(Box<CometBft>),
+}
+
+/// One expression for all engines, or one for each of their three shapes.
+macro_rules! each {
+    ($self:ident, $it:ident => $all:expr) => {
+        each!($self, $it => one: $all, lanes: $all, program: $all)
+    };
+    ($self:ident, $it:ident => one: $one:expr, lanes: $lanes:expr, program: $program:expr) => {
+        match $self {
+            Engine::Pbft($it) => $one,
+            Engine::Hybster($it) => $one,
+            Engine::LinearHybster($it) => $one,
+            Engine::DqPbft($it) => $lanes,
+            Engine::DqHybster($it) => $lanes,
+            Engine::Destiny($it) => $lanes,
+            Engine::CometBft($it) => $program,
+        }
+    };
 }
 
 /// Which engine a cluster was made with. All its replicas must have the same.
@@ -33,13 +66,13 @@ pub enum EngineKind {
     Pbft,
     /// See [`Engine::DqPbft`].
     DqPbft,
-    /// [`Engine::Pbft`] with trusted counters: see [`pbft::hybster`].
+    /// See [`Engine::Hybster`].
     Hybster,
-    /// [`Engine::DqPbft`] with trusted counters.
+    /// See [`Engine::DqHybster`].
     DqHybster,
-    /// [`Self::Hybster`] with a collector of votes: see [`pbft::hybster::linear`].
+    /// See [`Engine::LinearHybster`].
     LinearHybster,
-    /// [`Self::DqHybster`] with collectors of votes.
+    /// See [`Engine::Destiny`].
     Destiny,
     /// See [`Engine::CometBft`].
     CometBft,
@@ -126,107 +159,117 @@ impl EngineKind {
 }
 
 impl Engine {
-    /// PBFT.
+    /// An engine of this kind, which takes of the two configurations what it needs. `None` where it
+    /// needs a trusted counter, and `order` names none.
     #[must_use]
-    pub fn pbft(config: PbftConfig, key: VoteSigner) -> Self {
-        Self::Pbft(Box::new(Pbft::new(config, key)))
-    }
-
-    /// PBFT in lanes.
-    #[must_use]
-    pub fn dqpbft(config: DqbftConfig, order: PbftConfig, key: VoteSigner) -> Self {
-        Self::DqPbft(Box::new(Dqbft::new(config, Pbft::new(order, key))))
-    }
-
-    /// CometBFT.
-    #[must_use]
-    pub fn cometbft(config: CometBftConfig) -> Self {
-        Self::CometBft(Box::new(CometBft::new(config)))
+    pub fn new(
+        kind: EngineKind,
+        order: PbftConfig,
+        lanes: DqbftConfig,
+        key: VoteSigner,
+    ) -> Option<Self> {
+        let PbftConfig { me, committee, window, counter, .. } = order;
+        Some(match kind {
+            EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
+            EngineKind::DqPbft => Self::DqPbft(Dqbft::new(lanes, Pbft::new(order, key)).into()),
+            EngineKind::Hybster => Self::Hybster(Hybster::new(order, key, counter?).into()),
+            EngineKind::DqHybster => {
+                Self::DqHybster(Dqbft::new(lanes, Hybster::new(order, key, counter?)).into())
+            }
+            EngineKind::LinearHybster => {
+                Self::LinearHybster(LinearHybster::new(order, key, counter?).into())
+            }
+            EngineKind::Destiny => {
+                Self::Destiny(Dqbft::new(lanes, LinearHybster::new(order, key, counter?)).into())
+            }
+            EngineKind::CometBft => {
+                Self::CometBft(CometBft::new(CometBftConfig { me, committee, window }).into())
+            }
+        })
     }
 
     /// The view in which slots are ordered, or that the replica is on its way to.
     #[must_use]
     pub fn view(&self) -> View {
-        match self {
-            Self::Pbft(engine) => engine.view(),
-            Self::DqPbft(engine) => engine.order().view(),
-            Self::CometBft(engine) => engine.view(),
-        }
+        each!(self, it => one: it.view(), lanes: it.order().view(), program: it.view())
     }
 
     /// The last slot that was passed on.
     #[must_use]
     pub fn committed(&self) -> Slot {
-        match self {
-            Self::Pbft(engine) => engine.committed(),
-            Self::DqPbft(engine) => engine.passed(),
-            Self::CometBft(engine) => engine.committed(),
-        }
+        each!(self, it => one: it.committed(), lanes: it.passed(), program: it.committed())
     }
 
     /// How much is kept, with its bounds.
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
-        match self {
-            Self::Pbft(engine) => engine.held(),
-            Self::DqPbft(engine) => engine.held(),
-            Self::CometBft(engine) => engine.held(),
-        }
+        each!(self, it => it.held())
     }
 }
 
+type Message = pbft::Message<Batch>;
+
 impl Protocol for Engine {
     type Command = Batch;
-    type Message = pbft::Message<Batch>;
+    type Message = Message;
     type Record = Tagged<pbft::Record<Batch>>;
     type Timer = Timer<pbft::Timer>;
 
-    fn wants(&self, from: ReplicaId, message: &Self::Message) -> bool {
-        match self {
-            Self::Pbft(engine) => engine.wants(from, message),
-            Self::DqPbft(engine) => engine.wants(from, message),
-            Self::CometBft(engine) => engine.wants(from, message),
-        }
+    fn wants(&self, from: ReplicaId, message: &Message) -> bool {
+        each!(self, it => it.wants(from, message))
     }
 
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
-        match self {
-            Self::Pbft(engine) => {
-                let untag = |tagged: Tagged<_>| tagged.record;
-                let timer = |timer| match timer {
-                    Timer::Of(_, timer) => Some(timer),
-                    Timer::Watch | Timer::Status | Timer::Gather => None,
-                };
-                let Some(input) = input.map(untag, timer) else { return };
-                let mut inner = Outbox::new();
-                engine.handle(at, input, &mut inner);
-                let tag = |record| Tagged { instance: 0, record };
-                out.extend(inner.drain().map(|it| it.map(tag, |timer| Timer::Of(0, timer))));
-            }
-            Self::DqPbft(engine) => {
-                let Some(input) = input.map(|record| record, Some) else { return };
-                let mut inner = Outbox::new();
-                engine.handle(at, input, &mut inner);
-                out.extend(inner.drain().map(|it| it.map(|record| record, |timer| timer)));
-            }
-            Self::CometBft(engine) => {
-                let Some(input) = input.map(|record| record, Some) else { return };
-                let mut inner = Outbox::new();
-                engine.handle(at, input, &mut inner);
-                out.extend(inner.drain().map(|it| it.map(|record| record, |timer| timer)));
-            }
-        }
+        each!(self, it =>
+            one: as_order(&mut **it, at, input, out),
+            lanes: delegate(&mut **it, at, input, out),
+            program: delegate(&mut **it, at, input, out)
+        );
     }
 }
 
 impl Equivocates for Engine {
-    fn contradiction(&self, message: &Self::Message) -> Option<Self::Message> {
+    fn contradiction(&self, message: &Message) -> Option<Message> {
         match self {
             Self::Pbft(engine) => engine.contradiction(message),
             Self::DqPbft(engine) => engine.contradiction(message),
-            Self::CometBft(_) => None,
+            // Their replicas do not sign votes by themselves.
+            _ => None,
         }
     }
+}
+
+/// Has an engine without lanes handle an input as instance 0.
+fn as_order<P>(engine: &mut P, at: Moment, input: Input<Engine>, out: &mut Outbox<Engine>)
+where
+    P: Protocol<
+            Command = Batch,
+            Message = Message,
+            Record = pbft::Record<Batch>,
+            Timer = pbft::Timer,
+        >,
+{
+    let timer = |timer| match timer {
+        Timer::Of(_, timer) => Some(timer),
+        Timer::Watch | Timer::Status | Timer::Gather => None,
+    };
+    let Some(input) = input.map(|tagged| tagged.record, timer) else { return };
+    let mut inner = Outbox::new();
+    engine.handle(at, input, &mut inner);
+    let tag = |record| Tagged { instance: 0, record };
+    out.extend(inner.drain().map(|it| it.map(tag, |timer| Timer::Of(0, timer))));
+}
+
+/// Has an engine handle an input for another that has the same messages, records and timers.
+pub(crate) fn delegate<P, Q>(engine: &mut Q, at: Moment, input: Input<P>, out: &mut Outbox<P>)
+where
+    P: Protocol,
+    Q: Protocol<Command = P::Command, Message = P::Message, Record = P::Record, Timer = P::Timer>,
+{
+    let Some(input) = input.map(|record| record, Some) else { return };
+    let mut inner = Outbox::new();
+    engine.handle(at, input, &mut inner);
+    out.extend(inner.drain().map(|it| it.map(|record| record, |timer| timer)));
 }
 
 impl<P: Protocol> Input<P> {

@@ -203,19 +203,14 @@ impl Cluster {
         engine.view_timeout = self.view_timeout;
         if self.engine.fault_model() == FaultModel::Hybrid {
             engine = engine.trusting(counter);
-            engine.linear = self.engine.is_linear();
         }
         let signer = self.keys.vote_signer(me);
-        let engine = match self.engine.has_lanes() {
-            false => Engine::pbft(engine, signer.clone()),
-            true => {
-                let (items, bytes) = (self.limits.batch_items_max, self.limits.batch_bytes_max);
-                let lanes = DqbftConfig::new(me, self.committee);
-                let lanes = DqbftConfig { patience: self.view_timeout, ..lanes };
-                let lanes = lanes.with_batches(items, bytes, self.instances);
-                Engine::dqpbft(lanes, engine, signer.clone())
-            }
-        };
+        let (items, bytes) = (self.limits.batch_items_max, self.limits.batch_bytes_max);
+        let lanes = DqbftConfig::new(me, self.committee);
+        let lanes = DqbftConfig { patience: self.view_timeout, ..lanes };
+        let lanes = lanes.with_batches(items, bytes, self.instances);
+        let engine =
+            Engine::new(self.engine, engine, lanes, signer.clone()).expect("it has a counter");
         let service: Box<dyn Service> = match self.wrong.contains(&me) {
             _ if self.instances => Box::new(Elsewhere::default()),
             true => Box::new(Wrong::new(Kv, self.wrongs.clone())),

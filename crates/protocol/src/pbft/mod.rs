@@ -557,19 +557,4 @@ impl Instances for Pbft<Batch> {
     fn allow(&mut self, carriage: Duration) {
         self.allowed = carriage;
     }
-
-    fn outlives_disks(&self) -> bool {
-        self.trusted.is_some()
-    }
-
-    fn has_begun(&self) -> bool {
-        self.trusted.as_ref().is_none_or(|trusted| trusted.base.is_some())
-    }
-
-    fn first_view(&self) -> View {
-        match &self.trusted {
-            Some(_) => View(u64::try_from(self.config.committee.n()).unwrap_or(1)),
-            None => View(0),
-        }
-    }
 }

@@ -58,6 +58,7 @@
 //!
 //! | file | holds |
 //! |---|---|
+//! | `engines` | the types |
 //! | [`message`] | what is said, and what of it is signed |
 //! | [`history`] | what reports prove, and what follows from them |
 //! | `vote` | the normal case |
@@ -66,6 +67,7 @@
 //! | `restart` | records in, state out |
 
 mod change;
+mod engines;
 pub mod history;
 pub mod linear;
 pub mod message;
@@ -73,6 +75,8 @@ mod restart;
 #[cfg(test)]
 mod tests;
 pub(super) mod vote;
+
+pub use engines::{Hybster, LinearHybster};
 
 use super::message::Record;
 use crate::view_change::Reports;
