@@ -15,7 +15,7 @@
 //! | it shows | then |
 //! |---|---|
 //! | a wrong signature | the proof is dropped |
-//! | nothing | who waited for a whole tick, or half a window, sends to all, and goes on so for a while |
+//! | nothing | after a whole tick a deputy collects too, after another a second one, then all; and so for a while |
 //! | something to some | they pass it on to whoever says that it waits |
 
 use crate::{
@@ -25,24 +25,41 @@ use crate::{
 };
 use quorate_protocol::{self as protocol, Accusation, Protocol, To};
 use quorate_types::{Batch, Committee, Lanes, Moment, ReplicaId, Slot, StableCertificate};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-/// For so many ticks after a proof was overdue, cosignatures go to all.
-const DIRECT_TICKS: u32 = 20;
+/// For so many ticks after a proof was overdue, deputies go on collecting.
+const DEPUTY_TICKS: u32 = 20;
+
+/// How many deputies are tried before cosignatures go to all.
+const DEPUTIES: usize = 2;
 
 /// What a replica knows of who collects.
 pub(crate) struct Collectors {
     /// Where the lanes stood after the last slot that was cosigned.
     lanes: Option<(Slot, Lanes)>,
-    /// The open slots whose proofs this replica is to show.
-    owed: BTreeSet<Slot>,
-    direct_ticks: u32,
+    routes: BTreeMap<Slot, Route>,
+    /// The open slots for which a peer sent its cosignature here.
+    asked: BTreeSet<Slot>,
+    /// How many deputies are called on, and for how many more ticks.
+    called: usize,
+    ticks: u32,
+}
+
+/// Who gets the cosignatures of an open slot.
+struct Route {
+    collectors: Vec<ReplicaId>,
+    /// The one of them that shows the proof, where that is known.
+    shows: Option<ReplicaId>,
+    deputies: Vec<ReplicaId>,
 }
 
 impl Collectors {
     pub(crate) fn new(committee: Committee) -> Self {
         let lanes = Some((Slot(0), Lanes::new(committee)));
-        Self { lanes, owed: BTreeSet::new(), direct_ticks: 0 }
+        Self { lanes, routes: BTreeMap::new(), asked: BTreeSet::new(), called: 0, ticks: 0 }
     }
 
     /// Whose lanes a slot moved; `None` where the slot before it came by another way.
@@ -62,66 +79,87 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         engine: Option<&str>,
         out: &mut Effects<P>,
     ) {
-        let to = match self.config.collects {
-            true => self.route(cosign.slot, engine, out),
-            false => To::All,
-        };
+        if self.config.collects {
+            self.route(cosign.slot, engine);
+            // A full window would be taken for the primary's fault.
+            let open = cosign.slot.0.saturating_sub(self.certifier.stable_slot().0);
+            if open > self.config.window / 2 {
+                self.call_deputies(usize::MAX, out);
+            }
+        }
         if self.votes {
-            out.push(Effect::Send { to, message: Message::Cosign(cosign) });
+            out.push(Effect::Send {
+                to: self.receivers(cosign.slot),
+                message: Message::Cosign(cosign),
+            });
         }
     }
 
-    fn route(&mut self, slot: Slot, engine: Option<&str>, out: &mut Effects<P>) -> To {
-        let (me, stable) = (self.config.me, self.certifier.stable_slot());
-        // A full window would be taken for the primary's fault.
-        if slot.0.saturating_sub(stable.0) > self.config.window / 2 {
-            self.pass_collectors_by(out);
-        }
+    fn route(&mut self, slot: Slot, engine: Option<&str>) {
         let owners =
             if self.config.lanes { self.collectors.owners(slot, engine) } else { Some(Vec::new()) };
-        let mut collectors = match owners {
+        let collectors = match owners {
             Some(owners) if owners.is_empty() => Vec::from_iter(self.primary),
             owners => owners.unwrap_or_default(),
         };
         let turn = usize::try_from(slot.0).unwrap_or(0).checked_rem(collectors.len());
         let shows = turn.and_then(|turn| collectors.get(turn)).copied();
-        self.collectors.owed.retain(|owed| *owed > stable);
-        if shows.is_none_or(|shows| shows == me) {
-            self.collectors.owed.insert(slot);
-        }
-        let is_away = shows.is_none_or(|shows| self.unreachable.contains(&shows));
-        if is_away || self.collectors.direct_ticks > 0 {
-            return To::All;
-        }
-        collectors.retain(|collector| *collector != me);
-        To::Group(collectors.into())
+        let others = || self.config.committee.replicas().filter(|it| !collectors.contains(it));
+        let after = others().filter(|it| Some(*it) > shows);
+        let deputies =
+            after.chain(others().filter(|it| Some(*it) < shows)).take(DEPUTIES).collect();
+        let stable = self.certifier.stable_slot();
+        self.collectors.routes.retain(|open, _| *open > stable);
+        self.collectors.asked.retain(|open| *open > stable);
+        self.collectors.routes.insert(slot, Route { collectors, shows, deputies });
     }
 
-    /// Sends what is open to all, unless that is the way already.
-    fn pass_collectors_by(&mut self, out: &mut Effects<P>) {
-        if std::mem::replace(&mut self.collectors.direct_ticks, DIRECT_TICKS) == 0 {
+    fn receivers(&self, slot: Slot) -> To {
+        let Collectors { routes, called, .. } = &self.collectors;
+        let is_there =
+            |route: &&Route| route.shows.is_some_and(|it| !self.unreachable.contains(&it));
+        let Some(route) = routes.get(&slot).filter(is_there).filter(|_| *called <= DEPUTIES) else {
+            return To::All;
+        };
+        let all = route.collectors.iter().chain(route.deputies.iter().take(*called));
+        To::Group(all.copied().filter(|it| *it != self.config.me).collect())
+    }
+
+    /// Sends what is open to so many more deputies, unless it goes to all already.
+    fn call_deputies(&mut self, more: usize, out: &mut Effects<P>) {
+        self.collectors.ticks = DEPUTY_TICKS;
+        if self.collectors.called <= DEPUTIES {
+            self.collectors.called = self.collectors.called.saturating_add(more);
             self.repeat_cosigns(out);
         }
     }
 
-    /// Sends the cosignatures of all open slots to all.
+    /// Sends the cosignatures of all open slots again.
     pub(crate) fn repeat_cosigns(&self, out: &mut Effects<P>) {
         for cosign in self.certifier.repeat().filter(|_| self.votes) {
-            out.push(Effect::Send { to: To::All, message: Message::Cosign(cosign) });
+            out.push(Effect::Send {
+                to: self.receivers(cosign.slot),
+                message: Message::Cosign(cosign),
+            });
         }
     }
 
     /// At each tick: whether what was executed at the one before is certified.
     pub(crate) fn mind_collectors(&mut self, out: &mut Effects<P>) {
-        self.collectors.direct_ticks = self.collectors.direct_ticks.saturating_sub(1);
+        self.collectors.ticks = self.collectors.ticks.saturating_sub(1);
         if self.config.collects && self.at_last_tick.0 > self.certifier.stable_slot() {
-            self.pass_collectors_by(out);
+            self.call_deputies(1, out);
+        } else if self.collectors.ticks == 0 {
+            self.collectors.called = 0;
         }
     }
 
     /// Shows a new certificate to all, if they wait for this replica to.
     pub(crate) fn show_proof(&mut self, certificate: &StableCertificate, out: &mut Effects<P>) {
-        if self.collectors.owed.remove(&certificate.slot()) {
+        let (me, slot) = (self.config.me, certificate.slot());
+        let Some(route) = self.collectors.routes.remove(&slot) else { return };
+        let deputises = route.deputies.contains(&me) && self.collectors.asked.contains(&slot);
+        if deputises || route.shows.is_none_or(|shows| shows == me) {
             out.push(Effect::Send { to: To::All, message: proof_of(certificate) });
         }
     }
@@ -146,6 +184,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         cosign: Cosign,
         out: &mut Effects<P>,
     ) {
+        let open = cosign.slot.0.saturating_sub(self.certifier.stable_slot().0);
+        if self.config.collects && (1..=self.config.window).contains(&open) {
+            self.collectors.asked.insert(cosign.slot);
+        }
         let result = self.certifier.add(&self.verifier, from, cosign);
         if let Some(stable) = self.stabilised(result, out) {
             self.drive(at, protocol::Input::Stable(stable), out);

@@ -580,6 +580,9 @@ impl<C: Command> Pbft<C> {
             // one who lags for decisions, though it may be the only one to know of this one.
             let alone = commit.is_none() && !status.pull && *slot > self.window.committed();
             let decided = alone.then(|| state.decision(&self.noop)).flatten().map(Body::Decided);
+            let has_turn =
+                self.now.since(state.sent_at) >= pause.saturating_add(self.turn_of(from));
+            let commit = commit.filter(|_| has_turn);
             bodies.extend(proposal.into_iter().chain(prepare).chain(commit).chain(decided));
         }
         for body in bodies {

@@ -65,6 +65,17 @@ fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
 }
 
 #[test]
+fn deputies_stand_in_for_a_collector_without_messages_from_all_to_all() {
+    for (withheld, votes) in [("Collected", "Commit"), ("ExecProof", "Cosign")] {
+        let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(withheld))];
+        let setting = Setting { incidents, ..one_by_one(EngineKind::LinearHybster, 19, 10) };
+        let Load { answers, messages, .. } = setting.run().unwrap();
+        assert_eq!((answers.len(), messages.get("Leave")), (10, None));
+        assert!(messages[withheld] > 0 && messages[votes] < 10 * 18 * 5, "{messages:?}");
+    }
+}
+
+#[test]
 fn many_lanes_send_each_batch_once_over_long_ways() {
     let setting = Setting { requests: 60, ..Setting::worldwide(EngineKind::DqPbft, 16) };
     let messages = setting.run().unwrap().messages;

@@ -13,8 +13,10 @@
 //! by bisection, and whoever delivered it is named (`quorate_crypto::verify`). So one bad share
 //! costs no other.
 //!
-//! Who got no `Collected` after a status interval is sent the votes themselves by those who cast
-//! them: a collector that withholds them delays an answer, and costs no change of view.
+//! The replicas after the primary are its deputies. When the k-th says in its status that it lacks
+//! a decision, voters send it their votes, k - 1 pauses later than to the first, and it shows them.
+//! So a collector that withholds them delays an answer, and costs neither a change of view nor
+//! messages from all to all. No deputy's turn comes later than a third of the view's time-out.
 //!
 //! Deviation from the paper: signatures by name, not threshold signatures. They need no dealer and
 //! tell who signed; a decision grows by 64 bytes a voter.
@@ -25,11 +27,29 @@ use crate::{
     pbft::{Body, Command, Out, Pbft, message::Header},
 };
 use quorate_types::{Digest, ReplicaId, Slot, Tally};
+use std::time::Duration;
 
 impl<C: Command> Pbft<C> {
-    /// As the collector, shows a quorum's votes.
+    /// 0 for the collector, and k for its k-th deputy.
+    fn rank(&self, replica: ReplicaId) -> usize {
+        let n = self.config.committee.n();
+        let ahead = replica.position().saturating_add(n);
+        ahead.saturating_sub(self.primary(self.view).position()).checked_rem(n).unwrap_or(0)
+    }
+
+    /// How much longer than the collector a replica waits for votes that it lacks.
+    pub(in crate::pbft) fn turn_of(&self, replica: ReplicaId) -> Duration {
+        let before = if self.config.linear { self.rank(replica).saturating_sub(1) } else { 0 };
+        let wait = self.config.pause().saturating_mul(u32::try_from(before).unwrap_or(u32::MAX));
+        wait.min(self.config.view_timeout.checked_div(3).unwrap_or_default())
+    }
+
+    /// As the collector or one of its first f deputies, shows a quorum's votes.
     pub(in crate::pbft) fn show_collected(&mut self, slot: Slot, digest: Digest, out: &mut Out<C>) {
-        if !self.config.linear || !self.leads() {
+        let committee = self.config.committee;
+        // With a quorum of two, the proposal and its own vote are enough for each backup.
+        let deputises = committee.quorum() > 2 && self.rank(self.config.me) <= committee.f();
+        if !self.config.linear || !(self.leads() || deputises) {
             return;
         }
         let header = Header { view: self.view, slot, digest };
