@@ -217,6 +217,16 @@ impl Counter {
         Self { origin: origin.to_owned(), scheme, seed, key, rows: BTreeMap::new() }
     }
 
+    /// What a copy of the component's memory would be, key included. Simulations show with it what
+    /// is trusted; no [`Backend`] offers it.
+    #[must_use]
+    pub fn copy_of_memory(&self) -> Self {
+        Self {
+            rows: self.rows.clone(),
+            ..Self::with(&self.origin, self.scheme.clone(), &self.seed)
+        }
+    }
+
     /// The key that checks what it signs.
     #[must_use]
     pub fn key(&self) -> PublicKey {

@@ -358,6 +358,9 @@ pub fn fault(fault: &Fault, name: impl Fn(MachineId) -> String) -> String {
         Fault::Cut { links: cut, lasting } => {
             format!("cut: {}, for {}", links(cut, name), lasting.plain())
         }
+        Fault::Counter { at, trouble, lasting } => {
+            format!("{}: {}, after {}", trouble.name(), name(*at), lasting.plain())
+        }
         Fault::Disk { at, trouble, lasting } if trouble.lasts() => {
             format!("disk of {}: {trouble}, for {}", name(*at), lasting.plain())
         }

@@ -14,6 +14,7 @@
 //! | `recovery` | what a process reads from its disk at start |
 //! | [`trouble`] | why a process cannot go on |
 //! | [`disks`] | which troubles a disk brings, and who comes to help |
+//! | [`counters`] | what befalls trusted counters |
 //! | [`watch`] | where a watched process dies |
 //! | [`crash_points`] | the same run again and again, with a crash at every place |
 //! | [`network`] | how links behave: distance, bandwidth, loss, repetition, clogs |
@@ -63,6 +64,7 @@ pub mod check;
 pub mod client;
 pub mod cluster;
 pub mod cost;
+pub mod counters;
 pub mod crash_points;
 pub mod describe;
 pub mod diagram;

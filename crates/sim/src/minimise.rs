@@ -350,7 +350,9 @@ fn keep_seats(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) 
             *links = links.iter().filter_map(|&(a, b)| Some((number(a)?, number(b)?))).collect();
             !links.is_empty()
         }
-        Fault::Disk { at, .. } => number(*at).map(|number| *at = number).is_some(),
+        Fault::Disk { at, .. } | Fault::Counter { at, .. } => {
+            number(*at).map(|number| *at = number).is_some()
+        }
     });
 }
 
@@ -358,7 +360,7 @@ fn keep_seats(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) 
 fn strikes(fault: &Fault, at: MachineId) -> bool {
     match fault {
         Fault::Crash { seats, .. } => seats.contains(&at),
-        Fault::Disk { at: whose, .. } => *whose == at,
+        Fault::Disk { at: whose, .. } | Fault::Counter { at: whose, .. } => *whose == at,
         Fault::Cut { .. } => false,
     }
 }
@@ -367,7 +369,8 @@ fn lasting(fault: &Fault) -> Duration {
     match fault {
         Fault::Crash { down: lasting, .. }
         | Fault::Cut { lasting, .. }
-        | Fault::Disk { lasting, .. } => *lasting,
+        | Fault::Disk { lasting, .. }
+        | Fault::Counter { lasting, .. } => *lasting,
     }
 }
 
@@ -375,7 +378,8 @@ fn lasting_of(fault: &mut Fault) -> &mut Duration {
     match fault {
         Fault::Crash { down: lasting, .. }
         | Fault::Cut { lasting, .. }
-        | Fault::Disk { lasting, .. } => lasting,
+        | Fault::Disk { lasting, .. }
+        | Fault::Counter { lasting, .. } => lasting,
     }
 }
 

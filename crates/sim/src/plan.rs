@@ -9,6 +9,7 @@ use crate::{
     cast::{Cast, Shares},
     cluster::Tuning,
     cost::{Costs, Operation, Work},
+    counters::CounterTrouble,
     disks::DiskTrouble,
     front::RETRY,
     instance::Instances,
@@ -66,15 +67,31 @@ pub enum Fault {
         #[serde(with = "crate::plain")]
         lasting: Duration,
     },
+    /// Something befalls a trusted counter.
+    Counter {
+        /// Whose.
+        #[serde(with = "crate::plain")]
+        at: MachineId,
+        /// What.
+        trouble: CounterTrouble,
+        /// After how long it is back, or put back.
+        #[serde(with = "crate::plain")]
+        lasting: Duration,
+    },
 }
 
 impl Fault {
+    /// Whether every disk keeps what was synced.
+    pub(crate) fn keeps_disks(&self) -> bool {
+        !matches!(self, Self::Crash { empty: true, .. } | Self::Disk { .. })
+    }
+
     /// Whose machines it names.
     pub fn seats(&self) -> impl Iterator<Item = MachineId> + '_ {
         let (seats, links, one) = match self {
             Self::Crash { seats, .. } => (&seats[..], None, None),
             Self::Cut { links, .. } => (&[][..], Some(links), None),
-            Self::Disk { at, .. } => (&[][..], None, Some(*at)),
+            Self::Disk { at, .. } | Self::Counter { at, .. } => (&[][..], None, Some(*at)),
         };
         let ends = links.into_iter().flatten().flat_map(|&(a, b)| [a, b]);
         seats.iter().copied().chain(ends).chain(one)
@@ -141,14 +158,9 @@ impl Plan {
     /// counts as faulty until all have reported: beside others that cannot, it is one too many.
     #[must_use]
     pub fn all_can_report(&self) -> bool {
-        let keeps = |fault: &Fault| match fault {
-            Fault::Crash { empty, .. } => !empty,
-            Fault::Disk { .. } => false,
-            Fault::Cut { .. } => true,
-        };
         self.cast.liars.is_empty()
             && self.cast.twins.is_empty()
-            && self.faults.iter().all(|(_, fault)| keeps(fault))
+            && self.faults.iter().all(|(_, fault)| fault.keeps_disks())
     }
 
     /// The same plan under an engine.

@@ -208,7 +208,7 @@ enum Busy {
 }
 
 /// The counter; nothing that holds it panics half-way through a change.
-fn locked(counter: &Mutex<Counter>) -> MutexGuard<'_, Counter> {
+pub(crate) fn locked(counter: &Mutex<Counter>) -> MutexGuard<'_, Counter> {
     counter.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

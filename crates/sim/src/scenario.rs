@@ -32,6 +32,7 @@ impl Scenario {
         Self { name: "swarm-twins", about: "the same of a swarm of twins", plan: of_twins },
         Self { name: "swarm-disks", about: "the same of a swarm of bad disks", plan: of_disks },
         Self { name: "swarm-copies", about: "the same of a swarm of copies", plan: instances_of },
+        Self { name: "swarm-counters", about: "the same of bad counters", plan: of_counters },
         Self { name: "calm", about: "nothing fails", plan: calm },
         Self { name: "view-change", about: "the primary dies for a while", plan: view_change },
         Self { name: "partition", about: "the primary alone is cut off", plan: partition },
@@ -66,6 +67,10 @@ fn of_twins(seed: u64, replicas: Option<u16>) -> Plan {
 
 fn of_disks(seed: u64, replicas: Option<u16>) -> Plan {
     Options { mix: Mix::Disks, replicas, ..Options::new(seed, 1) }.plan(seed)
+}
+
+fn of_counters(seed: u64, replicas: Option<u16>) -> Plan {
+    Options { mix: Mix::Counters, replicas, ..Options::new(seed, 1) }.plan(seed)
 }
 
 fn instances_of(seed: u64, replicas: Option<u16>) -> Plan {

@@ -53,11 +53,14 @@ pub enum Mix {
     Disks,
     /// The service runs outside, and copies of it are bad.
     Instances,
+    /// Trusted counters restart and roll back.
+    Counters,
 }
 
 impl Mix {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Swarm, Self::Twins, Self::Disks, Self::Instances];
+    pub const ALL: [Self; 5] =
+        [Self::Swarm, Self::Twins, Self::Disks, Self::Instances, Self::Counters];
 
     /// How people call it.
     #[must_use]
@@ -67,6 +70,7 @@ impl Mix {
             Self::Twins => "twins",
             Self::Disks => "disks",
             Self::Instances => "copies",
+            Self::Counters => "counters",
         }
     }
 
@@ -78,6 +82,7 @@ impl Mix {
             Self::Twins => "swarm-twins",
             Self::Disks => "swarm-disks",
             Self::Instances => "swarm-copies",
+            Self::Counters => "swarm-counters",
         }
     }
 
@@ -87,6 +92,7 @@ impl Mix {
             Self::Twins => Plan::twins(seed, n),
             Self::Disks => Plan::draw_disks(seed, n),
             Self::Instances => Plan::draw_instances(seed, n),
+            Self::Counters => Plan::draw_counters(seed, n),
         }
     }
 }

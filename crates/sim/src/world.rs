@@ -22,7 +22,7 @@ use crate::{
     wires::{Hop, Stage, Wires},
     witness::{self, Witness},
 };
-use quorate_crypto::Verifier;
+use quorate_crypto::{Counter, Verifier};
 use quorate_protocol::{Accusation, To};
 use quorate_replica::{Message, Ticket, message::Sync};
 use quorate_types::{
@@ -49,6 +49,7 @@ pub(crate) enum Event {
     Page { at: MachineId, life: u64, page: PageOf },
     Relieve { at: MachineId },
     Empty { at: MachineId },
+    PutBack { at: MachineId, memory: Box<Counter> },
     Fault(Fault),
     Start { at: MachineId },
     Mend { links: BTreeSet<(MachineId, MachineId)> },
@@ -309,6 +310,7 @@ impl World {
             Event::Page { at, life, page } => self.give_alive(at, life, Input::Page(page)),
             Event::Relieve { at } => self.relieve(at),
             Event::Empty { at } => self.empty(at),
+            Event::PutBack { at, memory } => self.put_back(at, *memory),
             Event::Fault(fault) if self.begun => self.inflict(fault),
             Event::Fault(fault) => {
                 let later = self.now.plus(UNTIL_BEGUN);
@@ -390,6 +392,7 @@ impl World {
                 }
             }
             Fault::Disk { at, trouble, lasting } => self.trouble(at, trouble, lasting),
+            Fault::Counter { at, trouble, lasting } => self.trouble_counter(at, trouble, lasting),
             Fault::Cut { links, lasting } => {
                 self.outcome.inject("cut");
                 for (from, to) in &links {

@@ -2,12 +2,14 @@
 
 use quorate_protocol::EngineKind;
 use quorate_sim::{
-    Outcome, Plan,
+    Check, Outcome, Plan,
     client::Operation,
+    counters::CounterTrouble,
     journal::recorded,
     machine_id::MachineId,
     plan::Fault,
     record,
+    scenario::Scenario,
     swarm::{Event, Mix, Options, swarm},
 };
 use quorate_types::Time;
@@ -61,6 +63,34 @@ fn seeds_in_which_every_replica_proposes_violate_nothing_and_end() {
 fn seeds_with_collectors_of_votes_violate_nothing_and_end() {
     seeds(EngineKind::LinearHybster, 0..60);
     seeds(EngineKind::Destiny, 0..40);
+}
+
+#[test]
+fn counters_that_restart_or_roll_back_violate_nothing() {
+    for engine in [EngineKind::Hybster, EngineKind::Destiny] {
+        let sum = seeds_of(Mix::Counters, engine, 0..20);
+        for trouble in [CounterTrouble::Restart, CounterTrouble::RollBack] {
+            assert!(sum.injected.contains_key(trouble.name()), "{sum:?}");
+        }
+    }
+}
+
+/// The primary runs twice, and each of the two has one backup to itself.
+#[test]
+fn a_twin_forks_the_log_only_with_a_copy_of_the_counters_memory() {
+    let forks = |copied: bool| {
+        let runs = (0..10).map(|seed| {
+            let mut plan = Scenario::named("twins").unwrap().plan(seed, Some(3));
+            (plan.clients, plan.requests) = (8, 20);
+            let (at, trouble, lasting) = (MachineId(0), CounterTrouble::Copy, Duration::ZERO);
+            plan.faults
+                .extend(copied.then_some((moment(300), Fault::Counter { at, trouble, lasting })));
+            record(plan.under(EngineKind::Hybster)).0.failures
+        });
+        runs.filter(|all| all.iter().any(|it| it.violation.check == Check::Agreement)).count()
+    };
+    assert_eq!(forks(false), 0);
+    assert!(forks(true) > 0, "the checks miss what is trusted");
 }
 
 /// In these a disk is lost soon after all replicas are ready.

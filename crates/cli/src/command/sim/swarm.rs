@@ -53,8 +53,8 @@ pub(super) struct Swarm {
     /// The first of them
     #[arg(long, value_name = "S", default_value_t = 0)]
     first_seed: u64,
-    /// What is drawn: anything, twins (two processes with one key), disks that fail and lie, or
-    /// instances of a service that runs outside, which disagree
+    /// What is drawn: anything, twins (two processes with one key), disks that fail and lie,
+    /// instances of an outside service that disagree, or counters that restart and roll back
     #[arg(long, value_name = "MIX", default_value = Mix::Swarm.name(), value_parser = mixes())]
     mix: String,
     /// How many replicas each has [default: 4 to 10, as the seed draws]
