@@ -65,7 +65,8 @@ pub(crate) enum Event {
 struct Scheduled {
     at: Time,
     sequence: u64,
-    event: Event,
+    /// In a box, so that the heap moves little.
+    event: Box<Event>,
 }
 
 impl Ord for Scheduled {
@@ -273,7 +274,7 @@ impl World {
             self.outcome.events += 1;
             self.outcome.hash = mix(self.outcome.hash, at.0 ^ sequence.rotate_left(32));
             self.note_event(&event);
-            self.step(event);
+            self.step(*event);
             self.note_effects();
             if self.outcome.events.is_multiple_of(bounds::EVENTS) {
                 self.look_at_bounds();
@@ -701,7 +702,7 @@ impl World {
 
     pub(crate) fn schedule(&mut self, at: Time, event: Event) {
         self.sequence += 1;
-        self.queue.push(Scheduled { at, sequence: self.sequence, event });
+        self.queue.push(Scheduled { at, sequence: self.sequence, event: Box::new(event) });
     }
 }
 

@@ -350,9 +350,9 @@ impl<E: Instances> Dqbft<E> {
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
         let mut held = self.order.held();
-        for (at, usage) in held.iter_mut().enumerate() {
-            let lanes = self.lanes.iter().filter_map(|lane| lane.engine.held().get(at).copied());
-            *usage = lanes.chain([*usage]).max_by_key(|usage| usage.count).unwrap_or(*usage);
+        for lane in &self.lanes {
+            let pairs = held.iter_mut().zip(lane.engine.held());
+            pairs.filter(|(most, it)| it.count > most.count).for_each(|(most, it)| *most = it);
         }
         held
     }
@@ -481,9 +481,10 @@ impl<E: Instances> Dqbft<E> {
         let names: Vec<_> = names.collect();
         let lane = |&(instance, owner)| Lane::new(self.order.sibling(instance, owner), owner);
         self.lanes = names.iter().map(lane).collect();
+        let of_lane = of_lanes(stable);
         for (instance, _) in names {
             let records = self.saved.remove(&instance).unwrap_or_default();
-            let stable = of_lane(stable, instance);
+            let stable = of_lane(instance);
             let had_records = !records.is_empty();
             self.tell(at, instance, Input::Start { records, stable }, out);
             let owner = self.state.owner(instance).map(ReplicaId::position);
@@ -514,9 +515,10 @@ impl<E: Instances> Dqbft<E> {
                 return self.start_lanes(at, stable, out);
             }
         }
+        let of_lane = of_lanes(stable);
         for owner in self.config.committee.replicas() {
             let instance = self.state.instance(owner);
-            let stable = of_lane(stable, instance);
+            let stable = of_lane(instance);
             if let Some(lane) = self.lanes.get_mut(owner.position()).filter(|_| installed) {
                 lane.passed(stable.slot);
             }
@@ -588,10 +590,12 @@ impl<E: Instances + fmt::Debug> fmt::Debug for Dqbft<E> {
 }
 
 /// The place of a lane that a certified slot proves; its beginning where that tells nothing of it.
-fn of_lane(stable: &Stable, instance: u32) -> Stable {
-    let certificate = stable.certificate.clone();
-    let of_lane = certificate.and_then(|certificate| Stable::of(certificate, instance));
-    of_lane.filter(|stable| stable.slot > Slot(0)).unwrap_or_else(Stable::genesis)
+fn of_lanes(stable: &Stable) -> impl Fn(u32) -> Stable {
+    let lanes = stable.certificate.as_ref().and_then(|certificate| certificate.lanes());
+    move |instance| match lanes.as_ref().and_then(|lanes| lanes.position(instance)) {
+        None | Some(Slot(0)) => Stable::genesis(),
+        Some(slot) => Stable { slot, certificate: stable.certificate.clone() },
+    }
 }
 
 impl<E: Instances> Protocol for Dqbft<E> {
