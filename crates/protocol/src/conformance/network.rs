@@ -15,6 +15,7 @@ type Command<S> = <Engine<S> as Protocol>::Command;
 type Message<S> = <Engine<S> as Protocol>::Message;
 type Record<S> = <Engine<S> as Protocol>::Record;
 type Timer<S> = <Engine<S> as Protocol>::Timer;
+type Loss<S> = Box<dyn Fn(ReplicaId, &Message<S>) -> bool>;
 
 /// What the network does to messages.
 #[derive(Clone, Copy, Debug)]
@@ -131,12 +132,14 @@ pub struct Network<S: Subject> {
     pub nodes: Vec<Node<S>>,
     /// What happens to messages from now on.
     pub weather: Weather,
+    /// Which messages are lost whatever the weather, by their receiver and content.
+    pub losses: Vec<Loss<S>>,
     /// Replicas that are not held to the protocol.
     pub byzantine: BTreeSet<ReplicaId>,
     /// What was committed in each slot.
     pub log: BTreeMap<Slot, Option<Arc<Command<S>>>>,
     /// The engine's state after each slot.
-    states: BTreeMap<Slot, Arc<str>>,
+    pub states: BTreeMap<Slot, Arc<str>>,
     /// How many messages were sent to somebody, by the subject's word for them.
     pub carried: BTreeMap<&'static str, u64>,
     random: Random,
@@ -164,6 +167,7 @@ impl<S: Subject> Network<S> {
             subject,
             nodes: (0..n).map(|_| Node::new()).collect(),
             weather,
+            losses: Vec::new(),
             byzantine: BTreeSet::new(),
             log: BTreeMap::new(),
             states: BTreeMap::new(),
@@ -538,7 +542,8 @@ impl<S: Subject> Network<S> {
         };
         for receiver in receivers.into_iter().filter(|receiver| *receiver != from) {
             *self.carried.entry(self.subject.word(message)).or_default() += 1;
-            if self.random.below(100) < self.weather.loss_percent {
+            let is_chosen = self.losses.iter().any(|is_lost| is_lost(receiver, message));
+            if is_chosen || self.random.below(100) < self.weather.loss_percent {
                 continue;
             }
             let instances = 1 + u64::from(self.random.below(100) < self.weather.copies_percent);

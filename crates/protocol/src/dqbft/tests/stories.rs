@@ -11,10 +11,19 @@
 //! | `cut r3`, `heal r3` | no message to or from r3 gets through; they do again |
 //! | `depose` | all replicas lost patience with the order's primary |
 //! | `whisper r3 r0` | from now on, r3 sends what it proposes to r0 alone |
+//! | `propose r2` | r2 proposes one request, which nobody retries |
+//! | `depose r2` | all replicas lost patience with the leader of r2's lane |
+//! | `lose order.Prepare`, `lose lane.NewView r0` | such messages are lost; those to r0 |
+//! | `lose order.Prepare 1`, `mend` | those about place 1 are lost; none are any more |
+//! | `rename r2` | r0, the order's primary, names the first place of r2's lane again |
+//! | `log` | each slot, and where the lanes stand after it |
 //! | `show` | where everybody stands |
 
 use super::*;
-use crate::pbft::tests::stories::{Theatre, go_as_they_say};
+use crate::pbft::{
+    message::Status,
+    tests::stories::{Theatre, go_as_they_say},
+};
 
 /// How long everything may take in the end.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -63,6 +72,58 @@ impl Stage {
         Ok(())
     }
 
+    fn lose(&mut self, what: Option<&str>, which: Option<&str>) -> Result<(), String> {
+        let what = what.ok_or("which messages?")?.to_owned();
+        let place = which.and_then(|it| it.parse().ok()).map(Slot);
+        let receiver = self.replica(which).ok();
+        self.network.losses.push(Box::new(move |to, message| {
+            let instance = if message.instance == 0 { "order" } else { "lane" };
+            let is_there =
+                |place| matches!(message.body, Body::Prepare(it) if it.header.slot == place);
+            format!("{instance}.{:?}", message.body).starts_with(&what)
+                && place.is_none_or(is_there)
+                && receiver.is_none_or(|receiver| receiver == to)
+        }));
+        Ok(())
+    }
+
+    /// Tells each replica that all others suspect the leader of a lane in its first view.
+    fn depose_lane(&mut self, owner: ReplicaId) {
+        let committee = self.network.subject.committee;
+        let (view, stable, committed, stages) = (View(0), Slot(0), Slot(0), Vec::new());
+        let (active, suspects, pull, round) = (true, true, false, 0);
+        let body =
+            Body::Status(Status { view, active, suspects, pull, round, stable, committed, stages });
+        let message = Message { instance: Lanes::new(committee).instance(owner), body };
+        for from in committee.replicas() {
+            committee.replicas().for_each(|to| self.network.inject(from, to, message.clone()));
+        }
+    }
+
+    fn rename(&mut self, owner: ReplicaId) {
+        let (cluster, primary) = (self.network.subject.clone(), ReplicaId(0));
+        let instance = Lanes::new(cluster.committee).instance(owner);
+        let digest = digest_of(Some(&cluster.command(0)));
+        let items = vec![Item::Reference(Reference { instance, number: Slot(1), digest })];
+        let command = Some(Arc::new(Batch { time: UnixMillis(0), items }));
+        let slot = self.network.node(0).committed().next();
+        let header = Header { view: View(0), slot, digest: digest_of(command.as_deref()) };
+        let key = cluster.key(primary);
+        let vote = Vote::sign(header, Phase::PrePrepare, primary, &key, &cluster.domain, 0);
+        let message = Message { instance: 0, body: Body::PrePrepare(PrePrepare { vote, command }) };
+        cluster
+            .committee
+            .replicas()
+            .for_each(|to| self.network.inject(primary, to, message.clone()));
+    }
+
+    fn log(&mut self) {
+        for (slot, state) in self.network.states.clone() {
+            let what = self.network.log[&slot].as_ref().map_or("nothing", |_| "a batch");
+            self.tell(&format!("slot {slot} executes {what}; {state}"));
+        }
+    }
+
     fn show(&mut self) {
         for replica in self.network.subject.committee.replicas() {
             let node = self.network.node(replica.0);
@@ -106,6 +167,16 @@ impl Theatre for Stage {
                 let replica = self.replica(one)?;
                 self.network.node_mut(replica.0).cut_off = verb == "cut";
             }
+            "propose" => {
+                let command = self.network.subject.command(self.submitted);
+                self.submitted += 1;
+                self.network.feed(self.replica(one)?, Input::Propose(command));
+            }
+            "lose" => self.lose(one, other)?,
+            "mend" => self.network.losses.clear(),
+            "rename" => self.rename(self.replica(one)?),
+            "log" => self.log(),
+            "depose" if one.is_some() => self.depose_lane(self.replica(one)?),
             "depose" => {
                 for replica in self.network.subject.committee.replicas() {
                     self.network.feed(replica, Input::SuspectPrimary);
