@@ -110,6 +110,10 @@ pub struct ConfigFile {
     /// browsers send no cookies along. An empty list is none. Each operator's own.
     #[serde(default = "default_cors_origins")]
     pub cors_origins: Vec<String>,
+    /// The user as which the trusted counter runs, where the engine has one. A replica that is not
+    /// root starts it through `sudo` (docs/trusted-counters.md). Each operator's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counter_user: Option<String>,
     /// The folder of this replica's private keys, relative to this file.
     #[serde(default = "default_keys")]
     pub keys: PathBuf,

@@ -2,37 +2,36 @@
 //!
 //! The replica starts it, and talks to it over the socket `counter.sock` in its data folder. It
 //! outlives a replica that is killed, and goes on for the next one: a crash costs no key. It ends
-//! when nobody was connected for [`LINGER`], when its socket is gone, or when it is told to.
+//! when nobody was connected for [`LINGER`], when its file `counter.lock` is gone, or when it is
+//! told to. `launch` says as which user it runs.
 //!
 //! The key is made in the process and is written nowhere. So a counter that was started again is
 //! another one, whatever anybody copied; `quorate_protocol::pbft::hybster` says what the replicas
 //! do then. What keeps the operator of this machine from reading the process's memory is the
 //! machine: the same program can run where not even the operator can.
 
+mod launch;
+
 use crate::run::RunError;
 use borsh::{BorshDeserialize, BorshSerialize};
+use launch::Handles;
 use quorate_crypto::{
     Counter,
     counter::{Backend, Certified, CounterError, Request},
 };
 use quorate_types::{Digest, PublicKey, Wire};
-use rustix::{
-    fs::{FlockOperation, flock},
-    process::{DumpableBehavior, set_dumpable_behavior},
-};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
-    fs::{File, Permissions},
+    fs::File,
     io::{self, Read as _, Write as _},
     os::{
-        fd::AsRawFd as _,
+        fd::{AsFd as _, AsRawFd as _},
         unix::{
-            fs::PermissionsExt as _,
+            fs::MetadataExt as _,
             net::{UnixListener, UnixStream},
-            process::CommandExt as _,
         },
     },
     path::{Path, PathBuf},
-    process::{Command, Stdio},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -45,7 +44,7 @@ use std::{
 pub const COMMAND: &str = "counter";
 
 const SOCKET: &str = "counter.sock";
-/// Held by the process as long as it lives: a second one for this folder ends at once.
+/// The process holds it open, and ends when it is removed: with the folder, or for a successor.
 const LOCK: &str = "counter.lock";
 
 /// For how long a counter waits for its replica.
@@ -101,42 +100,55 @@ fn read<T: Wire>(stream: &mut UnixStream) -> io::Result<T> {
 
 /// The replica's end. Clones share one connection.
 #[derive(Clone, Debug)]
-pub struct CounterProcess(Arc<Mutex<UnixStream>>);
+pub struct CounterProcess {
+    stream: Arc<Mutex<UnixStream>>,
+    socket: PathBuf,
+    uid: u32,
+}
 
 impl CounterProcess {
-    /// Connects to the counter of a data folder, which is started if it does not run.
+    /// Connects to the counter of a data folder. If none runs, one is started, as this user.
     ///
     /// # Errors
     /// Why there is none.
-    pub fn open(data: &Path, origin: &str) -> Result<Self, String> {
+    pub fn open(data: &Path, origin: &str, user: Option<&str>) -> Result<Self, String> {
         let failed = |error: io::Error| format!("{}: {error}", data.display());
         let folder = File::open(data).map_err(failed)?;
-        let (since, mut started) = (Instant::now(), false);
-        loop {
-            match UnixStream::connect(socket_in(&folder)) {
-                Ok(stream) => {
-                    stream.set_read_timeout(Some(PATIENCE)).map_err(failed)?;
-                    return Ok(Self(Arc::new(Mutex::new(stream))));
-                }
-                Err(_) if !started => {
-                    start(data, origin).map_err(failed)?;
-                    started = true;
-                }
-                Err(error) if since.elapsed() > PATIENCE => return Err(failed(error)),
-                Err(_) => thread::sleep(Duration::from_millis(5)),
+        let connect = || UnixStream::connect(socket_in(&folder));
+        let stream = connect().or_else(|error| {
+            // A new one ends the old one, whose key is then lost.
+            if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) {
+                return Err(failed(error));
             }
+            let handles = Handles::new(data, &folder).map_err(failed)?;
+            launch::wait_for(launch::spawn(&handles, origin, user)?, connect)
+        })?;
+        stream.set_read_timeout(Some(PATIENCE)).map_err(failed)?;
+        let peer = rustix::net::sockopt::socket_peercred(&stream);
+        let uid = peer.map_err(|error| failed(error.into()))?.uid.as_raw();
+        if user.is_some_and(|user| launch::ids_of(user).is_none_or(|ids| ids.0 != uid)) {
+            tracing::warn!(uid, "the trusted counter runs as another user than counter_user");
         }
+        Ok(Self { stream: Arc::new(Mutex::new(stream)), socket: data.join(SOCKET), uid })
+    }
+
+    /// The user as which the process runs, by the kernel's word.
+    #[must_use]
+    pub fn uid(&self) -> u32 {
+        self.uid
     }
 
     /// Ends the process: for clusters that leave nothing behind.
     pub fn end(&self) {
         // Who is gone has ended.
-        let _ = self.ask(&Order::End);
+        if self.ask(&Order::End).is_ok() {
+            let _ = std::fs::remove_file(&self.socket);
+        }
     }
 
     fn ask(&self, order: &Order) -> Result<Answer, CounterError> {
         let gone = |error: io::Error| CounterError::Gone(error.to_string());
-        let mut stream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
         write(&mut stream, order).map_err(gone)?;
         read(&mut stream).map_err(gone)
     }
@@ -174,43 +186,28 @@ impl Backend for CounterProcess {
     }
 }
 
-/// Starts the process, apart from this one's terminal.
-fn start(data: &Path, origin: &str) -> io::Result<()> {
-    let mut child = Command::new(std::env::current_exe()?)
-        .args([COMMAND, "--origin", origin, "--data"])
-        .arg(data)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .process_group(0)
-        .spawn()?;
-    // Whoever starts a process is told of its end, and should hear it.
-    thread::Builder::new().name("counter".into()).spawn(move || child.wait()).map(drop)
-}
-
-/// Runs the counter of a data folder until nobody needs it any more.
+/// Runs a counter until nobody needs it any more. Standard input is its socket, and standard output
+/// its `counter.lock`.
 ///
 /// # Errors
 /// [`RunError`] when it cannot start.
-pub fn serve(data: &Path, origin: &str) -> Result<(), RunError> {
+pub fn serve(origin: &str) -> Result<(), RunError> {
     // Neither a core dump nor another process of this user is to show the key.
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         return Err(RunError::new("counter-start", format!("its memory is open: {error}")));
     }
-    serve_in(data, origin)
+    let socket = io::stdin().as_fd().try_clone_to_owned().map_err(without_socket)?;
+    let lock = io::stdout().as_fd().try_clone_to_owned().map_err(without_socket)?.into();
+    serve_at(Handles { socket, lock }, origin)
 }
 
-fn serve_in(data: &Path, origin: &str) -> Result<(), RunError> {
-    let failed =
-        |error: io::Error| RunError::new("counter-start", format!("{}: {error}", data.display()));
-    let folder = File::open(data).map_err(failed)?;
-    let lock = File::create(data.join(LOCK)).map_err(failed)?;
-    if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-        return Ok(());
-    }
-    let _ = std::fs::remove_file(data.join(SOCKET));
-    let listener = UnixListener::bind(socket_in(&folder)).map_err(failed)?;
-    std::fs::set_permissions(data.join(SOCKET), Permissions::from_mode(0o600)).map_err(failed)?;
+fn without_socket(error: impl std::fmt::Display) -> RunError {
+    RunError::new("counter-start", format!("no replica handed it a socket: {error}"))
+}
+
+fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Result<(), RunError> {
+    rustix::net::listen(&socket, 16).map_err(without_socket)?;
+    let listener = UnixListener::from(socket);
     let mut seed = zeroize::Zeroizing::new([0; 32]);
     getrandom::fill(&mut *seed)
         .map_err(|error| RunError::new("counter-start", format!("no randomness: {error}")))?;
@@ -218,14 +215,12 @@ fn serve_in(data: &Path, origin: &str) -> Result<(), RunError> {
         counter: Mutex::new(Counter::new(origin, &seed)),
         connected: AtomicU64::new(0),
         ended: AtomicBool::new(false),
-        folder,
-        lock,
     });
     let accepting = Arc::clone(&served);
     thread::spawn(move || accepting.accept(&listener));
     let mut last = Instant::now();
     while !served.ended.load(SeqCst)
-        && socket_in(&served.folder).exists()
+        && lock.metadata().is_ok_and(|lock| lock.nlink() > 0)
         && last.elapsed() < LINGER
     {
         thread::sleep(LOOK);
@@ -233,7 +228,6 @@ fn serve_in(data: &Path, origin: &str) -> Result<(), RunError> {
             last = Instant::now();
         }
     }
-    served.end();
     Ok(())
 }
 
@@ -241,20 +235,9 @@ struct Served {
     counter: Mutex<Counter>,
     connected: AtomicU64,
     ended: AtomicBool,
-    /// The very folder: another may have its path by now.
-    folder: File,
-    lock: File,
 }
 
 impl Served {
-    /// Makes way for the next counter, which may start before this process is gone.
-    fn end(&self) {
-        if !self.ended.swap(true, SeqCst) {
-            let _ = std::fs::remove_file(socket_in(&self.folder));
-            let _ = flock(&self.lock, FlockOperation::Unlock);
-        }
-    }
-
     fn accept(self: Arc<Self>, listener: &UnixListener) {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
@@ -279,7 +262,7 @@ impl Served {
                 Err(error) => Answer::Certified(Err(error)),
             },
             Order::End => {
-                self.end();
+                self.ended.store(true, SeqCst);
                 Answer::Ended
             }
         }
@@ -303,13 +286,13 @@ mod tests {
     }
 
     fn served_in(data: &Path, origin: &str) -> (CounterProcess, thread::JoinHandle<()>) {
-        let (folder, origin) = (data.to_owned(), origin.to_owned());
-        let serving = thread::spawn(move || serve_in(&folder, &origin).unwrap());
-        let open = File::open(data).unwrap();
+        let (open, origin) = (File::open(data).unwrap(), origin.to_owned());
+        let handles = Handles::new(data, &open).unwrap();
+        let serving = thread::spawn(move || serve_at(handles, &origin).unwrap());
         while UnixStream::connect(socket_in(&open)).is_err() {
             thread::sleep(Duration::from_millis(1));
         }
-        (CounterProcess::open(data, "").unwrap(), serving)
+        (CounterProcess::open(data, "", None).unwrap(), serving)
     }
 
     #[test]
@@ -325,6 +308,21 @@ mod tests {
     }
 
     #[test]
+    fn a_counter_ends_with_its_folder() {
+        let data = tempfile::tempdir().unwrap();
+        let (_connected, serving) = served_in(data.path(), "a");
+        drop(data);
+        assert!(serving.join().is_ok());
+    }
+
+    #[test]
+    fn a_user_that_does_not_exist_is_named() {
+        let data = tempfile::tempdir().unwrap();
+        let said = CounterProcess::open(data.path(), "a", Some("--no; such")).unwrap_err();
+        assert!(said.contains("there is no user \"--no; such\""), "{said}");
+    }
+
+    #[test]
     fn the_process_passes_the_suite_over_its_socket() {
         conformance::passes("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
             Box::new(served(origin))
@@ -336,7 +334,7 @@ mod tests {
         let counter = served("a");
         let key = counter.clone().public().unwrap();
         {
-            let mut stream = counter.0.lock().unwrap();
+            let mut stream = counter.stream.lock().unwrap();
             stream.write_all(&[0xff; 8]).unwrap();
             assert!(read::<Answer>(&mut stream).is_err());
         }

@@ -347,6 +347,7 @@ pub(crate) fn config_file(
         sequencers: Vec::new(),
         aliases: cluster.aliases.clone(),
         cors_origins: config::default_cors_origins(),
+        counter_user: None,
         policy: Some(POLICY.into()),
         public_urls: Vec::new(),
         keys: "keys".into(),

@@ -546,9 +546,10 @@ impl Trust {
             let message = format!("the trusted counter does not start: {reason}");
             RunError::new("counter-start", message)
         };
-        let mut counter = CounterProcess::open(&config.data(), origin).map_err(failed)?;
+        let user = config.file().counter_user.as_deref();
+        let mut counter = CounterProcess::open(&config.data(), origin, user).map_err(failed)?;
         let key = counter.public().map_err(|error| failed(error.to_string()))?;
-        info!(%key, "votes are certified by a trusted counter");
+        info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
         let domain = domain.trusting(CounterKeys::new());
         Ok(Self { domain, counter: Some(counter), key: Some(key) })
     }

@@ -163,9 +163,10 @@ mod tests {
     use crate::config::Config;
 
     /// What each operator sets for himself, or what only says where things are.
-    const OWN: [&str; 12] = [
+    const OWN: [&str; 13] = [
         "aliases",
         "cors_origins",
+        "counter_user",
         "data",
         "development",
         "keys",

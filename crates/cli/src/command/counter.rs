@@ -4,14 +4,10 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
-use std::path::PathBuf;
 
 /// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct Counter {
-    /// The replica's data folder
-    #[arg(long)]
-    data: PathBuf,
     /// The chain's origin
     #[arg(long)]
     origin: String,
@@ -20,7 +16,7 @@ pub(crate) struct Counter {
 impl Counter {
     /// Serves until nobody needs it any more.
     pub(crate) fn run(self, _: &Console) -> Result<Exit, Failure> {
-        let served = quorate_node::counter::serve(&self.data, &self.origin);
+        let served = quorate_node::counter::serve(&self.origin);
         served.map(|()| Exit::Done).map_err(|error| Failure::failed(error.code, error.message))
     }
 }

@@ -6,7 +6,11 @@ use crate::{
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-use std::path::Path;
+use std::{
+    os::unix::{net::UnixStream, process::CommandExt as _},
+    path::Path,
+    process::Command,
+};
 
 const VERIFIED: &str = "verified: 2 of 3 replicas with trusted counters, entry ";
 
@@ -90,6 +94,12 @@ fn with_collectors_and_lanes_three_replicas_answer_too() {
     let ready = dev.event("ready");
     (0..3).for_each(|i| put(&person, &gateway(&ready, i), &format!("k{i}")));
     (0..3).for_each(|i| holds(&person, &gateway(&ready, 2 - i), &format!("k{i}")));
+
+    let socket =
+        UnixStream::connect(format!("{}/r0/data/counter.sock", ready["dir"].as_str().unwrap()));
+    let uid = rustix::net::sockopt::socket_peercred(socket.unwrap()).unwrap().uid;
+    let may_change = Command::new("true").uid(61_000).gid(61_000).status().is_ok();
+    assert_eq!(uid != rustix::process::geteuid(), may_change, "the counter runs as {uid:?}");
 
     let url = format!("{}/kv/k0", gateway(&ready, 1));
     person.run(&["curl", "-H", "Prefer: proof=certificate", "--save", "x", &url]).exits(0);
