@@ -45,7 +45,9 @@ filter_peers = true
 
 [rpc]
 laddr = "unix://rpc.sock"
-max_body_bytes = 33554432
+max_body_bytes = 34603008
+# With any other value, forms end at 10 MB.
+max_request_batch_size = 0
 
 [p2p]
 laddr = "tcp://LISTEN"

@@ -84,7 +84,8 @@ impl Keeper {
             _ => {}
         }
         let program = self.program.to_string_lossy().replace('\'', r"'\''");
-        let line = format!("exec '{program}' start --home .");
+        // Its heap is small beside the blocks that pass through it: collect garbage less often.
+        let line = format!("GOGC=${{GOGC:-400}} exec '{program}' start --home .");
         let (reader, writer) = io::pipe()?;
         let mut guard = guarded(line, folder.join("running.lock"))?;
         guard.current_dir(folder).stdout(Stdio::from(writer.try_clone()?)).stderr(writer);

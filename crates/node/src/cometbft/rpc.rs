@@ -1,12 +1,13 @@
-//! Questions to CometBFT itself: JSON over HTTP, through a socket in its folder.
+//! Questions to CometBFT itself: HTTP through a socket in its folder.
+//!
+//! Questions are forms, because CometBFT reads a question in JSON about ten times over.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{Method, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{path::PathBuf, time::Duration};
 use tokio::{net::UnixStream, task::JoinSet, time::timeout};
 
@@ -47,8 +48,10 @@ impl Rpc {
 
     /// Has a transaction ordered. That it is known is as good as that it is taken.
     pub(super) async fn order(&mut self, tx: &[u8]) -> Result<(), String> {
-        let params = json!({ "tx": STANDARD.encode(tx) });
-        match self.ask("broadcast_tx_sync", params).await {
+        let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+        let mut form = b"tx=0x".to_vec();
+        form.extend(tx.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
+        match self.ask("/broadcast_tx_sync", form.into()).await {
             Ok(taken) if taken["code"].as_u64() == Some(0) => Ok(()),
             Ok(refused) => Err(format!("refused: {}", refused["log"])),
             Err(error) if error.contains(KNOWN) => Ok(()),
@@ -57,8 +60,8 @@ impl Rpc {
     }
 
     pub(super) async fn standing(&mut self) -> Result<Standing, String> {
-        let network = self.ask("net_info", json!({})).await?;
-        let status = self.ask("status", json!({})).await?;
+        let network = self.ask("/net_info", Bytes::new()).await?;
+        let status = self.ask("/status", Bytes::new()).await?;
         let peers = network["n_peers"].as_str().and_then(|it| it.parse().ok());
         let catches_up = status["sync_info"]["catching_up"].as_bool();
         match (peers, catches_up) {
@@ -67,9 +70,8 @@ impl Rpc {
         }
     }
 
-    async fn ask(&mut self, method: &str, params: Value) -> Result<Value, String> {
-        let asked = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
-        let answer = timeout(PATIENCE, self.exchange(asked.to_string().into())).await;
+    async fn ask(&mut self, path: &str, form: Bytes) -> Result<Value, String> {
+        let answer = timeout(PATIENCE, self.exchange(path, form)).await;
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".to_owned()));
         if answer.is_err() {
             self.line = None;
@@ -82,16 +84,16 @@ impl Rpc {
         }
     }
 
-    async fn exchange(&mut self, content: Bytes) -> Result<Bytes, String> {
+    async fn exchange(&mut self, path: &str, content: Bytes) -> Result<Bytes, String> {
         if self.line.as_ref().is_none_or(|line| line.sender.is_closed()) {
             self.line = Some(self.connect().await?);
         }
         let Some(line) = &mut self.line else { return Err("no connection".to_owned()) };
         let request = http::Request::builder()
             .method(Method::POST)
-            .uri("/")
+            .uri(path)
             .header(header::HOST, "cometbft")
-            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(Full::new(content))
             .map_err(|error| error.to_string())?;
         line.sender.ready().await.map_err(|error| error.to_string())?;
