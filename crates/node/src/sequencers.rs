@@ -13,6 +13,8 @@ use tokio::time::{sleep, timeout};
 
 /// How often they are asked, and how long an answer may take.
 const ASK_EVERY: Duration = Duration::from_secs(1);
+/// How often while no pair answers: at a start or a take-over that changes within moments.
+const ASK_UNPAIRED_EVERY: Duration = Duration::from_millis(100);
 
 /// What a member's own `status` says.
 #[derive(Deserialize)]
@@ -73,7 +75,7 @@ impl Sequencers {
                 });
             }
             *self.lock() = status_of(&self.now(), &pages);
-            sleep(ASK_EVERY).await;
+            sleep(if self.now().paired { ASK_EVERY } else { ASK_UNPAIRED_EVERY }).await;
         }
     }
 

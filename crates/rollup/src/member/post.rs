@@ -40,6 +40,9 @@ const UNSEALED_MS_MAX: u64 = 2_000;
 /// load, fewer and larger ones leave the replicas more of their time.
 const LARGE: u64 = 32;
 const PACE_MS: u64 = 100;
+/// The same after a smaller one, if more was ordered meanwhile. A client that waits for each final
+/// receipt is not held up by it.
+const SMALL_PACE_MS: u64 = 30;
 
 /// A post on its way.
 #[derive(Debug)]
@@ -265,6 +268,8 @@ impl Member {
             (What::Batch { first, next }, None) => {
                 if next - first >= LARGE {
                     self.post_after = post.since + PACE_MS;
+                } else if self.chain.tip().next > next {
+                    self.post_after = post.since + SMALL_PACE_MS;
                 }
                 out.push(Effect::Tell(PeerMessage::Settled(Box::new(proof.clone()))));
                 self.proven(answer, proof, out);
