@@ -447,7 +447,10 @@ impl<C: Command> Pbft<C> {
             }
             let Some(state) = self.slots.get_mut(&slot) else { break };
             let Some(decided) = state.decision(&noop) else { break };
-            if !state.is_durable() {
+            // With trusted counters a quorum holds one correct replica, and a vote cannot be signed
+            // again after a loss of power: what is cosigned must rest on a decision on this disk.
+            let by_vote = self.trusted.is_none() && state.is_durable();
+            if !by_vote && !state.decided_is_recorded {
                 let digest = decided.header.digest;
                 if let Some(command) = state.record_payload(digest) {
                     let record = Record::Payload(Payload { slot, command, digest });

@@ -93,6 +93,19 @@ fn a_twin_forks_the_log_only_with_a_copy_of_the_counters_memory() {
     assert!(forks(true) > 0, "the checks miss what is trusted");
 }
 
+/// In these a slot is certified, and then all who executed it lose their power or their disk.
+#[test]
+fn what_was_cosigned_outlives_a_loss_of_power() {
+    for (engine, mix, seed, n) in [
+        (EngineKind::Hybster, Mix::Counters, 854, 6),
+        (EngineKind::Hybster, Mix::Swarm, 1_631, 3),
+        (EngineKind::Destiny, Mix::Swarm, 660, 3),
+    ] {
+        let options = Options { mix, engine, replicas: Some(n), ..Options::new(seed, 1) };
+        assert_eq!(record(options.plan(seed)).0.failures, [], "seed {seed}");
+    }
+}
+
 /// In these a disk is lost soon after all replicas are ready.
 #[test]
 fn who_is_ready_has_had_a_view_in_every_lane() {

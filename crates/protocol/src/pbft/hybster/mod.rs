@@ -15,7 +15,7 @@
 //! | [`Ack`] | each -> all | its vote key | it checked an opening and holds its payloads | 100 B |
 //! | [`Established`] | anyone -> who lags | its acknowledgements | a status from a lower view | quorum x 100 B |
 //!
-//! Two steps, N(N-1) messages a batch, one barrier. A **quorum** is floor(n/2)+1: two share a
+//! Two steps, N(N-1) messages a batch, two barriers. A **quorum** is floor(n/2)+1: two share a
 //! replica, which may be Byzantine, but whose counter certified one vote for each (view, slot).
 //!
 //! # Rules

@@ -308,13 +308,13 @@ fn with_a_collector_a_batch_costs_three_messages_a_backup() {
 }
 
 #[test]
-fn a_batch_costs_n_times_n_minus_one_messages_and_one_barrier() {
+fn a_batch_costs_n_times_n_minus_one_messages_and_two_barriers() {
     for n in [3, 7, 19] {
         let network = one_batch(Counters::new(n));
         let (n, count) = (u64::from(n), |word| network.carried.get(word).copied().unwrap_or(0));
         assert_eq!((count("PrePrepare"), count("Commit")), (n - 1, (n - 1) * (n - 1)));
         assert_eq!(count("PrePrepare") + count("Commit"), n * (n - 1));
         let barriers = network.nodes.iter().map(|node| node.barriers[&Slot(1)]);
-        assert!(barriers.into_iter().all(|barriers| barriers == 1));
+        assert!(barriers.into_iter().all(|barriers| barriers == 2));
     }
 }

@@ -54,8 +54,8 @@ impl<C: Command> Pbft<C> {
         }
     }
 
-    /// The only barrier: the payload, and that this replica is about to vote for it. The counter is
-    /// asked after that: who dies in between asks again for the same.
+    /// The first barrier: the payload, and that this replica is about to vote for it. The counter
+    /// is asked after that: who dies in between asks again for the same.
     fn cast(&mut self, slot: Slot, out: &mut Out<C>) {
         let noop = self.noop;
         let state = self.slot(slot);
