@@ -22,6 +22,9 @@ const ALONE_TIMEOUTS: u32 = 8;
 /// Each time it is joined, the next takes twice as long, at most so often: else a faulty replica
 /// could have every view changed.
 const ALONE_DOUBLINGS_MAX: u32 = 10;
+/// Each restart of its trusted counter takes such a replica one view further, so there it is
+/// followed over so many more views at a time.
+const PURSUIT_VIEWS: u32 = 4;
 /// Proposals kept of a view that is not open here yet; the others are repeated on request.
 pub(super) const EARLY_PROPOSALS_MAX: usize = 8;
 /// Who asked so often in vain wants another view: where power was lost everywhere, perhaps nobody
@@ -47,6 +50,8 @@ pub(super) struct Peer {
     /// Whether this replica wants to join it now, and how often it did so before.
     is_joined: bool,
     joined: u32,
+    /// Over how many more views it is followed this time.
+    pursuit: u32,
     told_at: Option<Time>,
     /// The highest slot of which it had a proposal, and when it was seen to get there.
     reached: Option<Slot>,
@@ -283,6 +288,7 @@ impl<C: Command> Pbft<C> {
             let long = peer.alone_since.is_some_and(|since| now.since(since) >= wait);
             if long && !peer.is_joined {
                 peer.is_joined = true;
+                peer.pursuit = if self.trusted.is_some() { PURSUIT_VIEWS } else { 0 };
                 // Counted at once: whatever he says next, he had his turn.
                 peer.joined = peer.joined.saturating_add(1);
             }
@@ -293,10 +299,12 @@ impl<C: Command> Pbft<C> {
         }
     }
 
-    /// The view is left: whoever was to be joined has been.
-    pub(super) fn joined(&mut self) {
+    /// The view is left for this one: whoever was to be joined has been, or is followed further.
+    pub(super) fn joined(&mut self, to: View) {
         for peer in self.peers.values_mut() {
-            if std::mem::take(&mut peer.is_joined) {
+            if peer.pursuit > 0 && peer.view > to {
+                peer.pursuit = peer.pursuit.saturating_sub(1);
+            } else if std::mem::take(&mut peer.is_joined) {
                 peer.alone_since = None;
             }
         }

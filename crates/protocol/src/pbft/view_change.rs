@@ -120,7 +120,7 @@ impl<C: Command> Pbft<C> {
         out.push(Effect::Leave { to, proposer: None });
         self.return_unsent(out);
         self.patience.left();
-        self.joined();
+        self.joined(to);
         self.suspects_until = None;
         self.waiting_since = None;
         self.progress_is_armed = false;

@@ -106,6 +106,16 @@ fn what_was_cosigned_outlives_a_loss_of_power() {
     }
 }
 
+#[test]
+fn a_replica_whose_counter_restarts_again_and_again_is_soon_joined() {
+    let mut plan = Scenario::named("calm").unwrap().plan(0, Some(3)).under(EngineKind::Hybster);
+    let (at, trouble, lasting) = (MachineId(2), CounterTrouble::Restart, Duration::ZERO);
+    let restart = |time: u64| (moment(300 * time), Fault::Counter { at, trouble, lasting });
+    plan.faults = (1..=5).map(restart).collect();
+    (plan.healed, plan.end) = (moment(2_000), moment(30_000));
+    assert_eq!(record(plan).0.failures, []);
+}
+
 /// In these a disk is lost soon after all replicas are ready.
 #[test]
 fn who_is_ready_has_had_a_view_in_every_lane() {

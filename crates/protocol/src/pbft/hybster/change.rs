@@ -363,7 +363,11 @@ impl<C: Command> Pbft<C> {
         let stable = Stable { slot: it.summary.stable, certificate: it.certificate.clone() };
         out.push(Effect::Persist { slot: None, record: Record::Established(it) });
         self.raise_stable(stable, out);
-        self.leave(self.view.next(), out);
+        // A counter that rolled back proves nothing from anywhere, and would run ahead for ever.
+        let has_reported = self.trusted.as_ref().is_some_and(|trusted| trusted.own.is_some());
+        if !has_reported || self.frame().is_complete(&self.own_leave()) {
+            self.leave(self.view.next(), out);
+        }
     }
 
     pub(in crate::pbft) fn wants_established(&self, it: &Established) -> bool {
