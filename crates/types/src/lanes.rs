@@ -40,7 +40,7 @@ pub struct Lanes {
 pub struct Probation {
     /// The highest view of the lane that the log names.
     pub view: View,
-    /// How often it named a higher one, less what was forgiven.
+    /// How often the owner was replaced, less what was forgiven.
     pub strikes: u8,
     /// The last place on probation.
     pub through: Slot,
@@ -55,14 +55,14 @@ impl Probation {
         32 << strikes.min(Self::STRIKES_MAX)
     }
 
-    /// The log names a higher view at this place. A strike is forgiven each time that the lane has
+    /// The log learns of a fault at this place. A strike is forgiven each time that the lane has
     /// worked for as many places again.
-    fn strike(&mut self, number: Slot, view: View) {
+    fn strike(&mut self, number: Slot) {
         let clean = number.0.saturating_sub(self.through.next().0);
         let forgiven = u8::try_from(clean / Self::places(self.strikes)).unwrap_or(u8::MAX);
         let strikes = self.strikes.saturating_sub(forgiven).min(Self::STRIKES_MAX - 1) + 1;
         let through = Slot(number.0.saturating_add(Self::places(strikes) - 1));
-        *self = Self { view, strikes, through };
+        (self.strikes, self.through) = (strikes, through);
     }
 }
 
@@ -96,7 +96,12 @@ impl Lanes {
         }
         *position = reference.number;
         if view > self.probation_of(owner).view {
-            self.probation.entry(owner).or_default().strike(reference.number, view);
+            // All views up to the owner's next one are the price of one fault.
+            let term = |view: View| view.0.div_ceil(self.positions.len() as u64);
+            let probation = self.probation.entry(owner).or_default();
+            if term(view) > term(std::mem::replace(&mut probation.view, view)) {
+                probation.strike(reference.number);
+            }
         }
         Some(owner)
     }
@@ -256,10 +261,10 @@ mod tests {
             lanes.probation_of(owner).through.0 + 1 - number
         };
         let doubled = [64, 128, 256, 512, 1_024, 2_048, 4_096, 4_096];
-        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|it| lasts(it, it)), doubled);
-        assert_eq!(lasts(9, 8), 4_095, "a view that is known is no strike");
-        assert_eq!(lasts(8 + 3 * 4_096, 9), 2_048);
-        assert_eq!(lasts(1 << 40, 10), 64);
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|it| lasts(it, 4 * it - 3)), doubled);
+        assert_eq!(lasts(9, 32), 4_095, "the owner's return is no strike");
+        assert_eq!(lasts(8 + 3 * 4_096, 33), 2_048);
+        assert_eq!(lasts(1 << 40, 37), 64);
     }
 
     #[test]

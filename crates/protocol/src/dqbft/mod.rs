@@ -17,8 +17,8 @@
 //! - **R3** A fresh slot whose references are out of sequence, above the lower slots of its view,
 //!   is refused. A backup that lacks a lower slot waits for it.
 //! - **R4** What the order's new view implies is voted for without any condition.
-//! - **R5** The order's primary serves every proposal that it names: a lane's leader may have sent
-//!   it to nobody else.
+//! - **R5** The order's primary serves every proposal and decision that it names: a lane's leader
+//!   may have sent it to nobody else.
 //! - **R6** For a fresh reference, a backup must have had that proposal of the lane in any of its
 //!   views, or know that it was decided. It need not be what the lane decides in the end: then the
 //!   reference executes as nothing, and the owner proposes its batch again.
@@ -135,6 +135,9 @@ pub trait Instances: Protocol<Command = Batch> {
 
     /// Asks for the proposal with this digest, whoever made it.
     fn question(&self, slot: Slot, digest: Digest) -> Self::Message;
+
+    /// Asks for the decisions and the view that it lacks.
+    fn pull(&self) -> Self::Message;
 
     /// How much it keeps, with its bounds.
     fn held(&self) -> Vec<QueueUsage>;

@@ -252,6 +252,9 @@ impl<E: Instances> Dqbft<E> {
             // R6: it need not be what the lane decides, but its leader must have asked for it.
             let lane = self.lanes.get(owner.position())?;
             let batch = lane.known(reference.number, &reference.digest)?;
+            if view > View(0) && view <= lane.engine.first_view() {
+                return Some(Verdict::Refused);
+            }
             // R8: a primary can neither invent a change of the lane's view, nor hide one for long.
             let (probation, (changed, since)) = (lanes.probation_of(owner), lane.changed);
             let had_time = question.arrived.since(since).saturating_mul(2) > self.config.patience;

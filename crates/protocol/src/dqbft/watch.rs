@@ -58,9 +58,13 @@ impl<E: Instances> Dqbft<E> {
             return;
         };
         let Some(question) = self.asked.values().next() else { return };
-        for (reference, _) in super::order::references(Some(&question.batch)) {
+        for (reference, view) in super::order::references(Some(&question.batch)) {
             let owner = self.state.owner(reference.instance).map(ReplicaId::position);
             let Some(lane) = owner.and_then(|at| self.lanes.get(at)) else { continue };
+            let probation = self.state.probation_of(lane.owner);
+            if reference.number <= probation.through || view.max(lane.changed.0) > probation.view {
+                out.send(To::One(primary), lane.engine.pull());
+            }
             if lane.known(reference.number, &reference.digest).is_none() {
                 let message = lane.engine.question(reference.number, reference.digest);
                 out.push(Effect::Send { to: To::One(primary), message });

@@ -550,6 +550,10 @@ impl Instances for Pbft<Batch> {
         self.message(Body::Fetch(Fetch { slot, digest }))
     }
 
+    fn pull(&self) -> Message<Batch> {
+        self.message(Body::Status(self.status(true)))
+    }
+
     fn held(&self) -> Vec<QueueUsage> {
         self.held()
     }

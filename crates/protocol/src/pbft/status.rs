@@ -311,6 +311,10 @@ impl<C: Command> Pbft<C> {
     }
 
     pub(super) fn tell_status(&self, to: To, pull: bool, out: &mut Out<C>) {
+        self.send(to, Body::Status(self.status(pull)), out);
+    }
+
+    pub(super) fn status(&self, pull: bool) -> Status {
         let committed = self.window.committed();
         let far = Slot(committed.0.saturating_add(self.window.size().saturating_mul(2)));
         let mut stages = Vec::new();
@@ -319,7 +323,7 @@ impl<C: Command> Pbft<C> {
             stages.resize(at, Stage::Nothing);
             stages.push(state.stage(self.view));
         }
-        let status = Status {
+        Status {
             view: self.view,
             active: self.active,
             suspects: self.suspects(),
@@ -328,8 +332,7 @@ impl<C: Command> Pbft<C> {
             stable: self.window.known().slot,
             committed,
             stages,
-        };
-        self.send(to, Body::Status(status), out);
+        }
     }
 
     pub(super) fn on_status_timer(&mut self, out: &mut Out<C>) {
@@ -588,8 +591,7 @@ impl<C: Command> Pbft<C> {
             // one who lags for decisions, though it may be the only one to know of this one.
             let alone = commit.is_none() && !status.pull && *slot > self.window.committed();
             let decided = alone.then(|| state.decision(&self.noop)).flatten().map(Body::Decided);
-            let has_turn =
-                self.now.since(state.sent_at) >= pause.saturating_add(self.turn_of(from));
+            let has_turn = self.now.since(state.sent_at) >= self.turn_of(from);
             let commit = commit.filter(|_| has_turn);
             bodies.extend(proposal.into_iter().chain(prepare).chain(commit).chain(decided));
         }

@@ -91,6 +91,10 @@ impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
         self.0.question(slot, digest)
     }
 
+    fn pull(&self) -> Message<Batch> {
+        self.0.pull()
+    }
+
     fn held(&self) -> Vec<QueueUsage> {
         self.0.held()
     }

@@ -16,7 +16,7 @@
 //! The replicas after the primary are its deputies. When the k-th says in its status that it lacks
 //! a decision, voters send it their votes, k - 1 pauses later than to the first, and it shows them.
 //! So a collector that withholds them delays an answer, and costs neither a change of view nor
-//! messages from all to all. No deputy's turn comes later than a third of the view's time-out.
+//! messages from all to all. After half the view's time-out it is the turn of all.
 //!
 //! Deviation from the paper: signatures by name, not threshold signatures. They need no dealer and
 //! tell who signed; a decision grows by 64 bytes a voter.
@@ -37,11 +37,12 @@ impl<C: Command> Pbft<C> {
         ahead.saturating_sub(self.primary(self.view).position()).checked_rem(n).unwrap_or(0)
     }
 
-    /// How much longer than the collector a replica waits for votes that it lacks.
+    /// How long a replica waits for votes that it lacks.
     pub(in crate::pbft) fn turn_of(&self, replica: ReplicaId) -> Duration {
         let before = if self.config.linear { self.rank(replica).saturating_sub(1) } else { 0 };
         let wait = self.config.pause().saturating_mul(u32::try_from(before).unwrap_or(u32::MAX));
-        wait.min(self.config.view_timeout.checked_div(3).unwrap_or_default())
+        let latest = self.config.view_timeout.checked_div(2).unwrap_or_default();
+        self.config.loss_after().saturating_add(wait).min(latest)
     }
 
     /// As the collector or one of its first f deputies, shows a quorum's votes.
