@@ -1,6 +1,6 @@
 //! Who keeps others waiting.
 
-use super::{Dqbft, Instances, Out, Timer};
+use super::{Dqbft, Instances, Out, Timer, order::references};
 use crate::{Effect, Input, To, view_change::carriage};
 use quorate_types::{Moment, ReplicaId, Slot, Time};
 use std::time::Duration;
@@ -31,6 +31,7 @@ impl<E: Instances> Dqbft<E> {
             self.tell(at, 0, Input::Suspect, out);
         }
         self.press(at, out);
+        self.fill_proposed(at, out);
         self.ask_for_proposals(out);
         self.config.committee.replicas().for_each(|owner| self.give_back(at, owner, out));
     }
@@ -51,6 +52,23 @@ impl<E: Instances> Dqbft<E> {
         }
     }
 
+    /// A slot that arrives long after a lane's change of view waits for the lane's decision (R8).
+    /// The lane's leader brings one about, so that a lost message costs the order no primary.
+    fn fill_proposed(&mut self, at: Moment, out: &mut Out<E>) {
+        let named = self.proposed.values().flat_map(|it| references(it.as_deref()));
+        let free = named.map(|(reference, _)| *reference).filter(|it| {
+            let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
+            lane.is_some_and(|lane| {
+                lane.engine.assigned() < it.number
+                    && lane.primary == Some(self.config.me)
+                    && lane.known(it.number, &it.digest).is_some()
+            })
+        });
+        for reference in free.collect::<Vec<_>>() {
+            self.tell(at, reference.instance, Input::Fill { through: reference.number }, out);
+        }
+    }
+
     /// R5: a lane's leader may have sent its proposal to the order's primary alone, who serves what
     /// it relies on.
     fn ask_for_proposals(&self, out: &mut Out<E>) {
@@ -58,7 +76,7 @@ impl<E: Instances> Dqbft<E> {
             return;
         };
         let Some(question) = self.asked.values().next() else { return };
-        for (reference, view) in super::order::references(Some(&question.batch)) {
+        for (reference, view) in references(Some(&question.batch)) {
             let owner = self.state.owner(reference.instance).map(ReplicaId::position);
             let Some(lane) = owner.and_then(|at| self.lanes.get(at)) else { continue };
             let probation = self.state.probation_of(lane.owner);
