@@ -14,7 +14,9 @@ use crate::{
     violation::{Check, Violation},
 };
 use quorate_proof::{Frontier, leaf_hash};
-use quorate_types::{Digest, Head, Index, LogItem, Request, StableCertificate, StateRecord};
+use quorate_types::{
+    Digest, Head, Index, Lanes, LogItem, Request, Slot, StableCertificate, StateRecord,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The entries that correct replicas hold, and what was certified of them.
@@ -26,6 +28,8 @@ pub struct ReferenceLog {
     roots: BTreeMap<u64, Digest>,
     /// What certificates say of the state, by size.
     records: BTreeMap<u64, StateRecord>,
+    /// Where lanes stood after each certified slot.
+    lanes: BTreeMap<Slot, Lanes>,
     asked: Asked,
     model: Model,
     /// Keys under which something was executed.
@@ -44,6 +48,7 @@ impl ReferenceLog {
             frontier: Frontier::new(),
             roots: BTreeMap::new(),
             records: BTreeMap::new(),
+            lanes: BTreeMap::new(),
             asked: Asked::default(),
             model: Model::new(tuning),
             effects: BTreeSet::new(),
@@ -142,10 +147,30 @@ impl ReferenceLog {
         let StableCertificate { head, record, .. } = certificate;
         self.signed(head)?;
         match *self.records.entry(head.size).or_insert(*record) == *record {
-            true => Ok(()),
+            true => self.lanes_move_in_turn(certificate),
             false => Err(Check::State
                 .broken(format!("two certificates of size {} name two states", head.size))),
         }
+    }
+
+    /// A slot moves each lane by one place or none: no batch is passed over, or taken twice.
+    fn lanes_move_in_turn(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
+        let slot = certificate.slot();
+        let is_new = !self.lanes.contains_key(&slot);
+        let Some(after) = is_new.then(|| certificate.lanes()).flatten() else { return Ok(()) };
+        if let Some((earlier, before)) = self.lanes.range(..slot).next_back() {
+            let fits =
+                |(was, is): (&Slot, &Slot)| (was.0..=was.0 + slot.0 - earlier.0).contains(&is.0);
+            if before.generation == after.generation
+                && !before.positions.iter().zip(&after.positions).all(fits)
+            {
+                return Err(
+                    Check::State.broken(format!("slot {slot} leads from {before} to {after}"))
+                );
+            }
+        }
+        self.lanes.insert(slot, after);
+        Ok(())
     }
 
     fn extend<'a>(
