@@ -31,11 +31,15 @@ const REAL_ONE_IN: &str = "300";
 /// would ask which one is meant.
 const FUZZ: &str = ".ci/fuzz";
 
-/// The names that `--mix` takes.
-const KINDS: [&str; 7] = ["swarm", "twins", "disks", "copies", "kill", "fuzz", "model"];
+/// The names that `--mix` takes. `small` is `swarm` in the smallest cluster alone, which is two to
+/// three times as quick.
+const KINDS: [&str; 9] =
+    ["swarm", "small", "twins", "disks", "copies", "counters", "kill", "fuzz", "model"];
 
 struct Campaign {
     hours: f64,
+    /// After how many seeds a kind ends, if its time is not over before.
+    seeds: u64,
     mix: Vec<String>,
     /// Under which the simulator's seeds run.
     engine: String,
@@ -53,7 +57,7 @@ struct Tally {
     failures: u64,
 }
 
-/// Runs `cargo xtask campaign --hours H [--engine E] [--mix swarm,twins,..]`.
+/// Runs `cargo xtask campaign --hours H [--seeds N] [--engine E] [--mix swarm,twins,..]`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
     let campaign = match Campaign::parse(arguments) {
         Ok(campaign) => campaign,
@@ -79,10 +83,12 @@ impl Campaign {
     fn parse(arguments: &[String]) -> Result<Self, String> {
         let (mut hours, mut mix) = (None, vec!["swarm".to_owned()]);
         let (mut rest, mut engine) = (arguments.iter(), "pbft".to_owned());
+        let mut seeds = u64::MAX;
         while let Some(option) = rest.next() {
             let value = rest.next().ok_or_else(|| format!("{option} needs a value"))?;
             match option.as_str() {
                 "--hours" => hours = value.parse().ok().filter(|hours: &f64| *hours > 0.0),
+                "--seeds" => seeds = value.parse().map_err(|_| "--seeds needs a number")?,
                 "--mix" => mix = value.split(',').map(str::to_owned).collect(),
                 "--engine" => engine.clone_from(value),
                 other => return Err(format!("there is no option {other}")),
@@ -95,7 +101,7 @@ impl Campaign {
         if engine != "pbft" && mix.iter().any(|kind| ["kill", "fuzz", "model"].contains(&&**kind)) {
             return Err("--engine is for the simulator's kinds alone".to_owned());
         }
-        Ok(Self { hours, mix, engine })
+        Ok(Self { hours, seeds, mix, engine })
     }
 
     fn carry_out(&self) -> Result<u64, String> {
@@ -121,7 +127,7 @@ impl Campaign {
                 "kill" => kills(&cargo, share)?,
                 "fuzz" => fuzzing(share)?,
                 "model" => model(&cargo)?,
-                _ => seeds((kind, &self.engine), &core, share)?,
+                _ => seeds((kind, &self.engine), &core, share, self.seeds)?,
             };
             if tally.count == 0 {
                 return Err(format!("{kind} ran nothing"));
@@ -165,17 +171,17 @@ fn core_hash(cargo: &str) -> Result<String, String> {
 }
 
 /// Seeds of the simulator until the time is over.
-fn seeds(kind: Kind, core: &str, share: Duration) -> Result<Tally, String> {
+fn seeds(kind: Kind, core: &str, share: Duration, most: u64) -> Result<Tally, String> {
     let began = Instant::now();
     let first = next_seed(&fs::read_to_string(LEDGER).unwrap_or_default(), core, kind);
     let mut tally = Tally { first, ..Tally::default() };
     let quorate = crate::target().join("release/quorate");
     let mut pace = 0.0;
-    while began.elapsed() < share {
+    while began.elapsed() < share && tally.count < most {
         // What fits into the rest of the time, judged by what fitted before.
         let left = share.saturating_sub(began.elapsed()).as_secs_f64();
         let fits = if pace > 0.0 { (left * pace).ceil().max(1.0) as u64 } else { 200 };
-        let number = fits.min(SEEDS_AT_ONCE);
+        let number = fits.min(SEEDS_AT_ONCE).min(most - tally.count);
         let mut command = Command::new(&quorate);
         let (from, number) = ((first + tally.count).to_string(), number.to_string());
         command.args([
@@ -183,8 +189,6 @@ fn seeds(kind: Kind, core: &str, share: Duration) -> Result<Tally, String> {
             "swarm",
             "--output",
             "json",
-            "--mix",
-            kind.0,
             "--engine",
             kind.1,
             "--first-seed",
@@ -194,6 +198,11 @@ fn seeds(kind: Kind, core: &str, share: Duration) -> Result<Tally, String> {
             "--real-one-in",
             REAL_ONE_IN,
         ]);
+        command.args(match kind {
+            ("small", "pbft" | "dqpbft") => ["--replicas", "4"],
+            ("small", _) => ["--replicas", "3"],
+            (mix, _) => ["--mix", mix],
+        });
         let done = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&done.stdout);
         text.lines()

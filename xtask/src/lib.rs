@@ -23,7 +23,8 @@ use std::{
 const HELP: &str = "\
 cargo xtask slow [CARGO TEST OPTIONS]   run every test that is ignored as slow
 cargo xtask model                       check the model of PBFT, and that it finds bugs
-cargo xtask campaign --hours H [--mix swarm,twins,disks,copies,kill,fuzz,model]
+cargo xtask campaign --hours H [--seeds N] [--engine E]
+        [--mix swarm,small,twins,disks,copies,counters,kill,fuzz,model]
                                         run seeds, kills and fuzzing, and write them down
 cargo xtask bugs [--only NAME | --write]
                                         make bugs on purpose, and see which check finds them
