@@ -54,6 +54,7 @@ impl Experiment {
                 "formula_per_s",
                 "far_ms",
                 "near_ms",
+                "far_loaded_ms",
             ],
             Self::Batch => &["batch", "requests_per_s", "p50_ms", "busy_percent", "formula_per_s"],
             Self::Failed => &["replicas", "requests_per_s", "p50_ms", "busy_percent"],
@@ -115,7 +116,10 @@ impl Experiment {
             row.push(formula(setting));
         }
         if self == Self::Replicas {
-            row.extend(far_and_near(setting)?);
+            let n = usize::from(setting.replicas);
+            let unloaded = Setting { clients: n, requests: n * 6, ..setting.clone() }.run()?;
+            row.extend(far_and_near(setting, &unloaded));
+            row.push(far_and_near(setting, &load)[0]);
         }
         Ok(vec![row])
     }
@@ -135,18 +139,16 @@ fn step_of(load: &Load, step: u32) -> Vec<f64> {
     row.into_iter().chain(took.get(took.len() / 2).copied().map(milliseconds)).collect()
 }
 
-/// Latency with one client a gateway: at the half that is farther from the first replica, and at
-/// the others.
-fn far_and_near(setting: &Setting) -> Result<[f64; 2], String> {
+/// Latency at the half of the gateways that is farther from the first replica, and at the others.
+fn far_and_near(setting: &Setting, load: &Load) -> [f64; 2] {
     let n = usize::from(setting.replicas);
-    let load = Setting { clients: n, requests: n * 6, ..setting.clone() }.run()?;
     let mut gateways: Vec<usize> = (0..n).collect();
     gateways.sort_by_key(|at| setting.distance(*at));
     let (near, far) = gateways.split_at(n / 2);
-    Ok([far, near].map(|half| {
+    [far, near].map(|half| {
         let medians = half.iter().map(|gateway| load.median(|at| at == *gateway));
         milliseconds(medians.sum()) / half.len() as f64
-    }))
+    })
 }
 
 /// Requests a second that the wires allow, by figure 2 of arXiv 2109.00097: what is sent and
