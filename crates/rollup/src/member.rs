@@ -139,6 +139,8 @@ pub struct Member {
     reading: bool,
     /// Whether the leader had other records after the last reading.
     differed: bool,
+    /// Whether it keeps records that the leader lacks, and must ask again once it is free of them.
+    holds_on: bool,
     /// Who waits for the answer at a place.
     tickets: BTreeMap<u64, Vec<Ticket>>,
     /// Seals behind the last final place, oldest first.
@@ -342,6 +344,10 @@ impl Member {
             Role::Following if self.is_silent() || !self.peer.leading => {
                 out.push(Effect::Note("the sequencer is silent: taking over".to_owned()));
                 self.role = Role::Claiming;
+            }
+            Role::Following if self.holds_on && !self.is_bound() => {
+                self.holds_on = false;
+                self.want(out);
             }
             Role::Leading if self.peer.leading && !self.is_silent() => self.check_leader(out),
             _ => {}

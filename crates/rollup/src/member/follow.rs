@@ -127,16 +127,18 @@ impl Member {
             self.read_base(out);
             return;
         }
-        // What was sealed for a leader is not given up before its hold: it is posted instead.
-        if self
-            .bound
-            .is_some_and(|bound| bound.next > self.settled && self.layer.clock <= bound.hold)
-        {
+        self.holds_on = self.is_bound();
+        if self.holds_on {
             return;
         }
         self.differed = false;
         self.take_back(self.settled, out);
         self.want(out);
+    }
+
+    /// What was sealed for a leader is not given up before its hold: it is posted instead.
+    pub(super) fn is_bound(&self) -> bool {
+        self.bound.is_some_and(|bound| bound.next > self.settled && self.layer.clock <= bound.hold)
     }
 
     /// Takes records back, and has their requests ordered again.

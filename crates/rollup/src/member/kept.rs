@@ -92,6 +92,7 @@ impl Member {
             groups: VecDeque::new(),
             reading: false,
             differed: false,
+            holds_on: false,
             tickets: BTreeMap::new(),
             seals: VecDeque::new(),
             ages: VecDeque::new(),

@@ -15,6 +15,12 @@ fn a_thousand_plans_of_faults_break_no_promise_and_convict_nobody() {
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
 }
 
+/// In these the leader dies before its disk has a record that the standby sealed.
+#[test]
+fn a_standby_that_held_on_to_a_record_pairs_again() {
+    [10_111, 32_209].into_iter().for_each(run);
+}
+
 fn run(seed: u64) {
     let mut net = Net::with(seed, seed.is_multiple_of(3));
     net.post_ms_max = 250;
