@@ -105,7 +105,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 let charge = "malformed";
                 let evidence = Vec::new();
                 out.push(Effect::Accuse(Accusation { replica: from, charge, evidence }));
-                return;
+                // What was placed before it waits here, and must be proposed.
+                break;
             };
             if self.batcher.place(at.now, Source::Peer(from), admitted, since).is_ok() {
                 placed.push(request);

@@ -116,6 +116,15 @@ fn a_replica_whose_counter_restarts_again_and_again_is_soon_joined() {
     assert_eq!(record(plan).0.failures, []);
 }
 
+/// A Byzantine replica forwards a request under a client's key, and a malformed one behind it.
+#[test]
+fn what_is_forwarded_before_junk_is_proposed() {
+    for (engine, seed) in [(EngineKind::Hybster, 37), (EngineKind::LinearHybster, 3_033)] {
+        let options = Options { engine, replicas: Some(3), ..Options::new(seed, 1) };
+        assert_eq!(record(options.plan(seed)).0.failures, [], "seed {seed}");
+    }
+}
+
 /// In these a disk is lost soon after all replicas are ready.
 #[test]
 fn who_is_ready_has_had_a_view_in_every_lane() {
