@@ -200,7 +200,9 @@ impl Model {
             let Response { status, body, .. } = &exchange.response;
             let kept = Expected { status: *status, body: Some(body.clone()), executed: false };
             let told = Expected { status: 409, body: None, executed: false };
-            let again = if asked[0] == asked[1] { told } else { kept };
+            // Without a key, only a Byzantine replica brings a salt again with other credentials.
+            let is_kept = asked[0] != asked[1] && request.field("idempotency-key").is_some();
+            let again = if is_kept { kept } else { told };
             self.seen.insert(name, Seen { index, content: asked, signed, again });
         }
         match refused {

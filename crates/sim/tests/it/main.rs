@@ -298,3 +298,8 @@ fn one_seed_of_the_environment() {
     plan.faults.iter().for_each(|(at, fault)| println!("{} ms: {fault:?}", at.0 / 1_000_000));
     println!("{:#?}", run(plan));
 }
+
+#[test]
+fn the_model_knows_a_salt_that_comes_again_with_other_credentials() {
+    assert_eq!(run(Plan::draw(4_910, 4)).failures, []);
+}
