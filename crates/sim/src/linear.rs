@@ -256,9 +256,13 @@ impl Values {
     }
 
     fn seen(&mut self, ask: Ask, response: &Response) -> Seen {
+        let json: serde_json::Value;
         let told = match (ask, response.status) {
             (Ask::Get, 200) => Some(&response.body[..]),
-            (Ask::Create(_), 409) => between(&response.body, b"{\"actual\":\"", b"\"}"),
+            (Ask::Create(_), 409) => {
+                json = serde_json::from_slice(&response.body).unwrap_or_default();
+                json["actual"].as_str().map(str::as_bytes)
+            }
             _ => None,
         };
         Seen { status: response.status, value: told.map(|told| self.number(told)) }

@@ -303,3 +303,10 @@ fn one_seed_of_the_environment() {
 fn the_model_knows_a_salt_that_comes_again_with_other_credentials() {
     assert_eq!(run(Plan::draw(4_910, 4)).failures, []);
 }
+
+#[test]
+fn a_value_that_json_escapes_is_the_same_value_to_the_checker() {
+    for seed in [44_716, 52_700] {
+        assert_eq!(run(Plan::draw(seed, 4)).failures, [], "seed {seed}");
+    }
+}
