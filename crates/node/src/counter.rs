@@ -116,7 +116,7 @@ impl CounterProcess {
         let folder = File::open(data).map_err(failed)?;
         let connect = || UnixStream::connect(socket_in(&folder));
         let stream = connect().or_else(|error| {
-            // A new one ends the old one, whose key is then lost.
+            // After any other error a counter may still run, and a new one would cost its key.
             if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) {
                 return Err(failed(error));
             }

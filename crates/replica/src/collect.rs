@@ -15,7 +15,7 @@
 //! | it shows | then |
 //! |---|---|
 //! | a wrong signature | the proof is dropped |
-//! | nothing | after a whole tick a deputy collects too, after another a second one, then all; and so for a while |
+//! | nothing | each tick adds a deputy; after two deputies, or half a window, cosignatures go to all |
 //! | something to some | they pass it on to whoever says that it waits |
 
 use crate::{
