@@ -450,12 +450,12 @@ impl<C: Command> Pbft<C> {
             // With trusted counters a quorum holds one correct replica, and a vote cannot be signed
             // again after a loss of power: what is cosigned must rest on a decision on this disk.
             let by_vote = self.trusted.is_none() && state.is_durable();
+            let digest = decided.header.digest;
+            if !by_vote && let Some(command) = state.record_payload(digest) {
+                let record = Record::Payload(Payload { slot, command, digest });
+                out.push(Effect::Persist { slot: Some(slot), record });
+            }
             if !by_vote && !state.decided_is_recorded {
-                let digest = decided.header.digest;
-                if let Some(command) = state.record_payload(digest) {
-                    let record = Record::Payload(Payload { slot, command, digest });
-                    out.push(Effect::Persist { slot: Some(slot), record });
-                }
                 let record = Record::Decided(decided.header, decided.commits.clone());
                 out.push(Effect::Persist { slot: Some(slot), record });
                 state.decided_is_recorded = true;
@@ -471,7 +471,7 @@ impl<C: Command> Pbft<C> {
             self.committed_at = self.now;
             self.stuck = 0;
             self.waiting_since = self.waiting_since.map(|_| self.now);
-            let (digest, command) = (decided.header.digest, decided.command.clone());
+            let command = decided.command.clone();
             let decided = self.message(Body::Decided(decided));
             let (state, own) = (Arc::from(""), true);
             out.push(Effect::Commit { slot, digest, command, state, own, decided });
@@ -525,7 +525,7 @@ impl<C: Command> Pbft<C> {
         self.fill_window(out);
     }
 
-    fn known_record(&self) -> Option<Record<C>> {
+    pub(super) fn known_record(&self) -> Option<Record<C>> {
         self.window.known().certificate.clone().map(Record::Stable)
     }
 

@@ -5,7 +5,7 @@ use super::{
     message::{Ballot, Decided, Header, Payload, PrePrepare, Prepared, Record, Stage, Vote},
 };
 use quorate_types::{
-    Committee, Digest, ReplicaId, Signature, Slot, Tally, Time, View,
+    Committee, Digest, FaultModel, ReplicaId, Signature, Slot, Tally, Time, View,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
@@ -276,7 +276,11 @@ impl<C: Clone> SlotState<C> {
 
     /// Everything about the slot that a restart needs.
     pub(super) fn records(&self, slot: Slot, noop: &Digest) -> Vec<Record<C>> {
-        let proposal = self.accepted(noop);
+        // With trusted counters an accepted proposal waits for those below it, and is no vote yet.
+        let is_vote = |it: &PrePrepare<C>| {
+            self.committee.model() == FaultModel::Bft || self.is_prepared_in(it.vote.header.view)
+        };
+        let proposal = self.accepted(noop).filter(is_vote);
         let proposed = proposal.as_ref().map(|proposal| proposal.vote.header.digest);
         let others =
             self.payloads.iter().filter(|it| it.is_recorded && Some(it.digest) != proposed);

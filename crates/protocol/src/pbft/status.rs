@@ -356,6 +356,7 @@ impl<C: Command> Pbft<C> {
             self.suspect(out);
         }
         self.collect(out);
+        self.report_anew(out);
         self.collect_leaves(out);
         self.acknowledge(out);
         self.fetch_again(out);
@@ -506,8 +507,8 @@ impl<C: Command> Pbft<C> {
         let lacks = status.stable < stable.slot && status.committed < stable.slot;
         let stable = stable.certificate.filter(|_| lacks || half < stable.slot);
         let ahead = status.committed < self.window.committed() && !status.pull;
-        // Who waits alone beyond this view needs its keys to follow what is decided.
-        let alone = status.view > self.view && !status.active && self.active;
+        // Who waits alone beyond this view needs its keys to follow what is decided, or to report.
+        let alone = status.view > self.view && !status.active;
         let helps = (behind || alone) && self.trusted.is_some();
         if opening.is_none() && report.is_none() && stable.is_none() && !ahead && !helps {
             return;

@@ -1,21 +1,20 @@
-//! Leaving a view, and establishing the next.
+//! From reports to an established view.
 
 use super::{
     Trusted,
     history::{Frame, LINKS_MAX, Opened, candidates},
-    message::{Ack, Established, Leave, Link, Opening, Summary, move_request},
+    message::{Ack, Established, Leave, Opening, move_request},
     vote::UNSIGNED,
 };
 use crate::{
     Effect, Stable, To,
     pbft::{
         Body, Command, Out, Pbft, PbftConfig, Record,
-        message::{Ballot, Payload, Prepared},
-        slot::SlotState,
+        message::{Ballot, Payload},
     },
 };
-use quorate_crypto::counter::{Certified, Value};
-use quorate_types::{Digest, Slot, Tally, View};
+use quorate_crypto::counter::Value;
+use quorate_types::{Digest, Slot, Tally};
 use std::{sync::Arc, time::Duration};
 
 impl<C: Command> Pbft<C> {
@@ -24,108 +23,8 @@ impl<C: Command> Pbft<C> {
         Frame { instance, committee, window, noop: self.noop }
     }
 
-    fn trusted(&mut self) -> Option<&mut Trusted> {
+    pub(super) fn trusted(&mut self) -> Option<&mut Trusted> {
         self.trusted.as_deref_mut()
-    }
-
-    /// Leaves for a higher view. The counter is moved there first, which ends this replica's part
-    /// in all lower ones.
-    pub(in crate::pbft) fn leave_for(&mut self, to: View, out: &mut Out<C>) {
-        self.quit(to, out);
-        (self.view, self.active) = (to, false);
-        let Some(trusted) = self.trusted() else { return };
-        (trusted.own, trusted.opened) = (None, None);
-        trusted.leaving.push(to);
-        out.push(Effect::Persist { slot: None, record: Record::Leaving(to) });
-        out.push(Effect::Attest(move_request(self.config.instance, Value::begin(to))));
-    }
-
-    /// The counter moved: now this replica can prove what it certified, and report.
-    pub(super) fn left(&mut self, to: View, certified: Certified, out: &mut Out<C>) {
-        let (view, active) = (self.view, self.active);
-        let Some(trusted) = self.trusted() else { return };
-        let Certified { old: from, signature } = certified;
-        if trusted.links.last().is_none_or(|last| last.to < to) {
-            trusted.links.push(Link { from, to, signature });
-        }
-        trusted.at = trusted.at.max(Value::begin(to));
-        if active || view != to || trusted.own.is_some() {
-            return;
-        }
-        let leave = Arc::new(self.own_leave());
-        out.push(Effect::Persist { slot: None, record: Record::Leave(Arc::clone(&leave)) });
-        let (me, frame) = (self.config.me, self.frame());
-        debug_assert!(frame.is_sound(&leave), "an own report is unsound: {leave:?}");
-        if let Some(trusted) = self.trusted() {
-            trusted.own = Some(Arc::clone(&leave));
-            trusted.leaving.clear();
-            trusted.leaves.insert(me, to, (frame.is_complete(&leave), Arc::clone(&leave)));
-        }
-        self.send(To::All, Body::Leave(leave), out);
-        self.collect_leaves(out);
-    }
-
-    fn own_leave(&self) -> Leave {
-        let PbftConfig { me, domain, instance, .. } = &self.config;
-        let mut leave = Leave {
-            view: self.view,
-            stable: Slot(0),
-            certificate: None,
-            entries: Vec::new(),
-            key: quorate_types::PublicKey([0; 32]),
-            base: None,
-            links: Vec::new(),
-            doubts: Vec::new(),
-            signer: *me,
-            signature: UNSIGNED,
-        };
-        if let Some(trusted) = &self.trusted {
-            leave.key = trusted.key;
-            leave.base = trusted.base.clone().filter(|_| trusted.links.len() <= LINKS_MAX);
-            leave.links = trusted.links.clone();
-            leave.links.truncate(LINKS_MAX);
-            leave.doubts = trusted.doubts.clone();
-        }
-        let least = leave.base.as_ref().map_or(Slot(0), |base| base.summary.stable);
-        let first = leave.links.first().map(|link| link.from);
-        let entered = leave.base.as_ref().map(|base| base.summary.view);
-        let first = first.filter(|from| Some(from.view) == entered);
-        let certified = first.map_or(Slot(0), |from| from.slot);
-        // As low as its votes reach without a gap: perhaps nobody holds the newest certified state.
-        for stable in [self.window.stable(), self.window.known()] {
-            if stable.slot < least {
-                continue;
-            }
-            let Stable { slot, certificate } = stable.clone();
-            (leave.stable, leave.certificate) = (slot, certificate);
-            leave.entries = self.entries(slot, leave.base.as_deref().map(|base| &base.summary));
-            let told = leave.entries.iter().filter(|it| it.header.slot <= certified).count();
-            if u64::try_from(told) == Ok(certified.0.saturating_sub(slot.0)) {
-                break;
-            }
-        }
-        leave.signature = self.key.sign(&leave.statement(domain, *instance));
-        leave
-    }
-
-    /// What this replica voted for in the view of its base, above a slot, or what was decided
-    /// there.
-    fn entries(&self, above: Slot, base: Option<&Summary>) -> Vec<Prepared> {
-        let Some(base) = base else { return Vec::new() };
-        let slots = self.slots.range(above.next()..).map(|(_, state)| &**state);
-        let entry = |state: &SlotState<C>| {
-            let voted = state.prepared.clone().filter(|it| it.header.view == base.view);
-            let certified = voted.clone().filter(|it| it.proposal.signature != UNSIGNED);
-            let decided = || {
-                let (header, votes) = state.decided.as_ref()?;
-                let (first, rest) = votes.split_first()?;
-                let known = (base.since..=base.view).contains(&header.view);
-                let (proposal, prepares) = (*first, rest.to_vec());
-                known.then_some(Prepared { header: *header, proposal, prepares })
-            };
-            certified.or_else(decided).or(voted)
-        };
-        slots.filter_map(entry).collect()
     }
 
     pub(in crate::pbft) fn wants_leave(&self, leave: &Leave) -> bool {
@@ -359,15 +258,12 @@ impl<C: Command> Pbft<C> {
             return;
         }
         trusted.doubts.retain(|(doubted, _)| *doubted > it.summary.view);
+        trusted.links.retain(|link| link.to > it.summary.view);
         trusted.base = Some(Arc::clone(&it));
         let stable = Stable { slot: it.summary.stable, certificate: it.certificate.clone() };
         out.push(Effect::Persist { slot: None, record: Record::Established(it) });
         self.raise_stable(stable, out);
-        // A counter that rolled back proves nothing from anywhere, and would run ahead for ever.
-        let has_reported = self.trusted.as_ref().is_some_and(|trusted| trusted.own.is_some());
-        if !has_reported || self.frame().is_complete(&self.own_leave()) {
-            self.leave(self.view.next(), out);
-        }
+        self.report_anew(out);
     }
 
     pub(in crate::pbft) fn wants_established(&self, it: &Established) -> bool {
@@ -445,13 +341,11 @@ impl<C: Command> Pbft<C> {
     /// What brings a peer into this replica's view, or on the way there.
     pub(in crate::pbft) fn help_into_view(&self) -> Vec<Body<C>> {
         let Some(trusted) = &self.trusted else { return Vec::new() };
-        if self.active {
-            return trusted.base.clone().map(Body::Established).into_iter().collect();
-        }
+        let base = trusted.base.clone().map(Body::Established);
         let own = trusted.own.clone().map(Body::Leave);
         let opening = trusted.opened.as_ref().map(|(_, opening)| Arc::clone(opening));
         let opening = opening.filter(|it| it.signer == self.config.me).map(Body::Opening);
         let ack = trusted.acks.get(&self.config.me).filter(|ack| ack.view == self.view);
-        own.into_iter().chain(opening).chain(ack.copied().map(Body::Ack)).collect()
+        base.into_iter().chain(own).chain(opening).chain(ack.copied().map(Body::Ack)).collect()
     }
 }

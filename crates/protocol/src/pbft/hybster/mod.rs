@@ -63,7 +63,8 @@
 //! | [`history`] | what reports prove, and what follows from them |
 //! | `vote` | the normal case |
 //! | [`linear`] | the normal case through a collector |
-//! | `change` | leaving a view and establishing the next |
+//! | `report` | leaving a view |
+//! | `change` | establishing the next |
 //! | `restart` | records in, state out |
 
 mod change;
@@ -71,6 +72,7 @@ mod engines;
 pub mod history;
 pub mod linear;
 pub mod message;
+mod report;
 mod restart;
 #[cfg(test)]
 mod tests;
@@ -104,6 +106,7 @@ pub(super) struct Trusted {
     /// Views that it was asked to move to and has not.
     leaving: Vec<View>,
     doubts: Vec<(View, ReplicaId)>,
+    /// The last own report since, which keeps those moves on the disk.
     pub(super) own: Option<Arc<Leave>>,
     /// The newest report of each replica, and whether it is complete.
     pub(super) leaves: Reports<(bool, Arc<Leave>)>,
@@ -150,6 +153,10 @@ impl Trusted {
         self.acks.retain(|_, ack| ack.view > view);
         self.wanted.clear();
         self.base = Some(base);
+    }
+
+    fn has_reported(&self, view: View) -> bool {
+        self.own.as_ref().is_some_and(|own| own.view == view)
     }
 
     /// What of it a restart needs, after older copies were forgotten.

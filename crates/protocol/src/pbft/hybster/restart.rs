@@ -27,7 +27,7 @@ impl<C: Command> Pbft<C> {
                 }
                 let known = trusted.base.as_ref().map(|base| base.summary.view);
                 if known < Some(summary.view) {
-                    trusted.begin(it);
+                    trusted.base = Some(it);
                 }
             }
             Record::Acked(view, digest, doubts)
@@ -53,7 +53,10 @@ impl<C: Command> Pbft<C> {
             (trusted.own, trusted.links) = (None, Vec::new());
         }
         let reported = trusted.own.as_ref().map_or(entered, |own| own.view);
+        trusted.links.retain(|link| link.to > entered);
         trusted.leaving.retain(|to| *to > reported);
+        trusted.leaving.sort_unstable();
+        trusted.leaving.dedup();
         if trusted.own.as_ref().is_some_and(|own| own.key != trusted.key) {
             // The counter that made these moves is gone.
             (trusted.own, trusted.links) = (None, Vec::new());
@@ -64,11 +67,7 @@ impl<C: Command> Pbft<C> {
         self.view = last.max(acked);
         self.active = trusted.base.is_some() && self.view == entered;
         if let Some(own) = trusted.own.clone() {
-            if own.view == self.view {
-                trusted.leaves.insert(me, own.view, (frame.is_complete(&own), own));
-            } else {
-                trusted.own = None;
-            }
+            trusted.leaves.insert(me, own.view, (frame.is_complete(&own), own));
         }
     }
 
@@ -103,7 +102,8 @@ impl<C: Command> Pbft<C> {
     /// was going. At the very first start that is the first view whose keys all replicas agree on.
     pub(in crate::pbft) fn resume_trusted(&mut self, out: &mut Out<C>) {
         let Some(trusted) = &self.trusted else { return };
-        let (leaving, reported) = (trusted.leaving.clone(), trusted.own.is_some());
+        let leaving = trusted.leaving.clone();
+        let reports = trusted.has_reported(self.view) || leaving.contains(&self.view);
         let base = trusted.base.as_ref().map(|base| base.summary.view);
         let voted = self.slots.values().filter_map(|state| state.prepared.as_ref());
         let voted = voted.map(|it| it.header).filter(|it| Some(it.view) == base);
@@ -112,12 +112,12 @@ impl<C: Command> Pbft<C> {
         if self.has_counter() {
             voted.into_iter().for_each(|header| self.certify(header, out));
         }
-        if !self.active && leaving.is_empty() && !reported {
-            let n = u64::try_from(self.config.committee.n()).unwrap_or(1);
-            return self.leave(self.view.next().max(View(n)), out);
-        }
         for to in leaving {
             out.push(Effect::Attest(move_request(self.config.instance, Value::begin(to))));
+        }
+        if !self.active && !reports {
+            let n = u64::try_from(self.config.committee.n()).unwrap_or(1);
+            self.leave(self.view.next().max(View(n)), out);
         }
         self.ask_for_keys(out);
     }

@@ -20,6 +20,7 @@ use quorate_proof::Origin;
 use quorate_types::{FaultModel, Signature, Wire as _};
 use std::{sync::Mutex, time::Duration};
 
+mod reports;
 mod stories;
 
 /// A message whose claims the tests check themselves: certificates hold by name here.

@@ -26,12 +26,12 @@ impl<C: Command> Pbft<C> {
     /// Votes for accepted proposals, slot by slot: a report must hold one for every slot up to
     /// where the counter stands.
     pub(in crate::pbft) fn vote_in_order(&mut self, out: &mut Out<C>) {
-        while let Some(slot) = self.next_to_vote_for() {
+        while let Some(slot) = self.next_to_vote_for(out) {
             self.cast(slot, out);
         }
     }
 
-    fn next_to_vote_for(&mut self) -> Option<Slot> {
+    fn next_to_vote_for(&mut self, out: &mut Out<C>) -> Option<Slot> {
         if !self.active || !self.has_counter() {
             return None;
         }
@@ -43,13 +43,18 @@ impl<C: Command> Pbft<C> {
             if !self.window.is_open(slot) {
                 return None;
             }
-            let state = self.slots.get(&slot)?;
+            let state = self.slots.get_mut(&slot)?;
             if state.accepted(&noop).is_some() {
                 return Some(slot);
             }
-            // A decision stands for the proposal that this replica never got.
+            // In a report, a decision stands for the proposal that this replica never got.
+            let views = base.summary.since..=base.summary.view;
             let decided = state.decided.as_ref().filter(|_| state.proposal.is_none());
-            decided.filter(|(header, _)| header.view >= base.summary.since)?;
+            let (header, votes) = decided.filter(|(header, _)| views.contains(&header.view))?;
+            if !std::mem::replace(&mut state.decided_is_recorded, true) {
+                let record = Record::Decided(*header, votes.clone());
+                out.push(Effect::Persist { slot: Some(slot), record });
+            }
             trusted.voted = slot;
         }
     }
@@ -63,6 +68,11 @@ impl<C: Command> Pbft<C> {
         let header = proposal.vote.header;
         let _ = state.record_payload(header.digest);
         state.prepared = Some(prepared(&proposal.vote));
+        let skips = self.trusted.as_ref().is_some_and(|trusted| trusted.at.slot.next() != slot);
+        if skips && let Some(record) = self.known_record() {
+            // In a report, this certificate stands for the slots that the counter passes over.
+            out.push(Effect::Persist { slot: None, record });
+        }
         out.push(Effect::Persist { slot: Some(slot), record: Record::Proposal(proposal) });
         self.certify(header, out);
     }

@@ -10,10 +10,10 @@ use quorate_crypto::counter::{self, Operation};
 const LONG: Duration = Duration::from_secs(60);
 
 /// Three replicas in view 3, in which r0 leads; their counters are the world's.
-struct Three {
-    world: Counters,
-    frame: Frame,
-    base: Arc<Established>,
+pub(super) struct Three {
+    pub(super) world: Counters,
+    pub(super) frame: Frame,
+    pub(super) base: Arc<Established>,
 }
 
 fn at(view: u64, slot: u64) -> Value {
@@ -21,7 +21,7 @@ fn at(view: u64, slot: u64) -> Value {
 }
 
 impl Three {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let world = Counters::new(3);
         let (committee, noop) = (world.committee, digest_of::<Word>(None));
         let frame = Frame { instance: 0, committee, window: 8, noop };
@@ -53,13 +53,13 @@ impl Three {
         Established { summary, certificate: None, acks }
     }
 
-    fn moved(&self, replica: u16, view: u64, slot: u64) -> Link {
+    pub(super) fn moved(&self, replica: u16, view: u64, slot: u64) -> Link {
         let request = move_request(0, at(view, slot));
         let certified = self.world.attest(ReplicaId(replica), &request).unwrap();
         Link { from: certified.old, to: View(view), signature: certified.signature }
     }
 
-    fn votes(&self, replica: u16, slot: u64, word: u64) -> Ballot {
+    pub(super) fn votes(&self, replica: u16, slot: u64, word: u64) -> Ballot {
         let digest = digest_of(Some(&Word(word)));
         let header = Header { view: View(3), slot: Slot(slot), digest };
         let request = vote_request(0, header);
@@ -67,7 +67,7 @@ impl Three {
         Ballot { signer: ReplicaId(replica), signature: certified.signature }
     }
 
-    fn leave(
+    pub(super) fn leave(
         &self,
         replica: u16,
         view: u64,
