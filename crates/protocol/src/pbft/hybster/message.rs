@@ -139,7 +139,7 @@ impl Collected {
 /// Whether an entry is its reporter's own proposal, without a certificate.
 #[must_use]
 pub fn is_bare(entry: &Prepared, reporter: ReplicaId) -> bool {
-    entry.proposal.signer == reporter && entry.proposal.signature == UNSIGNED
+    entry.proposal == Ballot { signer: reporter, signature: UNSIGNED } && entry.prepares.is_empty()
 }
 
 /// What a counter is asked to certify as a vote.

@@ -245,3 +245,16 @@ fn who_passed_an_established_view_by_can_report_from_there() {
     leave.links[0].from = at(4, 0);
     assert!(!three.frame.is_complete(&leave), "what it did in view 3 is not told");
 }
+
+#[test]
+fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
+    let three = Three::new();
+    let unsigned = |signer| Ballot { signer: ReplicaId(signer), signature: vote::UNSIGNED };
+    let header = Header { view: View(3), slot: Slot(1), digest: three.frame.noop };
+    let verifies = |prepares| {
+        let entry = Prepared { header, proposal: unsigned(0), prepares };
+        let body = Body::Leave(three.leave(0, 4, Vec::new(), vec![entry]));
+        three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
+    };
+    assert!(verifies(Vec::new()) && !verifies(vec![unsigned(1)]));
+}
