@@ -2,7 +2,10 @@
 
 use super::{
     Command,
-    hybster::message::{Ack, Collected, Established, Leave, Opening, vote_claim},
+    hybster::{
+        epoch::Announcement,
+        message::{Ack, Collected, Established, Leave, LeaveV1, Opening, vote_claim},
+    },
 };
 use crate::dqbft::Wish;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -379,11 +382,15 @@ pub enum Record<C: Clone> {
     NewView(NewView),
     /// With trusted counters: this replica entered a view; written before it votes there.
     Established(Arc<Established>),
-    /// With trusted counters: it acknowledged the opening of a view with this summary, and doubts
-    /// these keys.
-    Acked(View, Digest, Vec<(View, ReplicaId)>),
+    /// An earlier form of `Acked`, which is only read.
+    AckedV1(View, Digest, Vec<(View, ReplicaId)>),
     /// With trusted counters: its counter is about to be moved to this view.
     Leaving(View),
+    /// An earlier form of `Leave`, which is only read.
+    LeaveV1(Box<LeaveV1>),
+    /// With trusted counters: it acknowledged the opening of a view with this summary, and doubts
+    /// these keys.
+    Acked(View, Digest, Vec<Announcement>),
     /// With trusted counters: its report, which holds all moves of its counter.
     Leave(Arc<Leave>),
 }

@@ -94,6 +94,8 @@ impl<C: Command> Pbft<C> {
                     }
                 }
                 record @ (Record::Established(_)
+                | Record::AckedV1(..)
+                | Record::LeaveV1(_)
                 | Record::Acked(..)
                 | Record::Leaving(_)
                 | Record::Leave(_)) => self.recall(record),

@@ -2,7 +2,7 @@
 
 use super::{
     Trusted,
-    history::{Frame, LINKS_MAX, Opened, candidates},
+    history::{Frame, Opened, candidates},
     message::{Ack, Established, Leave, Opening, move_request},
     vote::UNSIGNED,
 };
@@ -162,7 +162,7 @@ impl<C: Command> Pbft<C> {
     /// one correct replica, at least, holds it.
     pub(in crate::pbft) fn acknowledge(&mut self, out: &mut Out<C>) {
         let Some(trusted) = &self.trusted else { return };
-        let Some((Opened { summary, changed, .. }, _)) = trusted.opened.clone() else { return };
+        let Some((Opened { summary, .. }, opening)) = trusted.opened.clone() else { return };
         let (view, digest) = (summary.view, summary.digest());
         let told = trusted.acks.get(&self.config.me).is_some_and(|ack| ack.view >= view);
         // One a view; after a restart it is said again.
@@ -189,9 +189,7 @@ impl<C: Command> Pbft<C> {
             Ack::sign((&self.config.domain, self.config.instance), (view, digest), me, &self.key);
         if let Some(trusted) = self.trusted() {
             if summary.all {
-                trusted.doubts.extend(changed.iter().map(|replica| (view, *replica)));
-                let excess = trusted.doubts.len().saturating_sub(LINKS_MAX);
-                trusted.doubts.drain(..excess);
+                opening.leaves.iter().for_each(|it| it.announcement().keep_in(&mut trusted.doubts));
             }
             trusted.acked = Some((view, digest));
             trusted.acks.insert(me, ack);
@@ -219,7 +217,7 @@ impl<C: Command> Pbft<C> {
     fn establish(&mut self, out: &mut Out<C>) {
         let frame = self.frame();
         let Some(trusted) = &self.trusted else { return };
-        let Some((Opened { summary, certificate, .. }, _)) = &trusted.opened else { return };
+        let Some((Opened { summary, certificate }, _)) = &trusted.opened else { return };
         let named = (summary.view, summary.digest());
         let same = trusted.acks.values().filter(|ack| (ack.view, ack.digest) == named);
         let ballot = |ack: &Ack| Ballot { signer: ack.signer, signature: ack.signature };
@@ -257,7 +255,7 @@ impl<C: Command> Pbft<C> {
         if !is_of_use || it.summary.key(me) != Some(trusted.key) {
             return;
         }
-        trusted.doubts.retain(|(doubted, _)| *doubted > it.summary.view);
+        trusted.doubts.retain(|doubt| doubt.view > it.summary.view);
         trusted.links.retain(|link| link.to > it.summary.view);
         trusted.base = Some(Arc::clone(&it));
         let stable = Stable { slot: it.summary.stable, certificate: it.certificate.clone() };

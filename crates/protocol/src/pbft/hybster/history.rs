@@ -1,6 +1,9 @@
 //! What reports prove, and what follows from a quorum of them. Everyone computes it by himself.
 
-use super::message::{Established, Leave, Opening, Summary, is_bare};
+use super::{
+    epoch::ANNOUNCEMENTS_EACH,
+    message::{Established, Leave, Opening, Summary, is_bare},
+};
 use crate::pbft::{message::Prepared, view_change::REPORT_WINDOWS};
 use quorate_types::{
     Committee, Digest, PublicKey, ReplicaId, Slot, StableCertificate, Tally, View,
@@ -34,8 +37,6 @@ pub struct Opened {
     pub summary: Summary,
     /// What proves its stable slot.
     pub certificate: Option<Arc<StableCertificate>>,
-    /// Whose counters get other keys than they had.
-    pub changed: Vec<ReplicaId>,
 }
 
 impl Frame {
@@ -72,7 +73,8 @@ impl Frame {
         let formed = self.committee.contains(leave.signer)
             && leave.view > View(0)
             && leave.links.len() <= LINKS_MAX
-            && leave.doubts.len() <= LINKS_MAX
+            && leave.doubts.len() <= self.committee.n().saturating_mul(ANNOUNCEMENTS_EACH)
+            && leave.doubts.iter().all(|it| it.view < leave.view)
             && self.stands_at(leave.stable, leave.certificate.as_ref());
         let Some(base) = &leave.base else { return formed && leave.entries.is_empty() };
         let mut last = leave.stable;
@@ -188,15 +190,12 @@ impl Frame {
             }
             _ => return None,
         };
-        let differs = |it: &ReplicaId| {
-            known.and_then(|known| known.key(*it)) != keys.get(it.position()).copied().flatten()
-        };
-        let changed: Vec<ReplicaId> = self.committee.replicas().filter(differs).collect();
-        let since = known.filter(|_| changed.is_empty()).map_or(*view, |known| known.since);
-        let all = !complete && (!changed.is_empty() || !doubted.is_empty());
+        let kept = known.filter(|known| known.keys == keys && doubted.is_empty());
+        let since = kept.map_or(*view, |known| known.since);
+        let all = !complete && kept.is_none();
         let (stable, certificate, implied) = self.choose(leaves);
         let summary = Summary { view: *view, stable, implied, keys, since, all };
-        Some(Opened { summary, certificate, changed })
+        Some(Opened { summary, certificate })
     }
 
     /// The highest stable slot reported, and for each slot above it, through the last one that
@@ -255,9 +254,9 @@ fn newest_base(leaves: &[Arc<Leave>]) -> Option<Arc<Established>> {
     bases.max_by_key(|base| base.summary.view).cloned()
 }
 
-/// Whose keys may have changed after the newest known base, for all that these reports know.
+/// Who named another key after the newest known base, for all that these reports know.
 fn doubted(leaves: &[Arc<Leave>], newest: Option<&Established>) -> BTreeSet<ReplicaId> {
-    let since = newest.map_or(View(0), |base| base.summary.view);
-    let doubts = leaves.iter().flat_map(|leave| &leave.doubts);
-    doubts.filter(|(view, _)| *view > since).map(|(_, replica)| *replica).collect()
+    let Some(Established { summary, .. }) = newest else { return BTreeSet::new() };
+    let later = leaves.iter().flat_map(|leave| &leave.doubts).filter(|it| it.view > summary.view);
+    later.filter(|it| summary.key(it.signer) != Some(it.key)).map(|it| it.signer).collect()
 }

@@ -1,6 +1,6 @@
 //! What Hybster replicas say to each other beside PBFT's messages, and what of it is signed.
 
-use super::vote::UNSIGNED;
+use super::{epoch::Announcement, vote::UNSIGNED};
 use crate::pbft::message::{Ballot, Header, Prepared};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{
@@ -85,14 +85,20 @@ pub struct Leave {
     pub base: Option<Arc<Established>>,
     /// All moves of its counter since.
     pub links: Vec<Link>,
-    /// Whose counters may have got new keys in which views: it acknowledged that, and has not heard
-    /// whether everybody did.
-    pub doubts: Vec<(View, ReplicaId)>,
+    /// The keys that it acknowledged since, without hearing whether everybody did.
+    pub doubts: Vec<Announcement>,
     /// Who reports.
     pub signer: ReplicaId,
     /// With its vote key, over everything above.
     pub signature: Signature,
 }
+
+/// A [`Leave`] as it was written while doubts had no signatures. A restart reads its moves alone.
+pub type LeaveV1 = (
+    (View, Slot, Option<Arc<StableCertificate>>, Vec<Prepared>, PublicKey, Option<Established>),
+    Vec<Link>,
+    (Vec<(View, ReplicaId)>, ReplicaId, Signature),
+);
 
 /// The opening of a view: everyone computes the same [`Summary`] from it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
@@ -220,22 +226,29 @@ impl Established {
 }
 
 impl Leave {
-    /// What its maker signs: the view, and the hash of the rest.
+    /// What its maker signs.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
-        let content = (&self.stable, &self.certificate, &self.entries, &self.key, &self.base);
+        self.announcement().statement(domain, instance)
+    }
+
+    /// Its view and key, with the hash of the rest.
+    #[must_use]
+    pub fn announcement(&self) -> Announcement {
+        let Self { view, key, signer, signature, .. } = *self;
+        let content = (&self.stable, &self.certificate, &self.entries, &self.base);
         let rest = (&self.links, &self.doubts, &self.signer);
         let mut bytes = Vec::new();
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
         let _ = (content, rest).serialize(&mut bytes);
         let digest = Digest(Sha256::digest(&bytes).into());
-        domain.statement("quorate-hybster-leave/1", &(instance, self.view, digest))
+        Announcement { view, key, digest, signer, signature }
     }
 
     /// What it claims.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
-        let bytes = self.statement(domain, instance);
-        out.push(Claim::Vote { signer: self.signer, bytes, signature: self.signature });
+        out.push(self.announcement().claim(domain, instance));
+        out.extend(self.doubts.iter().map(|it| it.claim(domain, instance)));
         stable_claim(instance, self.stable, self.certificate.as_ref(), out);
         for link in &self.links {
             let request = move_request(instance, Value::begin(link.to));

@@ -34,9 +34,10 @@
 //!    started again has a new key, which does not count until *all* replicas have reported and
 //!    acknowledged a new view: whatever was committed, one correct replica knows of it. Until then
 //!    its replica executes, cosigns and answers, but neither votes nor leads.
-//! 5. Who acknowledged new keys and did not hear whether everybody did, says so in its reports
-//!    (`doubts`): those counters do not count, under the old key or the new one, before somebody
-//!    knows better. So one that is kept alive beside its successor is of no use.
+//! 5. Who acknowledged new keys and did not hear whether everybody did, shows in its reports what
+//!    each replica signed about its key (`doubts`). A replica that named another key than the
+//!    newest base has does not count, under either, before all agree again. So a counter that is
+//!    kept alive beside its successor is of no use. `tests/model.rs` checks rules 2 to 5.
 //!
 //! # Why what is committed stays
 //!
@@ -61,6 +62,7 @@
 //! | `engines` | the types |
 //! | [`message`] | what is said, and what of it is signed |
 //! | [`history`] | what reports prove, and what follows from them |
+//! | [`epoch`] | whose counter may have been replaced |
 //! | `vote` | the normal case |
 //! | [`linear`] | the normal case through a collector |
 //! | `report` | leaving a view |
@@ -69,6 +71,7 @@
 
 mod change;
 mod engines;
+pub mod epoch;
 pub mod history;
 pub mod linear;
 pub mod message;
@@ -82,6 +85,7 @@ pub use engines::{Hybster, LinearHybster};
 
 use super::message::Record;
 use crate::view_change::Reports;
+use epoch::Announcement;
 use message::{Ack, Established, Leave, Link, Opening};
 use quorate_crypto::counter::Value;
 use quorate_types::{Committee, Digest, PublicKey, ReplicaId, Slot, View};
@@ -105,7 +109,7 @@ pub(super) struct Trusted {
     links: Vec<Link>,
     /// Views that it was asked to move to and has not.
     leaving: Vec<View>,
-    doubts: Vec<(View, ReplicaId)>,
+    doubts: Vec<Announcement>,
     /// The last own report since, which keeps those moves on the disk.
     pub(super) own: Option<Arc<Leave>>,
     /// The newest report of each replica, and whether it is complete.
@@ -147,7 +151,7 @@ impl Trusted {
         self.voted = Slot(0);
         self.links.clear();
         self.leaving.clear();
-        self.doubts.retain(|(doubted, _)| *doubted > view);
+        self.doubts.retain(|it| it.view > view);
         (self.own, self.opened, self.tried_all) = (None, None, false);
         self.leaves.drop_through(view);
         self.acks.retain(|_, ack| ack.view > view);

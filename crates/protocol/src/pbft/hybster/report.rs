@@ -86,7 +86,8 @@ impl<C: Command> Pbft<C> {
             leave.base = trusted.base.clone();
             leave.links = trusted.links.clone();
             leave.links.truncate(LINKS_MAX);
-            leave.doubts = trusted.doubts.clone();
+            leave.doubts =
+                trusted.doubts.iter().filter(|it| it.view < self.view).copied().collect();
         }
         let least = leave.base.as_ref().map_or(Slot(0), |base| base.summary.stable);
         let first = leave.links.first().map(|link| link.from);

@@ -35,6 +35,11 @@ impl<C: Command> Pbft<C> {
             {
                 (trusted.acked, trusted.doubts) = (Some((view, digest)), doubts);
             }
+            Record::AckedV1(view, digest, _) => {
+                self.recall(Record::Acked(view, digest, Vec::new()))
+            }
+            // The counter gives the certificates out again, and the report is made anew.
+            Record::LeaveV1(leave) => trusted.leaving.extend(leave.1.iter().map(|link| link.to)),
             Record::Leaving(to) => trusted.leaving.push(to),
             Record::Leave(leave) => {
                 trusted.links = leave.links.clone();
@@ -63,7 +68,7 @@ impl<C: Command> Pbft<C> {
         }
         let acked = trusted.acked.map_or(View(0), |(view, _)| view);
         let last = trusted.leaving.last().copied().unwrap_or(reported);
-        trusted.doubts.retain(|(view, _)| *view > entered);
+        trusted.doubts.retain(|it| it.view > entered);
         self.view = last.max(acked);
         self.active = trusted.base.is_some() && self.view == entered;
         if let Some(own) = trusted.own.clone() {

@@ -20,6 +20,7 @@ use quorate_proof::Origin;
 use quorate_types::{FaultModel, Signature, Wire as _};
 use std::{sync::Mutex, time::Duration};
 
+mod model;
 mod reports;
 mod stories;
 
@@ -242,7 +243,7 @@ fn leave(world: &Counters, from: ReplicaId, view: View, chained: bool) -> Arc<Le
         key: PublicKey([3; 32]),
         base: None,
         links: if chained { vec![link] } else { Vec::new() },
-        doubts: vec![(view, from)],
+        doubts: Vec::new(),
         signer: from,
         signature: Signature([0; 64]),
     };

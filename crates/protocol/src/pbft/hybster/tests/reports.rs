@@ -162,3 +162,14 @@ fn after_more_views_than_a_report_can_prove_it_still_tells_its_votes() {
     let Some(Record::Leave(leave)) = third.records.last() else { panic!("no report") };
     assert_eq!(leave.entries.len(), 1);
 }
+
+#[test]
+fn records_of_the_earlier_form_lead_to_a_complete_report() {
+    let mut third = Third::new();
+    let (links, doubts) = (vec![third.three.moved(2, 4, 0)], vec![(View(4), ME)]);
+    let head = (View(4), Slot(0), 0_u8, 0_u32, PublicKey([0; 32]), Some(third.three.base.clone()));
+    let leave = (10_u8, head, links, doubts.clone(), ME, vote::UNSIGNED).to_wire();
+    let acked = (8_u8, View(4), Digest([1; 32]), doubts).to_wire();
+    third.records.extend([leave, acked].map(|it| Record::from_wire(&it, it.len()).unwrap()));
+    assert_eq!(third.report_after_a_restart(7), Some((7, true)));
+}

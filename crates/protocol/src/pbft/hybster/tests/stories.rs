@@ -133,7 +133,7 @@ fn a_commit_survives_views_that_were_skipped() {
     let truth = three.leave(0, 5, vec![first, second], vec![entry]);
     let opened = three.open(5, &[&truth, &away]).unwrap();
     assert_eq!(opened.summary.implied, [digest]);
-    assert!(opened.changed.is_empty() && !opened.summary.all);
+    assert!(opened.summary.keys == three.base.summary.keys && !opened.summary.all);
 }
 
 #[test]
@@ -147,10 +147,10 @@ fn new_keys_take_the_reports_and_the_acknowledgements_of_all() {
     };
     let leaves = [leave(0), leave(1), leave(2)];
     let without = three.open(4, &[&leaves[0], &leaves[1]]).unwrap();
-    assert!(without.changed.is_empty(), "two whose counters are known do without the third");
+    assert_eq!(without.summary.keys, three.base.summary.keys, "two do without the third");
     assert_eq!(three.open(4, &[&leaves[0], &leaves[2]]), None);
     let opened = three.open(4, &[&leaves[0], &leaves[1], &leaves[2]]).unwrap();
-    assert!(opened.summary.all && opened.changed == [ReplicaId(2)]);
+    assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(leaves[2].key));
     let mut established = Three::established(&three.world, opened.summary);
     assert!(three.frame.is_established(&established));
     established.acks.pop();
@@ -166,7 +166,8 @@ fn a_counter_that_is_kept_beside_its_successor_is_of_no_use() {
     let known = three.leave(0, 5, vec![three.moved(0, 5, 0)], Vec::new());
     assert!(three.open(5, &[&known, &old]).is_some());
     let mut doubting = Leave::clone(&known);
-    doubting.doubts = vec![(View(4), ReplicaId(2))];
+    three.world.restart_counter(ReplicaId(2));
+    doubting.doubts = vec![three.leave(2, 4, Vec::new(), Vec::new()).announcement()];
     doubting.signature =
         three.world.key(ReplicaId(0)).sign(&doubting.statement(&three.world.domain, 0));
     let doubting = Arc::new(doubting);
@@ -257,4 +258,21 @@ fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
         three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
     };
     assert!(verifies(Vec::new()) && !verifies(vec![unsigned(1)]));
+}
+
+#[test]
+fn nobody_can_cast_doubt_on_a_counter_that_lives() {
+    let three = Three::new();
+    let said = three.leave(2, 4, Vec::new(), Vec::new()).announcement();
+    let [first, second] = [0, 1].map(|it| three.leave(it, 5, vec![three.moved(it, 5, 0)], vec![]));
+    let doubting = |doubt| {
+        let mut leave = Leave { doubts: vec![doubt], ..Leave::clone(&first) };
+        let bytes = leave.statement(&three.world.domain, 0);
+        leave.signature = three.world.key(leave.signer).sign(&bytes);
+        Arc::new(leave)
+    };
+    let opened = three.open(5, &[&doubting(said), &second]).unwrap();
+    assert_eq!(opened.summary.keys, three.base.summary.keys);
+    let body = Body::Leave(doubting(Announcement { key: PublicKey([9; 32]), ..said }));
+    assert!(three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
 }

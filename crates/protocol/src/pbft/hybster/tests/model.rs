@@ -1,0 +1,197 @@
+//! Every way through some views for one slot, with the production rules of [`history`].
+//!
+//! r0 and r1 are correct. r2 is Byzantine and has two counters. It makes every opening, chooses who
+//! acknowledges, enters and votes, and reports with either counter from any established view. Left
+//! out: signatures, restarts of correct replicas, and replicas that are in different views at once.
+
+use super::*;
+use crate::pbft::message::Prepared;
+use borsh::BorshSerialize;
+use history::Frame;
+
+const FIRST: u64 = 3;
+const COMMANDS: [Digest; 2] = [Digest([1; 32]), Digest([2; 32])];
+
+#[derive(BorshSerialize, Clone)]
+struct Correct {
+    base: Arc<Established>,
+    vote: Option<Digest>,
+    doubts: Vec<Announcement>,
+}
+
+#[derive(BorshSerialize, Clone)]
+struct State {
+    correct: [Correct; 2],
+    established: Vec<Arc<Established>>,
+    /// The last vote of each of r2's counters.
+    votes: [Option<(View, Digest)>; 2],
+    committed: Option<Digest>,
+}
+
+/// Whether a correct replica with this base keeps an announcement that it acknowledges.
+type Keeps = fn(&Summary, &Announcement) -> bool;
+
+fn frame() -> Frame {
+    let committee = Committee::new(3, FaultModel::Hybrid).unwrap();
+    Frame { instance: 0, committee, window: 8, noop: Digest([0; 32]) }
+}
+
+/// Counters 2 and 3 are both r2's.
+fn key(counter: u8) -> PublicKey {
+    PublicKey([counter; 32])
+}
+
+fn ballot(signer: ReplicaId) -> Ballot {
+    Ballot { signer, signature: Signature([1; 64]) }
+}
+
+fn establish(summary: Summary) -> Arc<Established> {
+    let acks = frame().committee.replicas().map(ballot).collect();
+    Arc::new(Established { summary, certificate: None, acks })
+}
+
+/// A report for a view, by a counter that last voted in `last`.
+fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Leave> {
+    let entered = told.base.summary.view;
+    let voted = last.map(|view| Value { view, slot: Slot(1) });
+    let from = voted.unwrap_or_default().max(Value::begin(entered));
+    let entry = |digest| Prepared {
+        header: Header { view: entered, slot: Slot(1), digest },
+        proposal: ballot(frame().committee.primary(entered)),
+        prepares: Vec::new(),
+    };
+    Arc::new(Leave {
+        view,
+        stable: Slot(0),
+        certificate: None,
+        entries: told.vote.map(entry).into_iter().collect(),
+        key: key(counter),
+        base: Some(Arc::clone(&told.base)),
+        links: vec![Link { from, to: view, signature: vote::UNSIGNED }],
+        doubts: told.doubts.clone(),
+        signer: ReplicaId(counter.min(2).into()),
+        signature: vote::UNSIGNED,
+    })
+}
+
+impl State {
+    /// The reports of the correct replicas first, and then every set with one of r2.
+    fn openings(&self, view: View) -> Vec<Vec<Arc<Leave>>> {
+        let [a, b] = [0, 1].map(|counter| {
+            let it = &self.correct[usize::from(counter)];
+            report(counter, view, it, it.vote.map(|_| it.base.summary.view))
+        });
+        let mut all = vec![vec![a.clone(), b.clone()]];
+        for (base, (counter, last)) in
+            self.established.iter().flat_map(|it| (2..).zip(self.votes).map(move |by| (it, by)))
+        {
+            let truth = last.filter(|it| it.0 == base.summary.view).map(|it| it.1);
+            for vote in BTreeSet::from([None, truth]) {
+                let told = Correct { base: Arc::clone(base), vote, doubts: Vec::new() };
+                let z = report(counter, view, &told, last.map(|it| it.0));
+                let sets = [vec![&a, &z], vec![&b, &z], vec![&a, &b, &z]];
+                all.extend(sets.map(|set| set.into_iter().cloned().collect()));
+            }
+        }
+        all
+    }
+
+    fn after(&self, view: View, keeps: Keeps) -> Result<Vec<Self>, &'static str> {
+        let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
+        for (at, leaves) in self.openings(view).into_iter().enumerate() {
+            let signer = frame().committee.primary(view);
+            let opening = Opening { view, leaves, signer, signature: vote::UNSIGNED };
+            let Some(history::Opened { summary, .. }) = frame().open(&opening) else {
+                if at == 0 {
+                    return Err("the correct replicas cannot open a view");
+                }
+                continue;
+            };
+            if self.committed.is_some_and(|it| summary.implied != [it]) {
+                return Err("a commit is lost");
+            }
+            if !seen.insert(summary.to_wire()) {
+                continue;
+            }
+            let mut state = self.clone();
+            for replica in (0..2).filter(|_| summary.all) {
+                let Correct { base, doubts, .. } = &mut state.correct[replica];
+                let said = opening.leaves.iter().map(|leave| leave.announcement());
+                let said = said.map(|it| Announcement { digest: Digest([0; 32]), ..it });
+                said.filter(|it| keeps(&base.summary, it)).for_each(|it| it.keep_in(doubts));
+                // Not established, since somebody's acknowledgement is missing.
+                next.push(state.clone());
+            }
+            state.enter(&establish(summary), &mut next);
+        }
+        Ok(next)
+    }
+
+    /// Each correct replica stays outside (0), enters (1), or votes (2). r2 votes or does not.
+    fn enter(mut self, base: &Arc<Established>, next: &mut Vec<Self>) {
+        self.established.push(Arc::clone(base));
+        let summary = &base.summary;
+        let counter = (2..4).position(|it| summary.key(ReplicaId(2)) == Some(key(it)));
+        let commands = if summary.implied.is_empty() { &COMMANDS[..] } else { &summary.implied };
+        for (digest, choice) in commands.iter().flat_map(|it| (0..18).map(move |at| (*it, at))) {
+            let (mut state, mut votes) = (self.clone(), 0);
+            for (replica, does) in state.correct.iter_mut().zip([choice % 3, choice / 3 % 3]) {
+                let vote = (does == 2).then_some(digest);
+                votes += usize::from(vote.is_some());
+                if does > 0 {
+                    *replica = Correct { base: Arc::clone(base), vote, doubts: Vec::new() };
+                }
+            }
+            if let Some(counter) = counter.filter(|_| choice >= 9) {
+                state.votes[counter] = Some((summary.view, digest));
+                votes += 1;
+            }
+            state.committed = state.committed.or((votes >= 2).then_some(digest));
+            next.push(state);
+        }
+    }
+}
+
+/// How many states there are before each of so many changes of view, or what goes wrong.
+fn explore(changes: u64, keeps: Keeps) -> Result<usize, &'static str> {
+    let (view, keys) = (View(FIRST), (0..3).map(|it| Some(key(it))).collect());
+    let (stable, implied) = (Slot(0), Vec::new());
+    let base = establish(Summary { view, stable, implied, keys, since: view, all: true });
+    let correct = [(); 2].map(|()| Correct { base: base.clone(), vote: None, doubts: Vec::new() });
+    let (mut states, mut count) = (Vec::new(), 0);
+    State { correct, established: Vec::new(), votes: [None; 2], committed: None }
+        .enter(&base, &mut states);
+    for change in 1..=changes {
+        count += states.len();
+        let mut next = BTreeMap::new();
+        for state in &states {
+            let after = state.after(View(FIRST + change), keeps)?;
+            let after = after.into_iter().filter(|_| change < changes);
+            next.extend(after.map(|it| (quorate_proof::sha256(&borsh::to_vec(&it).unwrap()), it)));
+        }
+        states = next.into_values().collect();
+    }
+    Ok(count)
+}
+
+#[test]
+fn two_counters_lose_no_commit_and_stop_nobody() {
+    assert!(explore(3, |_, _| true).unwrap() > 1_000);
+}
+
+#[test]
+#[ignore = "takes a minute; run it when the rules change"]
+fn two_counters_lose_no_commit_for_long() {
+    assert!(explore(4, |_, _| true).unwrap() > 100_000);
+}
+
+#[test]
+fn without_doubts_the_old_counter_denies_the_new_ones_vote() {
+    assert_eq!(explore(2, |_, _| false), Err("a commit is lost"));
+}
+
+#[test]
+fn the_way_back_to_a_known_key_needs_a_doubt_too() {
+    let new_keys_alone: Keeps = |base, it| base.key(it.signer) != Some(it.key);
+    assert_eq!(explore(3, new_keys_alone), Err("a commit is lost"));
+}
