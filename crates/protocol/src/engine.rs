@@ -319,6 +319,9 @@ impl<P: Protocol> Effect<P> {
             Self::Judge { instance, slot, view, digest, proposal, fresh } => {
                 Effect::Judge { instance, slot, view, digest, proposal, fresh }
             }
+            Self::Vet { instance, slot, view, digest, proposal } => {
+                Effect::Vet { instance, slot, view, digest, proposal }
+            }
             Self::Commit { slot, digest, command, state, own, decided } => {
                 Effect::Commit { slot, digest, command, state, own, decided }
             }

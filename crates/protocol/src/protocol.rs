@@ -232,6 +232,20 @@ pub enum Effect<P: Protocol> {
         /// has, and is exempt from the clock check (rule 28b).
         fresh: bool,
     },
+    /// A proposal that one replica reports in a change of view: could a correct one have voted for
+    /// it, now or earlier? Answered by an [`Input::Verdict`] at once; the engine may ask again.
+    Vet {
+        /// In which instance.
+        instance: u32,
+        /// Its slot.
+        slot: Slot,
+        /// The view that would take it over.
+        view: View,
+        /// Its digest.
+        digest: Digest,
+        /// The command; `None` is a no-op.
+        proposal: Option<Arc<P::Command>>,
+    },
     /// The command is decided.
     Commit {
         /// Its slot.

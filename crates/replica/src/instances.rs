@@ -725,7 +725,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     /// Whether a slot of the window takes a proposal that settles nothing but this.
-    fn has_place(&self, slot: Slot, settles: Option<Slot>) -> bool {
+    pub(crate) fn has_place(&self, slot: Slot, settles: Option<Slot>) -> bool {
         if slot <= self.last_for_all() {
             return true;
         }

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | [`admit`] | a [`admit::Proposal`] | [`admit::Admitted`]: correct replicas accept it |
 //! | `batch` | admitted requests | a batch, when this replica leads |
+//! | `judge` | a proposed batch | whether the engine may vote for it |
 //! | [`order`] | a batch, by the engine | [`order::Ordered`]: decided, in slot order |
 //! | `instances`, [`outcome`], [`answers`] | a slot's calls | answers, where the service runs outside |
 //! | [`execute`] | an ordered slot | [`execute::Executed`]: responses, and the new state's root |
@@ -38,6 +39,7 @@ pub mod entries;
 pub mod execute;
 mod held;
 mod instances;
+mod judge;
 pub mod message;
 pub mod order;
 pub mod outcome;

@@ -21,9 +21,7 @@ use crate::{
 };
 use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
 use quorate_proof::{Frontier, leaf_hash};
-use quorate_protocol::{
-    self as protocol, Accusation, Outbox, Protocol, Stable, Verdict, window::padding,
-};
+use quorate_protocol::{self as protocol, Accusation, Outbox, Protocol, Stable, window::padding};
 use quorate_service::Service;
 use quorate_types::{
     Asked, Batch, Digest, Index, Item, Moment, Refusal, ReplicaId, Slot, StableCertificate, Time,
@@ -460,16 +458,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Engine::Timer { timer, after } => {
                 out.push(Effect::Timer { timer: Timer::Engine(timer), after });
             }
-            Engine::Judge { instance, slot, view, digest, proposal, fresh } => {
-                let clock = fresh.then_some(at.clock);
-                let batch = proposal.as_deref();
-                let judge = |batch: &Batch| self.admission.judge(batch, clock);
-                let verdict = batch.map_or(Verdict::Accepted, judge);
-                if instance != 0 || self.may_judge((slot, view, digest), batch, fresh, verdict) {
-                    let verdict =
-                        protocol::Input::Verdict { instance, slot, view, digest, verdict };
-                    inputs.push_back(verdict);
-                }
+            asked @ (Engine::Judge { .. } | Engine::Vet { .. }) => {
+                inputs.extend(self.judge(at, asked))
             }
             Engine::Commit { slot, command, state, own, .. } => {
                 if own {

@@ -55,7 +55,8 @@ and Byzantine replicas who wait for it, `twins` \
 make trouble, \
                      `copies` with bad instances of a service that runs outside, `crash-points` \
                      with a death
-right after a write, a message or an answer, `lanes` as `swarm` under `dqpbft`.
+right after a write, a message or an answer, `lanes` as `swarm` under `dqpbft`,
+`reports` with lies in changes of view under `hybster`.
 *Seeds* is how many \
                      of them it took, with so many
 replicas in the last. `.ci/run --stage bugs` \

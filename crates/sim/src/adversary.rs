@@ -29,7 +29,7 @@
 //! | [`Behaviour::Relabel`] | others' votes, moved to the view after |
 //! | [`Behaviour::Usurp`] | proposals in views that another one leads |
 //! | [`Behaviour::InventDecisions`] | decisions made alone, unsigned, or of another command |
-//! | [`Behaviour::InventPrepared`] | in view changes, certificates that nobody signed |
+//! | [`Behaviour::InventPrepared`] | in view changes, votes and proposals that nobody saw |
 //! | [`Behaviour::ForgeCertificates`] | certified heads that no quorum cosigned |
 //! | [`Behaviour::ReportTwice`] | two reports on its instance, by whom it tells |
 //! | [`Behaviour::ReportFalsely`] | reports of answers that its instance did not give, or of none |
@@ -40,6 +40,7 @@
 mod answers;
 mod behaviour;
 mod forge;
+mod reports;
 
 pub use behaviour::Behaviour;
 
@@ -118,6 +119,8 @@ pub struct Adversary {
     reports: BTreeMap<Slot, Report>,
     /// The furthest place that anybody voted for.
     newest: Option<(View, Slot)>,
+    /// Payloads of invented proposals that somebody asked for.
+    asked_for: Vec<Sent>,
     rejoin: Option<Rejoin>,
     losses: u32,
     junk: u32,
@@ -149,6 +152,7 @@ impl Adversary {
             proposals: BTreeMap::new(),
             reports: BTreeMap::new(),
             newest: None,
+            asked_for: Vec::new(),
             rejoin: None,
             losses: 0,
             junk: 0,
@@ -172,6 +176,8 @@ impl Adversary {
     /// Listens to what arrives, to use it later.
     pub fn hear(&mut self, message: &Arc<Sent>) {
         self.learn(message);
+        self.asked_for
+            .extend(reports::invented_payload(message).filter(|_| self.asked_for.len() < MEMORY));
         self.heard.push_back(message.clone());
         if self.heard.len() > MEMORY {
             self.heard.pop_front();
@@ -215,6 +221,10 @@ impl Adversary {
     pub fn send(&mut self, engine: &Engine, to: &[ReplicaId], message: Sent) -> Vec<Parcel> {
         self.learn(&message);
         let mut parcels = Vec::new();
+        for message in self.asked_for.drain(..).map(Arc::new) {
+            let parcel = |&to| Parcel { to, message: message.clone(), after: Duration::ZERO };
+            parcels.extend(to.iter().map(parcel));
+        }
         if matches!(message, Message::Progress(_)) {
             self.volunteer(to, &mut parcels);
         }
@@ -530,6 +540,9 @@ impl Adversary {
             {
                 self.invent_prepared(&mut report);
                 Order { instance, body: Body::ViewChange(report) }
+            }
+            Body::Leave(leave) if leave.signer == self.me => {
+                Order { instance, body: Body::Leave(self.misreported(instance, leave)) }
             }
             Body::Stable(certificate) => {
                 Order { instance, body: Body::Stable(self.forged_certificate(certificate)) }

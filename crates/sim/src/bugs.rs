@@ -48,11 +48,13 @@ pub enum Deal {
     CrashPoints,
     /// What a swarm draws, where every replica proposes.
     Lanes,
+    /// Three replicas with trusted counters, of which one lies in its reports.
+    Reports,
 }
 
 impl Deal {
     /// All of them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -60,6 +62,7 @@ impl Deal {
         Self::CrashPoints,
         Self::Instances,
         Self::Lanes,
+        Self::Reports,
     ];
 
     /// Its name.
@@ -73,6 +76,7 @@ impl Deal {
             Self::Instances => "copies",
             Self::CrashPoints => "crash-points",
             Self::Lanes => "lanes",
+            Self::Reports => "reports",
         }
     }
 
@@ -95,6 +99,10 @@ impl Deal {
             Self::Disks => of(Mix::Disks),
             Self::Instances => of(Mix::Instances),
             Self::Lanes => of(Mix::Swarm).under(EngineKind::DqPbft),
+            Self::Reports => {
+                let lies = [Behaviour::Forget, Behaviour::InventPrepared, Behaviour::Withhold];
+                Plan::draw_with(seed, 3, &lies, true).under(EngineKind::Hybster)
+            }
             Self::CrashPoints => return crash_points::drawn(seed),
         };
         (plan.n, run(plan))

@@ -483,7 +483,8 @@ impl<S: Subject> Network<S> {
             Effect::Send { to, message } => self.carry(replica, &to, &message),
             Effect::Attest(request) => self.attest(replica, request),
             Effect::Timer { timer, after } => self.arm(replica, timer, after),
-            Effect::Judge { instance, slot, view, digest, .. } => {
+            Effect::Judge { instance, slot, view, digest, .. }
+            | Effect::Vet { instance, slot, view, digest, .. } => {
                 if self.stale_verdicts {
                     stale_verdicts(node, now, (instance, slot), view, digest);
                 }

@@ -98,7 +98,8 @@ impl<S: Subject> Again<'_, S> {
             self.engine.handle(Time(0).into(), input, &mut out);
             for effect in out.drain() {
                 match effect {
-                    Effect::Judge { instance, slot, view, digest, .. } => {
+                    Effect::Judge { instance, slot, view, digest, .. }
+                    | Effect::Vet { instance, slot, view, digest, .. } => {
                         inputs.push_back(Input::Verdict {
                             instance,
                             slot,

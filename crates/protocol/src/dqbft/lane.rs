@@ -1,6 +1,6 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
-use super::{Dqbft, Instances, Out, Tagged, Timer, reinstate::Wishes};
+use super::{Dqbft, Instances, Out, Tagged, lifted, reinstate::Wishes};
 use crate::{Effect, Input, Stable, Verdict, window::padding};
 use quorate_types::{
     Batch, Digest, ReplicaId, Slot, Time, View,
@@ -213,11 +213,6 @@ impl<E: Instances> Dqbft<E> {
                     lane.earlier = Slot(0);
                 }
             }
-            Effect::Send { to, message } => out.push(Effect::Send { to, message }),
-            Effect::Attest(request) => out.push(Effect::Attest(request)),
-            Effect::Timer { timer, after } => {
-                out.push(Effect::Timer { timer: Timer::Of(instance, timer), after });
-            }
             Effect::Judge { slot, view, digest, proposal, fresh, .. } => {
                 let committee = self.config.committee.led_first_by(owner);
                 let acts = committee.primary(view) != owner;
@@ -250,13 +245,11 @@ impl<E: Instances> Dqbft<E> {
                     out.push(Effect::Room(room));
                 }
             }
-            Effect::Returned(batch) => out.push(Effect::Returned(batch)),
             Effect::Behind { stable } => {
                 let certificate = stable.certificate.map(Stable::certified);
                 out.extend(certificate.map(|stable| Effect::Behind { stable }));
             }
-            Effect::Accuse(accusation) => out.push(Effect::Accuse(accusation)),
-            Effect::ToOrderer(_) => {}
+            other => out.push(lifted(instance, other)),
         }
     }
 

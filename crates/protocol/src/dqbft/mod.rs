@@ -592,6 +592,11 @@ impl<E: Instances + fmt::Debug> fmt::Debug for Dqbft<E> {
     }
 }
 
+/// An instance's effect as one of the whole engine.
+fn lifted<E: Instances>(instance: u32, effect: Effect<E>) -> Effect<Dqbft<E>> {
+    effect.map(|record| Tagged { instance, record }, |timer| Timer::Of(instance, timer))
+}
+
 /// The place of a lane that a certified slot proves; its beginning where that tells nothing of it.
 fn of_lanes(stable: &Stable) -> impl Fn(u32) -> Stable {
     let lanes = stable.certificate.as_ref().and_then(|certificate| certificate.lanes());

@@ -1,13 +1,16 @@
 //! What the order names, votes for, and passes on.
 
-use super::{Dqbft, Instances, Out, RETIRED_MAX, Retired, Tagged, Timer};
+use super::{Dqbft, Instances, Out, RETIRED_MAX, Retired, Timer, lifted};
 use crate::{Effect, Input, Stable, Verdict};
 use quorate_types::{
     Batch, Digest, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis, View,
     bug::{Bug, seeded},
     lanes::generation_of,
 };
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 /// A decided slot of the order.
 #[derive(Debug)]
@@ -45,21 +48,11 @@ impl<E: Instances> Dqbft<E> {
     ) {
         let instance = 0;
         match effect {
-            Effect::Persist { slot, record } => {
-                out.push(Effect::Persist { slot, record: Tagged { instance, record } });
-            }
-            Effect::Note { slot, record } => {
-                out.push(Effect::Note { slot, record: Tagged { instance, record } });
-            }
             Effect::Forget { below } => self.forget(below, inputs, out),
-            Effect::Send { to, message } => out.push(Effect::Send { to, message }),
-            Effect::Attest(request) => out.push(Effect::Attest(request)),
-            Effect::Timer { timer, after } => {
-                out.push(Effect::Timer { timer: Timer::Of(instance, timer), after });
-            }
             Effect::Judge { slot, view, digest, proposal, fresh, .. } => {
                 self.proposed.insert(slot, proposal.clone());
-                if proposal.as_deref().is_some_and(is_outcome) {
+                // The replica keeps room for outcomes, which no-ops must not take either.
+                if proposal.as_deref().map_or(self.config.instances, is_outcome) {
                     let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
                     return out.push(judge);
                 }
@@ -71,6 +64,12 @@ impl<E: Instances> Dqbft<E> {
                 };
                 let timely = batch.time.distance(at.clock) <= self.config.clock_skew_max;
                 self.asked.insert(slot, Question { view, digest, batch, timely, arrived: at.now });
+            }
+            Effect::Vet { slot, view, digest, proposal: Some(batch), .. }
+                if !is_outcome(&batch) =>
+            {
+                let verdict = self.vet(at, slot, &batch);
+                inputs.push_back((0, Input::Verdict { instance, slot, view, digest, verdict }));
             }
             Effect::Commit { slot, digest, command, decided: proof, .. } => {
                 self.decided.insert(slot, Decided { digest, command, proof });
@@ -89,9 +88,7 @@ impl<E: Instances> Dqbft<E> {
             Effect::Returned(batch) if is_outcome(&batch) => out.push(Effect::Returned(batch)),
             // What it named is decided, and will be named again.
             Effect::Returned(_) => {}
-            Effect::Behind { stable } => out.push(Effect::Behind { stable }),
-            Effect::Accuse(accusation) => out.push(Effect::Accuse(accusation)),
-            Effect::ToOrderer(_) => {}
+            other => out.push(lifted(instance, other)),
         }
     }
 
@@ -191,7 +188,7 @@ impl<E: Instances> Dqbft<E> {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
-        if leads && lane.engine.assigned() < through {
+        if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
             self.tell(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }
@@ -274,6 +271,18 @@ impl<E: Instances> Dqbft<E> {
             true if question.timely => Verdict::Accepted,
             true => Verdict::Untimely,
         })
+    }
+
+    /// What R4 would have to vote for, on the word of one replica. A reference to nothing does no
+    /// harm (R2, R7). A time in the future does, and more places than a lane's window has.
+    pub(super) fn vet(&self, at: Moment, slot: Slot, batch: &Batch) -> Verdict {
+        let lanes: BTreeSet<u32> = references(Some(batch)).map(|(it, _)| it.instance).collect();
+        if lanes.len() != batch.items.len() || lanes.len() > self.config.committee.n() {
+            return Verdict::Refused;
+        }
+        let is_early = batch.time.distance(at.clock.min(batch.time)) > self.config.clock_skew_max;
+        let is_crowded = self.config.instances && slot > self.last_for_references();
+        if is_early || is_crowded { Verdict::Untimely } else { Verdict::Accepted }
     }
 
     /// As the order's primary, names what lanes decided; `false` if there is nothing to name, or no

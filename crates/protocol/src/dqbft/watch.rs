@@ -2,7 +2,10 @@
 
 use super::{Dqbft, Instances, Out, Timer, order::references};
 use crate::{Effect, Input, To, view_change::carriage};
-use quorate_types::{Moment, ReplicaId, Slot, Time};
+use quorate_types::{
+    Moment, ReplicaId, Slot, Time,
+    bug::{Bug, seeded},
+};
 use std::time::Duration;
 
 impl<E: Instances> Dqbft<E> {
@@ -62,6 +65,7 @@ impl<E: Instances> Dqbft<E> {
                 lane.engine.assigned() < it.number
                     && lane.primary == Some(self.config.me)
                     && lane.known(it.number, &it.digest).is_some()
+                    && !seeded(Bug::NamedPlaceNotFilled)
             })
         });
         for reference in free.collect::<Vec<_>>() {

@@ -472,8 +472,12 @@ impl<C: Command> Claims for Message<C> {
                 out.extend(votes.map(|vote| vote.claim(domain, instance, Phase::Commit)));
             }
             // Its digest was prepared or decided by a quorum, which checked its own signatures.
+            // With trusted counters one report is enough to have it fetched.
             Body::Payload(Payload { command, digest, .. }) => {
                 matching(Some(&**command), *digest, out);
+                if domain.counters().is_some() {
+                    command.claims(domain, out);
+                }
             }
             Body::Stable(certificate) => {
                 out.push(Claim::Stable(Arc::clone(certificate)));

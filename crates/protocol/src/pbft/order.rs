@@ -196,7 +196,7 @@ impl<C: Command> Pbft<C> {
     pub(super) fn on_verdict(&mut self, header: Header, verdict: Verdict, out: &mut Out<C>) {
         let Header { view, slot, digest } = header;
         if !self.is_current(view) {
-            return;
+            return self.on_vetted(header, verdict, out);
         }
         let Some(state) = self.slots.get_mut(&slot) else { return };
         let decided = state.decided_digest() == Some(digest);

@@ -170,8 +170,8 @@ pub(super) struct SlotState<C> {
     pub(super) decided_is_recorded: bool,
     /// When the last vote for it was sent.
     pub(super) sent_at: Time,
-    /// When its payload was asked for last.
-    pub(super) fetched_at: Option<Time>,
+    /// Which payloads were asked for just now. One that nobody has must not hold up another.
+    pub(super) fetched: Vec<(Digest, Time)>,
     payloads: Vec<Known<C>>,
 }
 
@@ -198,7 +198,7 @@ impl<C: Clone> SlotState<C> {
             decided: None,
             decided_is_recorded: false,
             sent_at: Time(0),
-            fetched_at: None,
+            fetched: Vec::new(),
             payloads: Vec::new(),
         }
     }

@@ -357,6 +357,7 @@ impl<C: Command> Pbft<C> {
         }
         self.collect(out);
         self.report_anew(out);
+        self.vet_anew();
         self.collect_leaves(out);
         self.acknowledge(out);
         self.fetch_again(out);
@@ -609,10 +610,11 @@ impl<C: Command> Pbft<C> {
         let (me, committee, round) = (self.config.me, self.config.committee, self.round);
         let pause = self.config.pause();
         let state = self.slot(slot);
-        if state.fetched_at.is_some_and(|at| now.since(at) < pause) {
+        state.fetched.retain(|(_, at)| now.since(*at) < pause);
+        if state.fetched.iter().any(|(asked, _)| *asked == digest) {
             return;
         }
-        state.fetched_at = Some(now);
+        state.fetched.push((digest, now));
         let others: Vec<ReplicaId> = committee.replicas().filter(|it| *it != me).collect();
         let ask = committee.one_correct();
         let skip = usize::try_from(round).unwrap_or(0).saturating_mul(ask);

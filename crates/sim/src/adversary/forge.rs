@@ -144,6 +144,6 @@ impl Adversary {
 }
 
 /// A vote that nobody signed.
-fn unsigned(signer: ReplicaId) -> Ballot {
+pub(super) fn unsigned(signer: ReplicaId) -> Ballot {
     Ballot { signer, signature: Signature([0x55; 64]) }
 }

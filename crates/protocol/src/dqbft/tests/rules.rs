@@ -139,6 +139,28 @@ fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
 }
 
 #[test]
+fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_to_come() {
+    let (engine, reference) = told_of_a_proposal();
+    let at = Moment { now: Time(0), clock: UnixMillis(60_000) };
+    let vet = |ms, items| engine.vet(at, Slot(1), &Batch { time: UnixMillis(ms), items });
+    let named = Item::Reference(reference);
+    assert_eq!(vet(0, vec![named.clone()]), Verdict::Accepted);
+    assert_eq!(vet(63_000, vec![named.clone()]), Verdict::Untimely);
+    assert_eq!(vet(0, vec![named.clone(), named]), Verdict::Refused);
+    assert_eq!(vet(0, vec![request(1)]), Verdict::Refused);
+}
+
+#[test]
+fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
+    let (mut engine, Reference { digest, .. }) = told_of_a_proposal();
+    engine.config.instances = true;
+    let (slot, view, mut out) = (Slot(8), View(0), Outbox::new());
+    let judge = Effect::Judge { instance: 0, slot, view, digest, proposal: None, fresh: true };
+    engine.lift_of_order(Time(0).into(), judge, &mut VecDeque::new(), &mut out);
+    assert!(out.drain().any(|effect| matches!(effect, Effect::Judge { .. })));
+}
+
+#[test]
 fn r8_probation_follows_from_the_log_and_binds_votes() {
     let (mut engine, reference) = told_of_a_proposal();
     approve(&mut engine, reference);

@@ -2,7 +2,7 @@
 
 use super::{
     Trusted,
-    history::{Frame, Opened, candidates},
+    history::{Frame, Opened},
     message::{Ack, Established, Leave, Opening, move_request},
     vote::UNSIGNED,
 };
@@ -14,8 +14,8 @@ use crate::{
     },
 };
 use quorate_crypto::counter::Value;
-use quorate_types::{Digest, Slot, Tally};
-use std::{sync::Arc, time::Duration};
+use quorate_types::Tally;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl<C: Command> Pbft<C> {
     pub(super) fn frame(&self) -> Frame {
@@ -84,7 +84,7 @@ impl<C: Command> Pbft<C> {
         let stable = leaves.iter().map(|leave| leave.stable).max().unwrap_or_default();
         let whole: Vec<_> =
             leaves.iter().filter(|it| self.lacking(it, stable).is_empty()).cloned().collect();
-        let missing: Vec<_> = leaves.iter().flat_map(|it| self.lacking(it, stable)).collect();
+        let missing = leaves.iter().flat_map(|it| self.lacking(it, stable)).collect();
         let complete = frame.complete_among(&whole);
         let mut tally = Tally::new(self.config.committee);
         tally.extend(complete.iter().map(|leave| leave.signer));
@@ -107,27 +107,6 @@ impl<C: Command> Pbft<C> {
         let opening = Arc::new(opening);
         self.send(To::All, Body::Opening(Arc::clone(&opening)), out);
         self.on_opening(opening, out);
-    }
-
-    /// What a report names above a slot that this replica does not hold.
-    fn lacking(&self, leave: &Leave, stable: Slot) -> Vec<(Slot, Digest)> {
-        let named = candidates(leave).map(|(slot, (_, _, digest))| (slot, digest));
-        named.filter(|(slot, digest)| *slot > stable && !self.holds(*slot, digest)).collect()
-    }
-
-    fn holds(&self, slot: Slot, digest: &Digest) -> bool {
-        let state = self.slots.get(&slot);
-        slot <= self.window.committed()
-            || *digest == self.noop
-            || state.is_some_and(|state| state.payload(digest).is_some())
-    }
-
-    /// Asks others for payloads that the next view needs.
-    fn want(&mut self, missing: Vec<(Slot, Digest)>, out: &mut Out<C>) {
-        if let Some(trusted) = self.trusted() {
-            trusted.wanted = missing.iter().copied().collect();
-        }
-        missing.into_iter().for_each(|(slot, digest)| self.fetch(slot, digest, out));
     }
 
     pub(in crate::pbft) fn wants_open(&self, opening: &Opening) -> bool {
@@ -170,14 +149,13 @@ impl<C: Command> Pbft<C> {
         if told || other {
             return self.establish(out);
         }
-        let slots = (summary.stable.next().0..).map(Slot);
-        let implied: Vec<_> = slots.zip(summary.implied.iter().copied()).collect();
-        let missing: Vec<_> =
-            implied.iter().filter(|(slot, digest)| !self.holds(*slot, digest)).copied().collect();
+        let lacking = opening.leaves.iter().flat_map(|leave| self.lacking(leave, summary.stable));
+        let missing: BTreeSet<_> =
+            lacking.filter(|(slot, digest)| summary.implied_at(*slot) == Some(*digest)).collect();
         if !missing.is_empty() {
             return self.want(missing, out);
         }
-        for (slot, digest) in implied {
+        for (slot, digest) in summary.slots() {
             let state = self.slots.get_mut(&slot);
             if let Some(command) = state.and_then(|state| state.record_payload(digest)) {
                 let record = Record::Payload(Payload { slot, command, digest });
@@ -328,8 +306,7 @@ impl<C: Command> Pbft<C> {
         if let Some(counters) = self.config.domain.counters() {
             counters.set(instance, (since, view), &summary.keys.clone().into());
         }
-        let slots = (summary.stable.next().0..).map(Slot);
-        self.implied = slots.zip(summary.implied.iter().copied()).collect();
+        self.implied = summary.slots().collect();
         let last = self.implied.last_key_value().map_or(summary.stable, |(slot, _)| *slot);
         self.assigned = last.max(self.window.known().slot);
         self.window.open_above(summary.stable);

@@ -7,6 +7,7 @@ use super::{
 use crate::pbft::{message::Prepared, view_change::REPORT_WINDOWS};
 use quorate_types::{
     Committee, Digest, PublicKey, ReplicaId, Slot, StableCertificate, Tally, View,
+    bug::{Bug, seeded},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -94,13 +95,11 @@ impl Frame {
     /// decision under the same keys.
     fn is_entry(&self, entry: &Prepared, base: &Summary) -> bool {
         let header = entry.header;
-        let at = header.slot.0.checked_sub(base.stable.next().0).and_then(|at| at.try_into().ok());
-        let implied: Option<&Digest> = at.and_then(|at: usize| base.implied.get(at));
         let primary = self.committee.primary(header.view);
         let is_proposal = header.view == base.view
             && entry.proposal.signer == primary
             && entry.prepares.is_empty()
-            && implied.is_none_or(|implied| *implied == header.digest);
+            && base.implied_at(header.slot).is_none_or(|implied| implied == header.digest);
         is_proposal || {
             let mut tally = Tally::new(self.committee);
             let votes = std::iter::once(&entry.proposal).chain(&entry.prepares);
@@ -134,7 +133,7 @@ impl Frame {
             && first.from.view <= base.summary.view
             && chained
             && at.view == leave.view
-            && u64::try_from(told) == Ok(certified)
+            && (u64::try_from(told) == Ok(certified) || seeded(Bug::ReportWithGapCounts))
     }
 
     /// The reports among these that open a view by themselves: complete ones, under the keys that
@@ -236,9 +235,7 @@ pub enum Weight {
 /// vote for a slot that an earlier view committed is in neither only if the base implies it.
 pub fn candidates(leave: &Leave) -> impl Iterator<Item = (Slot, (View, Weight, Digest))> + '_ {
     let implied = leave.base.iter().flat_map(|base| {
-        let slots = (base.summary.stable.next().0..).map(Slot);
-        let implied = base.summary.implied.iter();
-        slots.zip(implied.map(|digest| (base.summary.view, Weight::Implied, *digest)))
+        base.summary.slots().map(|(slot, it)| (slot, (base.summary.view, Weight::Implied, it)))
     });
     let voted = leave.entries.iter().map(|entry| {
         let header = entry.header;

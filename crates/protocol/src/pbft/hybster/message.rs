@@ -49,6 +49,17 @@ impl Summary {
         Digest(Sha256::digest(self.to_wire()).into())
     }
 
+    /// What must be proposed again, with its slots.
+    pub fn slots(&self) -> impl Iterator<Item = (Slot, Digest)> + '_ {
+        (self.stable.next().0..).map(Slot).zip(self.implied.iter().copied())
+    }
+
+    /// What must be proposed again in a slot.
+    #[must_use]
+    pub fn implied_at(&self, slot: Slot) -> Option<Digest> {
+        self.implied.get(usize::try_from(slot.0.checked_sub(self.stable.next().0)?).ok()?).copied()
+    }
+
     /// The key of a replica's counter.
     #[must_use]
     pub fn key(&self, replica: ReplicaId) -> Option<PublicKey> {

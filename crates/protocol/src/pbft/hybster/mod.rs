@@ -67,6 +67,7 @@
 //! | [`linear`] | the normal case through a collector |
 //! | `report` | leaving a view |
 //! | `change` | establishing the next |
+//! | `vet` | what a report names: fetched, and checked |
 //! | `restart` | records in, state out |
 
 mod change;
@@ -79,6 +80,7 @@ mod report;
 mod restart;
 #[cfg(test)]
 mod tests;
+mod vet;
 pub(super) mod vote;
 
 pub use engines::{Hybster, LinearHybster};
@@ -121,6 +123,8 @@ pub(super) struct Trusted {
     acks: BTreeMap<ReplicaId, Ack>,
     /// Payloads without which no view can be opened or acknowledged.
     pub(super) wanted: BTreeSet<(Slot, Digest)>,
+    /// Reported proposals that the replica was asked about, and whether it found them good.
+    vetted: BTreeMap<(Slot, Digest), bool>,
     /// Whether new keys were offered since the last established view.
     tried_all: bool,
 }
@@ -141,6 +145,7 @@ impl Trusted {
             acked: None,
             acks: BTreeMap::new(),
             wanted: BTreeSet::new(),
+            vetted: BTreeMap::new(),
             tried_all: false,
         }
     }
@@ -156,6 +161,7 @@ impl Trusted {
         self.leaves.drop_through(view);
         self.acks.retain(|_, ack| ack.view > view);
         self.wanted.clear();
+        self.vetted.clear();
         self.base = Some(base);
     }
 

@@ -24,6 +24,7 @@ impl<C: Command> Pbft<C> {
         (self.view, self.active) = (to, false);
         let Some(trusted) = self.trusted() else { return };
         trusted.opened = None;
+        trusted.vetted.clear();
         trusted.leaving.push(to);
         out.push(Effect::Persist { slot: None, record: Record::Leaving(to) });
         out.push(Effect::Attest(move_request(self.config.instance, Value::begin(to))));

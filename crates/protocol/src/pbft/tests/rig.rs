@@ -274,7 +274,9 @@ pub(super) fn words(did: &Did) -> String {
         Effect::Returned(word) => format!("returned({})", word.0),
         Effect::Behind { stable } => format!("behind({})", stable.slot),
         Effect::Accuse(it) => format!("accuse({}, {})", it.replica, it.charge),
-        Effect::Timer { .. } | Effect::Attest(_) | Effect::ToOrderer(_) => String::new(),
+        Effect::Timer { .. } | Effect::Attest(_) | Effect::Vet { .. } | Effect::ToOrderer(_) => {
+            String::new()
+        }
     };
     let words: Vec<String> = did.iter().map(word).filter(|word| !word.is_empty()).collect();
     words.join(" ")

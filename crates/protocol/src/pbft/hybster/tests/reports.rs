@@ -1,7 +1,10 @@
 //! What one real replica reports and acknowledges, while the two others are played by hand.
 
 use super::{stories::Three, *};
-use crate::{Effect, Input, Outbox, Protocol as _, Stable, Verdict, pbft::Timer};
+use crate::{
+    Effect, Input, Outbox, Protocol as _, Stable, Verdict,
+    pbft::{Timer, message::Prepared},
+};
 use quorate_types::Time;
 use std::collections::VecDeque;
 
@@ -14,6 +17,8 @@ struct Third {
 }
 
 const ME: ReplicaId = ReplicaId(2);
+/// A command that no correct replica votes for.
+const BAD: u64 = 13;
 
 impl Third {
     fn new() -> Self {
@@ -41,8 +46,10 @@ impl Third {
                         let answer = self.three.world.attest(ME, &request);
                         inputs.push_back(Input::Attested { request, answer });
                     }
-                    Effect::Judge { instance, slot, view, digest, .. } => {
-                        let verdict = Verdict::Accepted;
+                    Effect::Judge { instance, slot, view, digest, proposal, .. }
+                    | Effect::Vet { instance, slot, view, digest, proposal } => {
+                        let is_bad = proposal.as_deref() == Some(&Word(BAD));
+                        let verdict = if is_bad { Verdict::Refused } else { Verdict::Accepted };
                         inputs.push_back(Input::Verdict { instance, slot, view, digest, verdict });
                     }
                     _ => {}
@@ -172,4 +179,23 @@ fn records_of_the_earlier_form_lead_to_a_complete_report() {
     let acked = (8_u8, View(4), Digest([1; 32]), doubts).to_wire();
     third.records.extend([leave, acked].map(|it| Record::from_wire(&it, it.len()).unwrap()));
     assert_eq!(third.report_after_a_restart(7), Some((7, true)));
+}
+
+/// r0 shows a proposal in its report alone. r2 leads view 5, and r0 itself view 6.
+#[test]
+fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
+    for (view, word) in [(5, 1), (5, BAD), (6, 1), (6, BAD)] {
+        let mut third = Third::new();
+        let (three, header) = (&third.three, header(1, word));
+        let entry = Prepared { header, proposal: three.votes(0, 1, word), prepares: Vec::new() };
+        let planted = three.leave(0, view, vec![three.moved(0, view, 0)], vec![entry]);
+        let other = three.leave(1, view, vec![three.moved(1, view, 0)], Vec::new());
+        let opening = Arc::new(three.opening(view, &[&planted, &other]));
+        third.tell(Input::Change { to: View(view) });
+        third.hear(if view == 5 { Body::Leave(planted) } else { Body::Opening(opening) });
+        let Header { slot, digest, .. } = header;
+        third.hear(Body::Payload(Payload { slot, digest, command: Arc::new(Word(word)) }));
+        let has_acknowledged = third.sent.iter().any(|body| matches!(body, Body::Ack(_)));
+        assert_eq!(has_acknowledged, word != BAD, "view {view}");
+    }
 }

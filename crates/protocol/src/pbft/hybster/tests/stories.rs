@@ -93,6 +93,10 @@ impl Three {
     }
 
     fn open(&self, view: u64, leaves: &[&Arc<Leave>]) -> Option<history::Opened> {
+        self.frame.open(&self.opening(view, leaves))
+    }
+
+    pub(super) fn opening(&self, view: u64, leaves: &[&Arc<Leave>]) -> Opening {
         let signer = self.world.committee.primary(View(view));
         let leaves: Vec<_> = leaves.iter().map(|leave| Arc::clone(leave)).collect();
         let mut opening =
@@ -102,7 +106,7 @@ impl Three {
         let mut claims = Vec::new();
         opening.claims(&self.world.domain, 0, &mut claims);
         assert!(self.world.holds(&claims), "the story itself is wrong");
-        self.frame.open(&opening)
+        opening
     }
 }
 

@@ -380,6 +380,7 @@ impl Unfolding<'_> {
                 }
             }
             Effect::Attest(_)
+            | Effect::Vet { .. }
             | Effect::Forget { .. }
             | Effect::Timer { .. }
             | Effect::Enter { .. }

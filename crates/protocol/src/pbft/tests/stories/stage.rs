@@ -297,7 +297,7 @@ impl Stage {
                 let (what, whom) = (words::message(&message.body), words::receivers(to));
                 (first, format!("sends {what} to {whom}"))
             }
-            Effect::Attest(_) => (false, String::new()),
+            Effect::Attest(_) | Effect::Vet { .. } => (false, String::new()),
             Effect::Timer { timer, after } => {
                 match after {
                     Some(after) => actor.timers.insert(*timer, now.plus(*after)),
