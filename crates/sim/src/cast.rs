@@ -1,6 +1,6 @@
 //! Who is faulty in a run, and how.
 
-use crate::{adversary::Behaviour, cluster::faults_of, rng::Rng};
+use crate::{adversary::Behaviour, cluster::Size, rng::Rng};
 use quorate_types::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,11 +43,16 @@ pub struct Cast {
 impl Cast {
     /// Draws who is faulty in a committee of `n`, and how: Byzantine replicas by these behaviours.
     #[must_use]
-    pub fn draw(rng: &mut Rng, n: u16, behaviours: &[Behaviour], shares: Shares) -> Self {
+    pub fn draw(
+        rng: &mut Rng,
+        Size { n, f }: Size,
+        behaviours: &[Behaviour],
+        shares: Shares,
+    ) -> Self {
         let mut cast = Self { reform: rng.permille(300), ..Self::default() };
         cast.clocks_mended = rng.permille(500);
         let mut all: Vec<ReplicaId> = (0..n).map(ReplicaId).collect();
-        for _ in 0..faults_of(n) {
+        for _ in 0..f {
             let place = usize::try_from(rng.below(all.len() as u64)).unwrap_or(0);
             cast.faulty.insert(all.swap_remove(place));
         }

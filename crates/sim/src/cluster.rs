@@ -25,12 +25,28 @@ pub type SharedCounter = Arc<Mutex<Counter>>;
 /// The chain's first agreed time, and the wall clocks' at the start of a run.
 pub const GENESIS: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// How many replicas of a committee of `n` are faulty at most: as many as may be without trusted
-/// counters, and one of three.
-#[must_use]
-pub fn faults_of(n: u16) -> usize {
-    let committee = Committee::new(n, FaultModel::Bft);
-    committee.or_else(|_| Committee::new(n, FaultModel::Hybrid)).map_or(0, |it| it.f())
+/// How many replicas a plan has, and how many of them are faulty at most.
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
+    /// All replicas.
+    pub n: u16,
+    /// The faulty ones.
+    pub f: usize,
+}
+
+impl Size {
+    /// With as many faulty ones as an engine survives.
+    #[must_use]
+    pub fn under(n: u16, engine: EngineKind) -> Self {
+        Self { n, f: Committee::new(n, engine.fault_model()).map_or(0, |it| it.f()) }
+    }
+}
+
+impl From<u16> for Size {
+    /// With as many faulty ones as every engine survives that runs on so many.
+    fn from(n: u16) -> Self {
+        Self::under(n, if n < 4 { EngineKind::Hybster } else { EngineKind::Pbft })
+    }
 }
 
 /// Bounds of the pipeline that differ from seed to seed, small enough that a short run meets them.

@@ -1,6 +1,7 @@
 //! What befalls trusted counters.
 
 use crate::{
+    cluster::Size,
     machine_id::MachineId,
     plan::{Fault, Plan},
     process::locked,
@@ -41,11 +42,11 @@ impl Plan {
     /// Draws a plan in which any counter restarts, and those of faulty replicas roll back. Nobody
     /// lies or loses a disk: new keys take the reports of all.
     #[must_use]
-    pub fn draw_counters(seed: u64, n: u16) -> Self {
-        let mut plan = Self::draw_disks(seed, n);
+    pub fn draw_counters(seed: u64, size: Size) -> Self {
+        let mut plan = Self::draw_disks(seed, size);
         plan.faults.retain(|(_, fault)| fault.keeps_disks());
         let mut rng = Rng::new(seed.rotate_left(37));
-        let all: Vec<_> = (0..n).map(MachineId).collect();
+        let all: Vec<_> = (0..plan.n).map(MachineId).collect();
         let faulty: Vec<_> = plan.cast.faulty.iter().copied().map(MachineId::first).collect();
         for _ in 0..rng.range(2, 6) {
             let (trouble, among) = match rng.permille(500) {

@@ -15,12 +15,7 @@
 //! | [`Habit::Forgets`] | answers of an empty service, until it is noticed |
 //! | [`Habit::Unfit`] | answers that are too long, or that no proof can cover |
 
-use crate::{
-    cluster::{Cluster, faults_of},
-    model::Leeway,
-    plan::Plan,
-    rng::Rng,
-};
+use crate::{cluster::Cluster, model::Leeway, plan::Plan, rng::Rng};
 use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{execute, was_called};
 use quorate_service::{Context, Kv, Service, State};
@@ -135,6 +130,7 @@ impl Instances {
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
     n: u16,
+    f: usize,
     habits: BTreeMap<ReplicaId, Habit>,
     faulty: BTreeSet<ReplicaId>,
     /// Those that could not be fed, because a disk could not be read.
@@ -149,7 +145,7 @@ impl Standing {
         let habits = plan.instances.iter().flat_map(|instances| instances.habits.clone()).collect();
         let faulty = plan.cast.faulty.iter().chain(plan.cast.liars.keys());
         let faulty = faulty.chain(&plan.cast.twins).copied().collect();
-        Self { n: plan.n, habits, faulty, unfed: BTreeSet::new() }
+        Self { n: plan.n, f: plan.faults_max(), habits, faulty, unfed: BTreeSet::new() }
     }
 
     /// An instance could not be fed.
@@ -168,7 +164,7 @@ impl Standing {
     /// What answers may be, with so many bad instances.
     #[must_use]
     pub fn leeway(&self) -> Leeway {
-        let f = faults_of(self.n);
+        let f = self.f;
         let bad = (0..self.n).map(ReplicaId).filter(|it| self.is_bad(*it)).count();
         let shares = |habit: &Habit| habit.is_shared();
         let wrong =

@@ -6,7 +6,7 @@
 //! committee never becomes more: a plan with at most f faulty replicas keeps at most f.
 
 use crate::{
-    cluster::{Tuning, faults_of},
+    cluster::Tuning,
     cost::Costs,
     keys::Signatures,
     machine_id::{MachineId, Seating},
@@ -207,7 +207,7 @@ fn without_clients(plan: &Plan) -> Vec<Smaller> {
 
 /// One replica less, the last, and everything that it did.
 fn smaller(plan: &Plan) -> Vec<Smaller> {
-    let excess = |plan: &Plan| plan.cast.faulty.len().saturating_sub(faults_of(plan.n));
+    let excess = |plan: &Plan| plan.cast.faulty.len().saturating_sub(plan.faults_max());
     let last = ReplicaId(plan.n.saturating_sub(1));
     let less = without_twin(plan, last);
     let less = edited(&less, |plan| {
@@ -431,8 +431,8 @@ mod tests {
         for seed in 0..200 {
             let plan = Plan::draw(seed, 7);
             for (_, less) in PASSES.iter().flat_map(|pass| pass(&plan)) {
-                assert!(less.cast.faulty.len() <= faults_of(less.n).max(plan.cast.faulty.len()));
-                assert!(less.n == plan.n || less.cast.faulty.len() <= faults_of(less.n));
+                assert!(less.cast.faulty.len() <= less.faults_max().max(plan.cast.faulty.len()));
+                assert!(less.n == plan.n || less.cast.faulty.len() <= less.faults_max());
                 let seats = Seating::new(less.n, &less.cast.twins).all().count();
                 let known = |at: &MachineId| at.position() < seats;
                 assert!(less.faults.iter().all(|(_, fault)| fault.seats().all(|at| known(&at))));

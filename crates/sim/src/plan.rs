@@ -7,7 +7,7 @@
 use crate::{
     adversary::Behaviour,
     cast::{Cast, Shares},
-    cluster::Tuning,
+    cluster::{Size, Tuning},
     cost::{Costs, Operation, Work},
     counters::CounterTrouble,
     disks::DiskTrouble,
@@ -163,6 +163,12 @@ impl Plan {
             && self.faults.iter().all(|(_, fault)| fault.keeps_disks())
     }
 
+    /// How many faulty replicas its engine survives.
+    #[must_use]
+    pub fn faults_max(&self) -> usize {
+        Size::under(self.n, self.engine).f
+    }
+
     /// The same plan under an engine.
     #[must_use]
     pub fn under(mut self, engine: EngineKind) -> Self {
@@ -179,42 +185,47 @@ impl Plan {
         self
     }
 
-    /// Draws the plan of a seed for `n` replicas. In one seed of three somebody lags far behind,
+    /// Draws the plan of a seed of this size. In one seed of three somebody lags far behind,
     /// and the Byzantine replicas wait for it.
     #[must_use]
-    pub fn draw(seed: u64, n: u16) -> Self {
+    pub fn draw(seed: u64, size: impl Into<Size>) -> Self {
         match Rng::new(!seed).permille(330) {
-            true => Self::draw_with(seed, n, &Behaviour::TO_LAGGARDS, true),
-            false => Self::draw_with(seed, n, &Behaviour::ALL, false),
+            true => Self::draw_with(seed, size, &Behaviour::TO_LAGGARDS, true),
+            false => Self::draw_with(seed, size, &Behaviour::ALL, false),
         }
     }
 
     /// Draws a plan in which Byzantine replicas do some of these behaviours, and in which, perhaps,
     /// somebody lags.
     #[must_use]
-    pub fn draw_with(seed: u64, n: u16, behaviours: &[Behaviour], laggard: bool) -> Self {
+    pub fn draw_with(
+        seed: u64,
+        size: impl Into<Size>,
+        behaviours: &[Behaviour],
+        laggard: bool,
+    ) -> Self {
         let liars = if laggard { 850 } else { 600 };
-        Self::draw_shares(seed, n, behaviours, laggard, Shares { liars, twins: 250 })
+        Self::draw_shares(seed, size.into(), behaviours, laggard, Shares { liars, twins: 250 })
     }
 
     /// Draws a plan in which everybody faulty has a twin, and nobody lies otherwise.
     #[must_use]
-    pub fn twins(seed: u64, n: u16) -> Self {
-        Self::draw_shares(seed, n, &[], false, Shares { liars: 0, twins: 1_000 })
+    pub fn twins(seed: u64, size: impl Into<Size>) -> Self {
+        Self::draw_shares(seed, size.into(), &[], false, Shares { liars: 0, twins: 1_000 })
     }
 
     fn draw_shares(
         seed: u64,
-        n: u16,
+        size: Size,
         behaviours: &[Behaviour],
         laggard: bool,
         shares: Shares,
     ) -> Self {
-        let mut rng = Rng::new(seed);
+        let (mut rng, n) = (Rng::new(seed), size.n);
         let network = Network::draw(&mut rng);
         let costs = draw_costs(&mut rng);
         let healed = Time::default().plus(Duration::from_millis(rng.range(2_000, 8_000)));
-        let cast = Cast::draw(&mut rng.fork(), n, behaviours, shares);
+        let cast = Cast::draw(&mut rng.fork(), size, behaviours, shares);
         let mut faults = Vec::new();
         if laggard {
             draw_absences(&mut rng, n, &cast, healed, &mut faults);
@@ -263,9 +274,9 @@ impl Plan {
     /// Draws a plan in which nobody lies, but disks make trouble again and again, and those of the
     /// faulty ones do other things than they say.
     #[must_use]
-    pub fn draw_disks(seed: u64, n: u16) -> Self {
-        let mut plan = Self::draw_with(seed, n, &Behaviour::ALL, false);
-        let mut rng = Rng::new(seed.rotate_left(17));
+    pub fn draw_disks(seed: u64, size: impl Into<Size>) -> Self {
+        let mut plan = Self::draw_with(seed, size, &Behaviour::ALL, false);
+        let (mut rng, n) = (Rng::new(seed.rotate_left(17)), plan.n);
         plan.cast.liars.clear();
         plan.cast.twins.clear();
         let seating = Seating::new(n, &plan.cast.twins);
@@ -281,15 +292,15 @@ impl Plan {
     /// Draws a plan in which the service runs outside, and copies of it are bad. Byzantine replicas
     /// lie about answers, too.
     #[must_use]
-    pub fn draw_instances(seed: u64, n: u16) -> Self {
+    pub fn draw_instances(seed: u64, size: impl Into<Size>) -> Self {
         let mut rng = Rng::new(seed.rotate_left(29) ^ COPIES_FORK);
         let about_answers = rng.permille(600);
         let behaviours = [&Behaviour::ALL[..], &Behaviour::ABOUT_ANSWERS].concat();
         let behaviours = if about_answers { &Behaviour::ABOUT_ANSWERS[..] } else { &behaviours };
         let laggard = rng.permille(250);
         let shares = Shares { liars: 500, twins: 200 };
-        let mut plan = Self::draw_shares(seed, n, behaviours, laggard, shares);
-        plan.instances = Some(Instances::draw(&mut rng, n, &plan.cast.faulty));
+        let mut plan = Self::draw_shares(seed, size.into(), behaviours, laggard, shares);
+        plan.instances = Some(Instances::draw(&mut rng, plan.n, &plan.cast.faulty));
         let requests = u32::try_from(plan.requests * plan.clients).unwrap_or(u32::MAX);
         plan.end = plan.end.plus(RETRY.saturating_mul(requests));
         plan

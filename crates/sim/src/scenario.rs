@@ -9,6 +9,7 @@ use crate::{
     plan::{Fault, Plan},
     swarm::{Mix, Options},
 };
+use quorate_protocol::EngineKind;
 use quorate_types::{ReplicaId, Time};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,6 +55,15 @@ impl Scenario {
     #[must_use]
     pub fn plan(self, seed: u64, replicas: Option<u16>) -> Plan {
         (self.plan)(seed, replicas)
+    }
+
+    /// Its plan under an engine. What a swarm draws depends on how many faults that survives.
+    #[must_use]
+    pub fn plan_under(self, engine: EngineKind, seed: u64, replicas: Option<u16>) -> Plan {
+        match Mix::ALL.into_iter().find(|mix| mix.scenario() == self.name) {
+            Some(mix) => Options { mix, engine, replicas, ..Options::new(seed, 1) }.plan(seed),
+            None => self.plan(seed, replicas).under(engine),
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 //! seed is a failure of that seed.
 
 use crate::{
+    cluster::Size,
     keys::Signatures,
     outcome::{Outcome, mix},
     plan::Plan,
@@ -86,13 +87,13 @@ impl Mix {
         }
     }
 
-    fn draw(self, seed: u64, n: u16) -> Plan {
+    fn draw(self, seed: u64, size: Size) -> Plan {
         match self {
-            Self::Swarm => Plan::draw(seed, n),
-            Self::Twins => Plan::twins(seed, n),
-            Self::Disks => Plan::draw_disks(seed, n),
-            Self::Instances => Plan::draw_instances(seed, n),
-            Self::Counters => Plan::draw_counters(seed, n),
+            Self::Swarm => Plan::draw(seed, size),
+            Self::Twins => Plan::twins(seed, size),
+            Self::Disks => Plan::draw_disks(seed, size),
+            Self::Instances => Plan::draw_instances(seed, size),
+            Self::Counters => Plan::draw_counters(seed, size),
         }
     }
 }
@@ -135,7 +136,7 @@ impl Options {
         // Trusted counters take one replica less for a fault.
         let less = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
         let n = self.replicas.unwrap_or_else(|| size(seed) - less);
-        let mut plan = self.mix.draw(seed, n);
+        let mut plan = self.mix.draw(seed, Size::under(n, self.engine));
         plan.signatures = signatures(seed, self.real_one_in);
         plan = plan.under(self.engine);
         match self.commands {

@@ -89,6 +89,22 @@ impl Witness {
     }
 }
 
+/// A replica that kept its disk and its trusted counter can account for all that it certified.
+/// Otherwise the cluster would stop as soon as f others are silent, which few seeds try.
+///
+/// # Errors
+/// That its report in a change of view has a gap.
+pub fn accounts(message: &Sent) -> Result<(), Violation> {
+    let Message::Engine(order) = message else { return Ok(()) };
+    let Body::Leave(leave) = &order.body else { return Ok(()) };
+    let known = leave.base.as_ref().and_then(|base| base.summary.key(leave.signer));
+    if known != Some(leave.key) || leave.is_complete() {
+        return Ok(());
+    }
+    let (view, instance) = (leave.view, order.instance);
+    Err(Check::Progress.broken(format!("a gap in its report for view {view}, instance {instance}")))
+}
+
 /// Judges an accusation by a correct replica: only Byzantine replicas may be accused, and evidence
 /// must convince a third party. Gives whether there was evidence.
 ///

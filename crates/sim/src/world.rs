@@ -644,6 +644,7 @@ impl World {
                 if self.is_sound(at) {
                     let signed = match &message {
                         Message::Cosign(cosign) => self.reference_log.signed(&cosign.head),
+                        _ if !self.plan.cast.faulty.contains(&from) => witness::accounts(&message),
                         _ => Ok(()),
                     };
                     let sent = self.witness.sent(from, &message);

@@ -174,3 +174,12 @@ fn seeds_of_the_environment() {
     let mix = Mix::ALL.into_iter().find(|known| known.name() == mix).unwrap();
     println!("{:#?}", seeds_of(mix, engine, first.parse().unwrap()..end.parse().unwrap()));
 }
+
+#[test]
+fn a_swarm_has_as_many_faulty_replicas_as_the_engine_survives() {
+    let plan = |engine| Scenario::named("swarm").unwrap().plan_under(engine, 1, Some(7));
+    assert_eq!(
+        [EngineKind::Pbft, EngineKind::Destiny].map(|it| plan(it).cast.faulty.len()),
+        [2, 3]
+    );
+}

@@ -196,12 +196,9 @@ impl Run {
                 let scenario = Scenario::named(name).ok_or_else(|| {
                     Failure::usage("scenario-unknown", format!("no scenario is called {name:?}"))
                 })?;
-                scenario.plan(self.seed, self.replicas)
+                scenario.plan_under(self.engine.kind(self.replicas)?, self.seed, self.replicas)
             }
         };
-        if self.plan.is_none() {
-            plan = plan.under(self.engine.kind(self.replicas)?);
-        }
         if let Some(commands) = self.commands {
             plan = plan.with_commands(commands);
         }

@@ -40,7 +40,7 @@ impl<C: Command> Pbft<C> {
             return self.malformed(leave.signer, out);
         }
         let (view, signer) = (leave.view, leave.signer);
-        let entry = (frame.is_complete(&leave), leave);
+        let entry = (leave.is_complete(), leave);
         if !self.is_ahead(view)
             || !self.trusted().is_some_and(|it| it.leaves.insert(signer, view, entry))
         {

@@ -109,38 +109,11 @@ impl Frame {
         }
     }
 
-    /// Whether a sound report also proves that it is complete: the counter that is known by that
-    /// key moved from the base, or from below it, to the reported view without a gap, and there is
-    /// an entry for every slot of the base's view that it certified a vote for. What was committed
-    /// below, the base implies.
-    #[must_use]
-    pub fn is_complete(&self, leave: &Leave) -> bool {
-        let Some(base) = &leave.base else { return false };
-        let Some(first) = leave.links.first() else { return false };
-        let mut at = first.from;
-        let chained = leave.links.iter().all(|link| {
-            let follows = link.from == at && link.to > at.view;
-            at = quorate_crypto::counter::Value::begin(link.to);
-            follows
-        });
-        let voted = first.from.view == base.summary.view;
-        let last = if voted { first.from.slot } else { leave.stable };
-        let certified = last.0.saturating_sub(leave.stable.0);
-        let told =
-            leave.entries.iter().filter(|it| it.header.slot <= last && !is_bare(it, leave.signer));
-        let told = told.count();
-        base.summary.key(leave.signer) == Some(leave.key)
-            && first.from.view <= base.summary.view
-            && chained
-            && at.view == leave.view
-            && (u64::try_from(told) == Ok(certified) || seeded(Bug::ReportWithGapCounts))
-    }
-
     /// The reports among these that open a view by themselves: complete ones, under the keys that
     /// the newest of them knows, of replicas whose keys are beyond doubt.
     #[must_use]
     pub fn complete_among(&self, leaves: &[Arc<Leave>]) -> Vec<Arc<Leave>> {
-        let complete = leaves.iter().filter(|leave| self.is_complete(leave));
+        let complete = leaves.iter().filter(|leave| leave.is_complete());
         let mut kept: Vec<Arc<Leave>> = complete.cloned().collect();
         loop {
             let newest = newest_base(&kept);
@@ -217,6 +190,35 @@ impl Frame {
         let digest = |slot| best.get(&slot).map_or(self.noop, |(_, _, digest)| *digest);
         let implied = (stable.next().0..=last.0).map(|slot| digest(Slot(slot))).collect();
         (stable, highest.and_then(|leave| leave.certificate.clone()), implied)
+    }
+}
+
+impl Leave {
+    /// Whether a sound report also proves that it is complete: the counter that is known by that
+    /// key moved from the base, or from below it, to the reported view without a gap, and there is
+    /// an entry for every slot of the base's view that it certified a vote for. What was committed
+    /// below, the base implies.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let Some(base) = &self.base else { return false };
+        let Some(first) = self.links.first() else { return false };
+        let mut at = first.from;
+        let chained = self.links.iter().all(|link| {
+            let follows = link.from == at && link.to > at.view;
+            at = quorate_crypto::counter::Value::begin(link.to);
+            follows
+        });
+        let voted = first.from.view == base.summary.view;
+        let last = if voted { first.from.slot } else { self.stable };
+        let certified = last.0.saturating_sub(self.stable.0);
+        let told =
+            self.entries.iter().filter(|it| it.header.slot <= last && !is_bare(it, self.signer));
+        let told = told.count();
+        base.summary.key(self.signer) == Some(self.key)
+            && first.from.view <= base.summary.view
+            && chained
+            && at.view == self.view
+            && (u64::try_from(told) == Ok(certified) || seeded(Bug::ReportWithGapCounts))
     }
 }
 

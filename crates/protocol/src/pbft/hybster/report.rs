@@ -52,7 +52,7 @@ impl<C: Command> Pbft<C> {
         if let Some(trusted) = self.trusted() {
             trusted.own = Some(Arc::clone(&leave));
             trusted.leaving.clear();
-            trusted.leaves.insert(me, to, (frame.is_complete(&leave), Arc::clone(&leave)));
+            trusted.leaves.insert(me, to, (leave.is_complete(), Arc::clone(&leave)));
         }
         self.send(To::All, Body::Leave(leave), out);
         self.collect_leaves(out);
@@ -63,7 +63,7 @@ impl<C: Command> Pbft<C> {
     pub(in crate::pbft) fn report_anew(&mut self, out: &mut Out<C>) {
         let Some(trusted) = &self.trusted else { return };
         let lacked = trusted.leaves.of(self.config.me).is_some_and(|(complete, _)| !complete);
-        if lacked && self.frame().is_complete(&self.own_leave()) {
+        if lacked && self.own_leave().is_complete() {
             self.leave(self.view.next(), out);
         }
     }

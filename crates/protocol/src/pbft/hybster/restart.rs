@@ -51,7 +51,7 @@ impl<C: Command> Pbft<C> {
 
     /// The view that the records lead to.
     pub(in crate::pbft) fn restore_trusted_view(&mut self) {
-        let (me, frame) = (self.config.me, self.frame());
+        let me = self.config.me;
         let Some(trusted) = self.trusted.as_deref_mut() else { return };
         let entered = trusted.base.as_ref().map_or(View(0), |base| base.summary.view);
         if trusted.own.as_ref().is_some_and(|own| own.view <= entered) {
@@ -72,7 +72,7 @@ impl<C: Command> Pbft<C> {
         self.view = last.max(acked);
         self.active = trusted.base.is_some() && self.view == entered;
         if let Some(own) = trusted.own.clone() {
-            trusted.leaves.insert(me, own.view, (frame.is_complete(&own), own));
+            trusted.leaves.insert(me, own.view, (own.is_complete(), own));
         }
     }
 

@@ -74,7 +74,7 @@ impl Third {
     /// The view of the last report, and whether that was complete.
     fn reported(&self) -> Option<(u64, bool)> {
         self.sent.iter().rev().find_map(|body| match body {
-            Body::Leave(leave) => Some((leave.view.0, self.three.frame.is_complete(leave))),
+            Body::Leave(leave) => Some((leave.view.0, leave.is_complete())),
             _ => None,
         })
     }

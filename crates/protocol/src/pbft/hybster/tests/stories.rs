@@ -120,7 +120,7 @@ fn a_commit_survives_views_that_were_skipped() {
     let first = three.moved(0, 4, 0);
     let second = three.moved(0, 5, 0);
     let away = three.leave(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
-    assert!(three.frame.is_complete(&away), "r2 certified nothing, and can prove that");
+    assert!(away.is_complete(), "r2 certified nothing, and can prove that");
     let lies = [
         three.leave(0, 5, vec![first, second], Vec::new()),
         three.leave(0, 5, vec![second], Vec::new()),
@@ -128,7 +128,7 @@ fn a_commit_survives_views_that_were_skipped() {
         three.leave(0, 5, Vec::new(), Vec::new()),
     ];
     for (at, lie) in lies.iter().enumerate() {
-        assert!(!three.frame.is_complete(lie), "lie {at}");
+        assert!(!lie.is_complete(), "lie {at}");
         assert_eq!(three.open(5, &[lie, &away]), None, "lie {at}");
     }
     let digest = digest_of(Some(&Word(7)));
@@ -244,11 +244,11 @@ fn who_passed_an_established_view_by_can_report_from_there() {
     let named = three.moved(1, 5, 0);
     assert_eq!(named.from, at(0, 0));
     let mut leave = Leave::clone(&three.leave(1, 5, vec![named], Vec::new()));
-    assert!(!three.frame.is_complete(&leave), "the old view knows another counter");
+    assert!(!leave.is_complete(), "the old view knows another counter");
     leave.base = Some(Arc::new(base));
-    assert!(three.frame.is_complete(&leave));
+    assert!(leave.is_complete());
     leave.links[0].from = at(4, 0);
-    assert!(!three.frame.is_complete(&leave), "what it did in view 3 is not told");
+    assert!(!leave.is_complete(), "what it did in view 3 is not told");
 }
 
 #[test]
