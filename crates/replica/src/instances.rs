@@ -6,21 +6,11 @@
 //! answer is ([`crate::outcome`]). A replica records what was agreed on, also where its own
 //! instance said otherwise; a body that it lacks it fetches by its digest from who reported it.
 //!
-//! One slot is with the instances at a time. Those behind it wait among the decided ones, and must
-//! leave room for the outcome that the first of them needs: without it nothing is executed, and the
-//! window never moves. So the window above the stable slot has three parts, and backups hold back
-//! their votes for what has no place in its part until the window moves:
-//!
-//! | slots | what they take |
-//! |---|---|
-//! | the lower half | anything |
-//! | those above | outcomes alone, and each slot once all before it are decided |
-//! | the last quarter of all | of these, what settles an uncertified slot for the first time |
-//!
-//! What a view change proposes again is exempt: a quorum gave it its place. The second row leaves
-//! it no gap to fill in the upper half; the third keeps outcomes that nobody needs (who has all n
-//! reports may have executed the slot already) from taking the last slot. As the slot that awaits
-//! an outcome is the first of the window, one free slot is always enough.
+//! `room` keeps a place in the window for the outcome. `patience` says how long reports are
+//! awaited where those of a quorum may be too few.
+
+mod patience;
+mod room;
 
 use crate::{
     answers,
@@ -31,12 +21,13 @@ use crate::{
     port::{Effect, Heard, Record, Timer},
     replica::{Effects, Replica},
 };
-use quorate_protocol::{self as protocol, Protocol, To, Verdict};
+use quorate_protocol::{self as protocol, Protocol, To};
 use quorate_types::{
     Batch, Call, Committee, Digest, Item, Moment, Outcome, QueueUsage, ReplicaId, Report, Response,
     Slot, Tally, Time, View,
     bug::{Bug, seeded},
 };
+use room::HeldBack;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -92,6 +83,10 @@ struct Awaiting {
     fetched: BTreeMap<Digest, Response>,
     /// How often each of them was asked for.
     asked: BTreeMap<Digest, usize>,
+    /// Since when it has the reports of a quorum, and they are not conclusive.
+    short_since: Option<Time>,
+    /// Whether that lasted long enough to vote for such an outcome.
+    waited_in_vain: bool,
     /// Since when an outcome could be ordered.
     owed: Option<Time>,
     /// The view in which this replica proposed one.
@@ -125,15 +120,6 @@ impl Given {
             |answer: &Response| Self { digest: answers::digest(answer), answer: answer.clone() };
         answers.iter().map(|answer| answer.as_ref().map(given)).collect()
     }
-}
-
-#[derive(Debug)]
-struct HeldBack {
-    view: View,
-    digest: Digest,
-    verdict: Verdict,
-    /// What the proposal settles, if it is nothing but an outcome.
-    settles: Option<Slot>,
 }
 
 impl Instances {
@@ -441,6 +427,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             agreed: None,
             fetched: BTreeMap::new(),
             asked: BTreeMap::new(),
+            short_since: None,
+            waited_in_vain: false,
             owed: None,
             proposed: None,
         });
@@ -655,6 +643,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.execute_answered(at, out);
         self.release_held_back(at, out);
         let Some(outcome) = self.instances.proposal() else { return };
+        if self.waits_for_more(at.now, &outcome, out) {
+            return;
+        }
         let all = self.instances.all_reported(&self.unreachable);
         let (leads, view) = (self.leads_order(), self.view);
         let Some(awaiting) = &mut self.instances.awaiting else { return };
@@ -691,99 +682,5 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if self.executed() > before {
             self.propose(at, out);
         }
-    }
-
-    /// Keeps back the verdict on a proposal that has no place where it stands. `true` if it may go.
-    pub(crate) fn may_judge(
-        &mut self,
-        (slot, view, digest): (Slot, View, Digest),
-        proposal: Option<&Batch>,
-        fresh: bool,
-        verdict: Verdict,
-    ) -> bool {
-        let stable = self.certifier.stable_slot();
-        if !self.config.instances || !self.instances.is_near(slot, stable) {
-            return true;
-        }
-        self.instances.judged.insert(slot, view);
-        let items = proposal.map_or(&[][..], |batch| &batch.items);
-        let outcome = items.iter().find_map(|item| match item {
-            Item::Outcome(outcome) => Some(outcome.slot),
-            _ => None,
-        });
-        match outcome {
-            Some(about) => _ = self.instances.proposed.insert(slot, (view, about)),
-            None => _ = self.instances.proposed.remove(&slot),
-        }
-        let settles = outcome.filter(|_| items.len() == 1);
-        if !fresh || self.has_place(slot, settles) {
-            self.instances.held_back.remove(&slot);
-            return true;
-        }
-        self.instances.held_back.insert(slot, HeldBack { view, digest, verdict, settles });
-        false
-    }
-
-    /// Whether a slot of the window takes a proposal that settles nothing but this.
-    pub(crate) fn has_place(&self, slot: Slot, settles: Option<Slot>) -> bool {
-        if slot <= self.last_for_all() {
-            return true;
-        }
-        let Some(about) = settles else { return false };
-        let before = self.executed().next().0..slot.0;
-        let follows = before.map(Slot).all(|slot| self.decided.contains_key(&slot));
-        let (stable, window) = (self.certifier.stable_slot(), self.config.window);
-        let last = slot.0 > stable.0.saturating_add(window - (window / 4).max(1));
-        let first = about > stable && !self.instances.ordered.contains_key(&about);
-        follows && (!last || first)
-    }
-
-    /// The last slot that takes anything: above it there is room for outcomes alone.
-    pub(crate) fn last_for_all(&self) -> Slot {
-        let stable = self.certifier.stable_slot();
-        let half = if self.config.instances { self.config.window / 2 } else { u64::MAX };
-        Slot(stable.0.saturating_add(half))
-    }
-
-    /// Whether the slot that is proposed next takes outcomes alone. The engine may know a later
-    /// slot to be stable than this replica has executed: after a loss of power it executes again.
-    pub(crate) fn is_crowded(&self) -> bool {
-        let of_view = |(slot, view): (&Slot, View)| (view == self.view).then_some(*slot);
-        let judged =
-            self.instances.judged.iter().rev().find_map(|(slot, view)| of_view((slot, *view)));
-        let decided = self.decided.last_key_value().map(|(slot, _)| *slot);
-        let last = judged.max(decided).unwrap_or_default().max(self.executed());
-        self.config.instances && last.next() > self.last_for_all()
-    }
-
-    /// Gives the verdicts for which there is a place by now, and fills further.
-    fn release_held_back(&mut self, at: Moment, out: &mut Effects<P>) {
-        let fits = |it: &Self| {
-            let mut held = it.instances.held_back.iter();
-            held.find(|(slot, held)| it.has_place(**slot, held.settles)).map(|(slot, _)| *slot)
-        };
-        while let Some(slot) = fits(self)
-            && let Some(HeldBack { view, digest, verdict, .. }) =
-                self.instances.held_back.remove(&slot)
-        {
-            self.drive(
-                at,
-                protocol::Input::Verdict { instance: 0, slot, view, digest, verdict },
-                out,
-            );
-        }
-        if self.fill > self.executed()
-            && let Some(through) = self.filling()
-        {
-            self.drive(at, protocol::Input::Fill { through }, out);
-        }
-    }
-
-    /// Whether requests wait because the instances do, which is not the primary's fault.
-    pub(crate) fn is_backlogged(&self) -> bool {
-        // What the primary has in the air, of which nobody knows how much; of a small window less.
-        let ahead = (self.config.limits.pipeline as u64).min(self.config.window / 4);
-        let waiting = self.decided.len() as u64;
-        self.instances.is_awaiting() && waiting.saturating_add(ahead) >= self.config.window / 2
     }
 }

@@ -4,6 +4,9 @@
 //! of the reports of a quorum, at least f + 1 are of correct replicas. So where all n replicas
 //! reported one answer, any quorum's reports hold f + 1 equal ones, and no outcome needs to be
 //! ordered. What f + 1 replicas report, one correct replica's instance gave.
+//!
+//! With trusted counters a quorum may hold one correct replica alone. A Byzantine one could then
+//! make the reports unanimous for some, and spoil the outcome for others. So each is ordered.
 
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner, report_statement};
 use quorate_protocol::Accusation;
@@ -62,6 +65,19 @@ pub(crate) fn results(outcome: &Outcome, committee: Committee) -> Vec<Agreed> {
     (0..calls).map(|call| result(&outcome.reports, call, committee)).collect()
 }
 
+/// Whether f replicas alone cannot have kept an answer from being agreed on: for each call f + 1
+/// reports are alike, or f + 1 speak against any one answer. That holds of any 2f + 1 reports.
+pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
+    let (reports, f) = (&outcome.reports, committee.f());
+    let is_settled = |call: usize| {
+        let answers = || reports.iter().filter_map(|report| *report.answers.get(call)?);
+        let alike = answers().map(|one| answers().filter(|other| *other == one).count());
+        let most = alike.max().unwrap_or(0);
+        most > f || reports.len() - most > f
+    };
+    reports.len() > 2 * f || (0..reports.first().map_or(0, |it| it.answers.len())).all(is_settled)
+}
+
 fn result(reports: &[Report], call: usize, committee: Committee) -> Agreed {
     let mut answered = Tally::new(committee);
     let mut alike: BTreeMap<Digest, Tally> = BTreeMap::new();
@@ -88,7 +104,7 @@ pub(crate) fn unanimous<'a>(
     mut reports: impl Iterator<Item = &'a Report>,
     committee: Committee,
 ) -> Option<Vec<Agreed>> {
-    let first = reports.next()?;
+    let first = reports.next().filter(|_| committee.quorum() > 2 * committee.f())?;
     let agreed: Vec<_> = first.answers.iter().copied().collect::<Option<Vec<Digest>>>()?;
     let mut reporters = BTreeSet::from([first.reporter]);
     for report in reports {
@@ -129,4 +145,37 @@ pub fn double_report_holds(
         && first.slot == second.slot
         && first.answers != second.answers
         && check(&claims)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_types::{FaultModel, Signature};
+
+    /// One call, and what each replica reports of it; 0 is no answer.
+    fn outcome(answers: &[u8]) -> Outcome {
+        let report = |(reporter, answer): (u16, &u8)| Report {
+            reporter: ReplicaId(reporter),
+            slot: Slot(1),
+            answers: vec![(*answer > 0).then_some(Digest([*answer; 32]))],
+            signature: Signature([0; 64]),
+        };
+        Outcome { slot: Slot(1), reports: (0..).zip(answers).map(report).collect() }
+    }
+
+    #[test]
+    fn of_three_replicas_two_that_differ_need_the_third() {
+        let three = Committee::new(3, FaultModel::Hybrid).unwrap();
+        let sets: [&[u8]; 6] = [&[1, 1], &[0, 0], &[1, 2, 3], &[1, 0, 0], &[1, 2], &[1, 0]];
+        let conclusive = sets.map(|answers| is_conclusive(&outcome(answers), three));
+        assert_eq!(conclusive, [true, true, true, true, false, false]);
+    }
+
+    #[test]
+    fn equal_reports_of_all_settle_nothing_where_a_second_report_could_spoil_the_outcome() {
+        let [three, four] = [3, 4].map(|n| Committee::new(n, FaultModel::Hybrid).unwrap());
+        assert_eq!(results(&outcome(&[1, 2]), three), [Agreed::Disagree]);
+        assert!(unanimous(outcome(&[1; 3]).reports.iter(), three).is_none());
+        assert!(unanimous(outcome(&[1; 4]).reports.iter(), four).is_some());
+    }
 }

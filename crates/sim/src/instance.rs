@@ -170,7 +170,9 @@ impl Standing {
         let wrong =
             |it: &ReplicaId| self.faulty.contains(it) || self.habits.get(it).is_some_and(shares);
         let wrong = (0..self.n).map(ReplicaId).filter(wrong).count();
-        Leeway { voids: bad > f, wrong: wrong > f }
+        // With trusted counters a bad instance and a late report are enough.
+        let is_thin = usize::from(self.n) <= 3 * f;
+        Leeway { voids: bad > f || is_thin && bad > 0, wrong: wrong > f }
     }
 }
 

@@ -5,6 +5,7 @@ use quorate_sim::{
     Check, Outcome, Plan,
     client::Operation,
     counters::CounterTrouble,
+    instance::Habit,
     journal::recorded,
     machine_id::MachineId,
     plan::Fault,
@@ -12,7 +13,7 @@ use quorate_sim::{
     scenario::Scenario,
     swarm::{Event, Mix, Options, swarm},
 };
-use quorate_types::Time;
+use quorate_types::{ReplicaId, Time};
 use std::{ops::ControlFlow, time::Duration};
 
 /// Runs seeds, and names those that fail.
@@ -182,4 +183,52 @@ fn a_swarm_has_as_many_faulty_replicas_as_the_engine_survives() {
         [EngineKind::Pbft, EngineKind::Destiny].map(|it| plan(it).cast.faulty.len()),
         [2, 3]
     );
+}
+
+#[test]
+fn bad_instances_of_a_service_outside_violate_nothing() {
+    for engine in [EngineKind::Hybster, EngineKind::Destiny] {
+        seeds_of(Mix::Instances, engine, 0..15);
+    }
+}
+
+/// How many requests get a no-agreement error, of three replicas of which the last has an instance
+/// that invents answers.
+fn spoilt(seed: u64, change: impl Fn(&mut Plan)) -> usize {
+    let mut plan =
+        Scenario::named("copies").unwrap().plan_under(EngineKind::Hybster, seed, Some(3));
+    (plan.clients, plan.requests) = (1, 20);
+    change(&mut plan);
+    let (outcome, trace) = record(plan);
+    assert_eq!(outcome.failures, [], "seed {seed}");
+    let answers = trace.history.iter().filter_map(|it| it.returned.as_ref());
+    answers.filter(|it| it.response.status == 502).count()
+}
+
+#[test]
+fn one_bad_instance_of_three_spoils_no_answer_while_the_others_report() {
+    let uneven = |plan: &mut Plan| plan.fsync_max = Duration::from_millis(80);
+    assert_eq!((0..4).map(|seed| spoilt(seed, uneven)).sum::<usize>(), 0);
+}
+
+#[test]
+fn two_instances_that_differ_do_not_wait_for_a_dead_replica_for_ever() {
+    let count = spoilt(0, |plan| {
+        let (seats, down) = (vec![MachineId(1)], Duration::from_secs(12));
+        plan.faults = vec![(moment(200), Fault::Crash { seats, power: false, down, empty: false })];
+        (plan.healed, plan.link_notice) = (moment(13_000), None);
+    });
+    assert!((2..=7).contains(&count), "{count}");
+}
+
+/// r0 leads, has the bad instance, and goes without r1's reports.
+#[test]
+fn a_primary_that_leaves_out_a_report_spoils_one_answer_at_most() {
+    let count = spoilt(0, |plan| {
+        plan.instances.as_mut().unwrap().habits = [(ReplicaId(0), Habit::Lies)].into();
+        let (links, lasting) = ([(MachineId(1), MachineId(0))].into(), Duration::from_secs(20));
+        plan.faults = vec![(moment(200), Fault::Cut { links, lasting })];
+        plan.healed = moment(21_000);
+    });
+    assert!(count <= 1, "{count}");
 }
