@@ -5,7 +5,7 @@ use crate::{
     Effect, Input, Outbox, Protocol,
     adversary::Equivocates,
     cometbft::{CometBft, CometBftConfig},
-    dqbft::{Dqbft, DqbftConfig, Tagged, Timer},
+    dqbft::{Dqbft, DqbftConfig, Order, Tagged, Timer},
     pbft::{
         self, Pbft, PbftConfig,
         hybster::{Hybster, LinearHybster},
@@ -15,11 +15,11 @@ use quorate_crypto::VoteSigner;
 use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View};
 
 /// PBFT in lanes: every replica proposes.
-pub type DqPbft = Dqbft<Pbft<Batch>>;
+pub type DqPbft = Dqbft<Pbft<Batch>, Pbft<Order>>;
 /// Hybster in lanes.
-pub type DqHybster = Dqbft<Hybster<Batch>>;
+pub type DqHybster = Dqbft<Hybster<Batch>, Hybster<Order>>;
 /// Linear Hybster in lanes.
-pub type Destiny = Dqbft<LinearHybster<Batch>>;
+pub type Destiny = Dqbft<LinearHybster<Batch>, LinearHybster<Order>>;
 
 /// The engine of one replica.
 #[derive(Debug)]
@@ -171,16 +171,16 @@ impl Engine {
         let PbftConfig { me, committee, window, counter, .. } = order;
         Some(match kind {
             EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
-            EngineKind::DqPbft => Self::DqPbft(Dqbft::new(lanes, Pbft::new(order, key)).into()),
+            EngineKind::DqPbft => Self::DqPbft(Dqbft::of_one(lanes, Pbft::new(order, key)).into()),
             EngineKind::Hybster => Self::Hybster(Hybster::new(order, key, counter?).into()),
             EngineKind::DqHybster => {
-                Self::DqHybster(Dqbft::new(lanes, Hybster::new(order, key, counter?)).into())
+                Self::DqHybster(Dqbft::of_one(lanes, Hybster::new(order, key, counter?)).into())
             }
             EngineKind::LinearHybster => {
                 Self::LinearHybster(LinearHybster::new(order, key, counter?).into())
             }
             EngineKind::Destiny => {
-                Self::Destiny(Dqbft::new(lanes, LinearHybster::new(order, key, counter?)).into())
+                Self::Destiny(Dqbft::of_one(lanes, LinearHybster::new(order, key, counter?)).into())
             }
             EngineKind::CometBft => {
                 Self::CometBft(CometBft::new(CometBftConfig { me, committee, window }).into())

@@ -1,6 +1,6 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
-use super::{Dqbft, Instances, Out, Tagged, lifted, reinstate::Wishes};
+use super::{Dqbft, Instances, Orders, Out, Tagged, lifted, reinstate::Wishes};
 use crate::{Effect, Input, Stable, Verdict, window::padding};
 use quorate_types::{
     Batch, Digest, ReplicaId, Slot, Time, View,
@@ -40,8 +40,8 @@ struct Proposed {
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Lane<E> {
-    pub(super) engine: E,
+pub(super) struct Lane<D> {
+    pub(super) engine: D,
     pub(super) owner: ReplicaId,
     /// The view that it is in, or on its way to, and who leads it.
     pub(super) view: View,
@@ -65,8 +65,8 @@ pub(super) struct Lane<E> {
     earlier: Slot,
 }
 
-impl<E> Lane<E> {
-    pub(super) fn new(engine: E, owner: ReplicaId) -> Self {
+impl<D> Lane<D> {
+    pub(super) fn new(engine: D, owner: ReplicaId) -> Self {
         Self {
             engine,
             owner,
@@ -163,7 +163,7 @@ impl<E> Lane<E> {
     }
 }
 
-impl<E: Instances> Lane<E> {
+impl<D: Instances> Lane<D> {
     fn enter(&mut self, now: Time, view: View, primary: ReplicaId) {
         (self.view, self.primary) = (view, Some(primary));
         if view > self.engine.first_view() {
@@ -179,13 +179,13 @@ impl<E: Instances> Lane<E> {
     }
 }
 
-impl<E: Instances> Dqbft<E> {
+impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     pub(super) fn lift_of_lane(
         &mut self,
         now: Time,
-        (instance, effect): (u32, Effect<E>),
-        inputs: &mut VecDeque<(u32, Input<E>)>,
-        out: &mut Out<E>,
+        (instance, effect): (u32, Effect<D>),
+        inputs: &mut VecDeque<(u32, Input<D>)>,
+        out: &mut Out<D, O>,
     ) {
         let Some(owner) = self.state.owner(instance) else { return };
         let (me, passed) = (self.config.me, self.passed);
@@ -258,8 +258,8 @@ impl<E: Instances> Dqbft<E> {
     pub(super) fn forget(
         &mut self,
         below: Slot,
-        inputs: &mut VecDeque<(u32, Input<E>)>,
-        out: &mut Out<E>,
+        inputs: &mut VecDeque<(u32, Input<D>)>,
+        out: &mut Out<D, O>,
     ) {
         if self.lanes.is_empty() {
             // The order starts first, and nobody knows yet which records its lanes need.

@@ -64,6 +64,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `mod` | the parts, and who hands what to whom |
+//! | `parts` | what it needs of the engines inside |
 //! | `lane` | one lane beside its engine: its decisions, its leader, its records |
 //! | `order` | what the order names, votes for, and passes on |
 //! | `watch` | who is suspected |
@@ -73,6 +74,7 @@
 
 mod lane;
 mod order;
+mod parts;
 pub mod record;
 mod reinstate;
 mod status;
@@ -80,19 +82,18 @@ mod status;
 mod tests;
 mod watch;
 
+pub use parts::{Instances, Order, Orders};
 pub use record::Tagged;
 pub use reinstate::Wish;
 
 use crate::{
-    Effect, Input, Outbox, Protocol, Stable, Verdict, adversary::Equivocates,
+    Effect, Input, Outbox, Protocol, Stable, Verdict, adversary::Equivocates, engine::delegate,
     view_change::Patience, window::padding,
 };
 use lane::Lane;
 use order::{Decided, Question, is_outcome};
 use quorate_crypto::Verified;
-use quorate_types::{
-    Batch, Committee, Digest, Lanes, Moment, QueueUsage, ReplicaId, Slot, Time, View,
-};
+use quorate_types::{Batch, Committee, Lanes, Moment, QueueUsage, ReplicaId, Slot, Time, View};
 use status::Statuses;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -100,67 +101,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-
-/// An engine of which many instances work side by side.
-pub trait Instances: Protocol<Command = Batch> {
-    /// The timer at which an instance tells where it stands.
-    const STATUS: Self::Timer;
-
-    /// Whether a message tells where one instance stands.
-    fn is_status(message: &Self::Message) -> bool;
-
-    /// One message of the order for the statuses of several instances, and for wishes.
-    fn bundle(statuses: Vec<Self::Message>, wishes: Vec<Wish>) -> Self::Message;
-
-    /// The wishes in such a message.
-    fn wishes_in(message: &Self::Message) -> &[Wish];
-
-    /// The statuses in such a message; `None` for any other.
-    fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
-
-    /// Which instance a message is of.
-    fn instance_of(message: &Self::Message) -> u32;
-
-    /// Another instance for the same replica, which `owner` leads first.
-    fn sibling(&self, instance: u32, owner: ReplicaId) -> Self;
-
-    /// The highest slot that this replica proposed in, or must, while it leads.
-    fn assigned(&self) -> Slot;
-
-    /// The highest slot that it votes for now.
-    fn high(&self) -> Slot;
-
-    /// How many slots it votes for at a time.
-    fn window(&self) -> u64;
-
-    /// Asks for the proposal with this digest, whoever made it.
-    fn question(&self, slot: Slot, digest: Digest) -> Self::Message;
-
-    /// Asks for the decisions and the view that it lacks.
-    fn pull(&self) -> Self::Message;
-
-    /// How much it keeps, with its bounds.
-    fn held(&self) -> Vec<QueueUsage>;
-
-    /// Says how much longer than usual its leader may take: all instances share a disk, and some
-    /// have large proposals to write.
-    fn allow(&mut self, carriage: Duration);
-
-    /// Whether a replica that lost its disk cannot vote twice all the same.
-    fn outlives_disks(&self) -> bool {
-        false
-    }
-
-    /// Whether it has had a view. With trusted counters the first one needs every replica.
-    fn has_begun(&self) -> bool {
-        true
-    }
-
-    /// The first view in which anything is proposed, where nothing goes wrong.
-    fn first_view(&self) -> View {
-        View(0)
-    }
-}
 
 /// What one replica is told once.
 #[derive(Clone, Debug)]
@@ -233,7 +173,7 @@ pub enum Timer<T> {
     Gather,
 }
 
-type Out<E> = Outbox<Dqbft<E>>;
+type Out<D, O> = Outbox<Dqbft<D, O>>;
 
 /// A cluster survives no lost disk before its lanes have begun, and does not look ready until then.
 /// It waits so long at most: a Byzantine replica can keep a lane from beginning.
@@ -243,29 +183,31 @@ const FOUNDING: Duration = Duration::from_secs(15);
 const RETIRED_MAX: usize = 4;
 
 /// The lanes of an earlier generation. They only answer who lacks what they decided.
-struct Retired<E> {
+struct Retired<D> {
     /// The last slot that names anything in them.
     last: Slot,
-    engines: Vec<(u32, E)>,
+    engines: Vec<(u32, D)>,
 }
 
-/// One replica's engine.
-pub struct Dqbft<E: Instances> {
+/// One replica's engine: `D` spreads batches in each lane, and `O` orders them.
+pub struct Dqbft<D: Instances, O> {
     config: DqbftConfig,
-    order: E,
+    order: O,
+    /// Never started: each lane is a sibling of it.
+    pattern: D,
     /// By owner; empty before the start.
-    lanes: Vec<Lane<E>>,
+    lanes: Vec<Lane<D>>,
     /// Lanes of earlier generations, for those who have not got beyond them.
-    retired: VecDeque<Retired<E>>,
+    retired: VecDeque<Retired<D>>,
     /// Records of lanes that begin when the log gets there.
-    saved: BTreeMap<u32, Vec<E::Record>>,
+    saved: BTreeMap<u32, Vec<D::Record>>,
 
     /// Where the lanes stand after the last slot that was passed on.
     state: Lanes,
     passed: Slot,
     passed_at: Time,
     /// Decided slots that wait for lanes.
-    decided: BTreeMap<Slot, Decided<E::Message>>,
+    decided: BTreeMap<Slot, Decided<D::Message>>,
     /// What was proposed in the order's view.
     proposed: BTreeMap<Slot, Option<Arc<Batch>>>,
     /// When the last slot was proposed here.
@@ -295,18 +237,19 @@ pub struct Dqbft<E: Instances> {
     anew: bool,
     /// Until when it waits for every lane to have had a view, where the log was empty at the start.
     founding: Option<Time>,
-    statuses: Statuses<E::Message>,
+    statuses: Statuses<D::Message>,
     /// Whether an instance did anything that others may wait for. Most votes lead to nothing.
     stirred: bool,
 }
 
-impl<E: Instances> Dqbft<E> {
-    /// An engine that waits for [`Input::Start`], around the instance that orders.
+impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+    /// An engine that waits for [`Input::Start`], of a pattern for lanes and of the order.
     #[must_use]
-    pub fn new(config: DqbftConfig, order: E) -> Self {
+    pub fn new(config: DqbftConfig, pattern: D, order: O) -> Self {
         let (committee, patience) = (config.committee, Patience::new(config.patience));
         Self {
             order,
+            pattern,
             lanes: Vec::new(),
             retired: VecDeque::new(),
             saved: BTreeMap::new(),
@@ -339,7 +282,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// The instance that orders.
     #[must_use]
-    pub fn order(&self) -> &E {
+    pub fn order(&self) -> &O {
         &self.order
     }
 
@@ -360,11 +303,8 @@ impl<E: Instances> Dqbft<E> {
         held
     }
 
-    /// The engine of an instance that works now.
-    fn engine(&self, instance: u32) -> Option<&E> {
-        if instance == 0 {
-            return Some(&self.order);
-        }
+    /// The engine of a lane that works now.
+    fn engine(&self, instance: u32) -> Option<&D> {
         if let Some(owner) = self.state.owner(instance) {
             return Some(&self.lanes.get(owner.position())?.engine);
         }
@@ -372,10 +312,7 @@ impl<E: Instances> Dqbft<E> {
         retired.find(|(name, _)| *name == instance).map(|(_, engine)| engine)
     }
 
-    fn engine_mut(&mut self, instance: u32) -> Option<&mut E> {
-        if instance == 0 {
-            return Some(&mut self.order);
-        }
+    fn engine_mut(&mut self, instance: u32) -> Option<&mut D> {
         if let Some(owner) = self.state.owner(instance) {
             return Some(&mut self.lanes.get_mut(owner.position())?.engine);
         }
@@ -391,11 +328,13 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Hands an input to an instance, and carries its effects up, until it asks for nothing more.
-    fn tell(&mut self, at: Moment, instance: u32, input: Input<E>, out: &mut Out<E>) {
+    fn tell(&mut self, at: Moment, instance: u32, input: Input<D>, out: &mut Out<D, O>) {
         let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
         let mut outbox = Outbox::new();
         while let Some((instance, input)) = next {
-            if let Some(engine) = self.engine_mut(instance) {
+            if instance == 0 {
+                delegate(&mut self.order, at, input, &mut outbox);
+            } else if let Some(engine) = self.engine_mut(instance) {
                 engine.handle(at, input, &mut outbox);
             }
             for effect in outbox.drain() {
@@ -418,7 +357,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Proposes in the own lane, with the no-ops that follow a large request.
-    fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<E>) {
+    fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<D, O>) {
         let noops: u64 = batch.items.iter().map(|item| padding(item.bytes())).sum();
         self.tell(at, instance, Input::Propose(batch), out);
         if let Some(lane) = self.engine(instance).filter(|_| noops > 0) {
@@ -432,18 +371,18 @@ impl<E: Instances> Dqbft<E> {
         &mut self,
         at: Moment,
         (signer, via): (ReplicaId, ReplicaId),
-        message: Verified<E::Message>,
-        out: &mut Out<E>,
+        message: Verified<D::Message>,
+        out: &mut Out<D, O>,
     ) -> bool {
         self.hear_of(at.now, via);
         self.stirred = false;
         let high = self.order.high();
-        E::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, via, *wish, out));
-        let mut tell = |message: Verified<E::Message>| {
-            let instance = E::instance_of(message.get());
+        D::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, via, *wish, out));
+        let mut tell = |message: Verified<D::Message>| {
+            let instance = D::instance_of(message.get());
             self.tell(at, instance, Input::Message { signer, via, message }, out);
         };
-        match E::unbundle(&message) {
+        match D::unbundle(&message) {
             Some(statuses) => statuses.into_iter().for_each(tell),
             None => tell(message),
         }
@@ -454,9 +393,9 @@ impl<E: Instances> Dqbft<E> {
     fn start(
         &mut self,
         at: Moment,
-        records: Vec<Tagged<E::Record>>,
+        records: Vec<Tagged<D::Record>>,
         stable: Stable,
-        out: &mut Out<E>,
+        out: &mut Out<D, O>,
     ) {
         for Tagged { instance, record } in records {
             self.saved.entry(instance).or_default().push(record);
@@ -478,11 +417,11 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Starts the lanes of the generation that the state names.
-    fn start_lanes(&mut self, at: Moment, stable: &Stable, out: &mut Out<E>) {
+    fn start_lanes(&mut self, at: Moment, stable: &Stable, out: &mut Out<D, O>) {
         let names =
             self.config.committee.replicas().map(|owner| (self.state.instance(owner), owner));
         let names: Vec<_> = names.collect();
-        let lane = |&(instance, owner)| Lane::new(self.order.sibling(instance, owner), owner);
+        let lane = |&(instance, owner)| Lane::new(self.pattern.sibling(instance, owner), owner);
         self.lanes = names.iter().map(lane).collect();
         let of_lane = of_lanes(stable);
         for (instance, _) in names {
@@ -503,7 +442,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// A slot is certified, or the replica's state was replaced by that of a certified one.
-    fn stabilised(&mut self, at: Moment, stable: &Stable, installed: bool, out: &mut Out<E>) {
+    fn stabilised(&mut self, at: Moment, stable: &Stable, installed: bool, out: &mut Out<D, O>) {
         let input = |stable| match installed {
             true => Input::Installed(stable),
             false => Input::Stable(stable),
@@ -532,7 +471,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Says who takes this replica's requests, and who leads the order.
-    fn announce(&mut self, out: &mut Out<E>) {
+    fn announce(&mut self, out: &mut Out<D, O>) {
         let now = match (self.primary.filter(|_| self.founding.is_none()), self.proposer()) {
             (Some(primary), Some(proposer)) => Some((self.view, primary, proposer)),
             _ => None,
@@ -568,18 +507,26 @@ impl<E: Instances> Dqbft<E> {
         able.get(turn).copied()
     }
 
-    fn settle(&mut self, at: Moment, out: &mut Out<E>) {
+    fn settle(&mut self, at: Moment, out: &mut Out<D, O>) {
         while self.pass_on(at, out) || self.answer(at, out) || self.name(at, out) {}
         self.fill_named(at, out);
         self.keep_watch(out);
-        let has_begun = |lane: &Lane<E>| lane.engine.has_begun();
+        let has_begun = |lane: &Lane<D>| lane.engine.has_begun();
         self.founding.take_if(|until| at.now >= *until || self.lanes.iter().all(has_begun));
         self.announce(out);
         self.send_statuses(out);
     }
 }
 
-impl<E: Instances + fmt::Debug> fmt::Debug for Dqbft<E> {
+impl<D: Instances + Clone> Dqbft<D, D> {
+    /// [`Self::new`], where the lanes are like the order.
+    #[must_use]
+    pub fn of_one(config: DqbftConfig, order: D) -> Self {
+        Self::new(config, order.clone(), order)
+    }
+}
+
+impl<D: Instances + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lanes = self.lanes.iter().map(|lane| &lane.engine);
         f.debug_struct("Dqbft")
@@ -593,7 +540,7 @@ impl<E: Instances + fmt::Debug> fmt::Debug for Dqbft<E> {
 }
 
 /// An instance's effect as one of the whole engine.
-fn lifted<E: Instances>(instance: u32, effect: Effect<E>) -> Effect<Dqbft<E>> {
+fn lifted<D: Instances, O: Orders<D>>(instance: u32, effect: Effect<D>) -> Effect<Dqbft<D, O>> {
     effect.map(|record| Tagged { instance, record }, |timer| Timer::Of(instance, timer))
 }
 
@@ -606,15 +553,17 @@ fn of_lanes(stable: &Stable) -> impl Fn(u32) -> Stable {
     }
 }
 
-impl<E: Instances> Protocol for Dqbft<E> {
+impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
     type Command = Batch;
-    type Message = E::Message;
-    type Record = Tagged<E::Record>;
-    type Timer = Timer<E::Timer>;
+    type Message = D::Message;
+    type Record = Tagged<D::Record>;
+    type Timer = Timer<D::Timer>;
 
-    fn wants(&self, from: ReplicaId, message: &E::Message) -> bool {
-        let engine = self.engine(E::instance_of(message));
-        engine.is_some_and(|engine| engine.wants(from, message))
+    fn wants(&self, from: ReplicaId, message: &D::Message) -> bool {
+        match D::instance_of(message) {
+            0 => self.order.wants(from, message),
+            lane => self.engine(lane).is_some_and(|engine| engine.wants(from, message)),
+        }
     }
 
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
@@ -634,6 +583,7 @@ impl<E: Instances> Protocol for Dqbft<E> {
             }
             Input::Timer(Timer::Of(instance, timer)) => {
                 let carriage = self.carriage(at.now);
+                self.order.allow(carriage);
                 self.engine_mut(instance).into_iter().for_each(|engine| engine.allow(carriage));
                 self.tell(at, instance, Input::Timer(timer), out);
             }
@@ -676,8 +626,11 @@ impl<E: Instances> Protocol for Dqbft<E> {
     }
 }
 
-impl<E: Instances + Equivocates> Equivocates for Dqbft<E> {
-    fn contradiction(&self, message: &E::Message) -> Option<E::Message> {
-        self.engine(E::instance_of(message))?.contradiction(message)
+impl<D: Instances + Equivocates, O: Orders<D> + Equivocates> Equivocates for Dqbft<D, O> {
+    fn contradiction(&self, message: &D::Message) -> Option<D::Message> {
+        match D::instance_of(message) {
+            0 => self.order.contradiction(message),
+            lane => self.engine(lane)?.contradiction(message),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! What the order names, votes for, and passes on.
 
-use super::{Dqbft, Instances, Out, RETIRED_MAX, Retired, Timer, lifted};
+use super::{Dqbft, Instances, Orders, Out, RETIRED_MAX, Retired, Timer, lifted};
 use crate::{Effect, Input, Stable, Verdict};
 use quorate_types::{
     Batch, Digest, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis, View,
@@ -38,13 +38,13 @@ pub(super) struct Joined {
     misses_own: bool,
 }
 
-impl<E: Instances> Dqbft<E> {
+impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     pub(super) fn lift_of_order(
         &mut self,
         at: Moment,
-        effect: Effect<E>,
-        inputs: &mut VecDeque<(u32, Input<E>)>,
-        out: &mut Out<E>,
+        effect: Effect<D>,
+        inputs: &mut VecDeque<(u32, Input<D>)>,
+        out: &mut Out<D, O>,
     ) {
         let instance = 0;
         match effect {
@@ -93,7 +93,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Passes on the next slot, once all that it names is here; `false` if there is none.
-    pub(super) fn pass_on(&mut self, at: Moment, out: &mut Out<E>) -> bool {
+    pub(super) fn pass_on(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let slot = self.passed.next();
         let Some(decided) = self.decided.get(&slot) else { return false };
         let Some(Joined { command, lanes, misses_own }) = self.join(decided.command.as_deref())
@@ -158,7 +158,7 @@ impl<E: Instances> Dqbft<E> {
         items.retain(|item| match item {
             Item::Rejoin(rejoin) if lanes.knows(rejoin.replica, &rejoin.nonce) => false,
             Item::Rejoin(rejoin) => {
-                match self.order.outlives_disks() || seeded(Bug::LanesOutliveLostDisk) {
+                match self.pattern.outlives_disks() || seeded(Bug::LanesOutliveLostDisk) {
                     true => lanes.let_in(rejoin.replica, &rejoin.nonce),
                     false => lanes.begin_anew(rejoin.replica, &rejoin.nonce),
                 }
@@ -184,7 +184,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// R7: whoever leads a lane has it decide on every place that a decided slot names, also what
     /// it learns after its view began.
-    pub(super) fn fill_named(&mut self, at: Moment, out: &mut Out<E>) {
+    pub(super) fn fill_named(&mut self, at: Moment, out: &mut Out<D, O>) {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
@@ -207,7 +207,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Answers the lowest question that can be answered; `false` if there is none.
-    pub(super) fn answer(&mut self, at: Moment, out: &mut Out<E>) -> bool {
+    pub(super) fn answer(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let answers =
             self.asked.iter().map(|(slot, question)| (*slot, self.verdict(*slot, question)));
         let Some((slot, verdict)) = answers.filter_map(|(slot, it)| Some((slot, it?))).next()
@@ -287,7 +287,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// As the order's primary, names what lanes decided; `false` if there is nothing to name, or no
     /// room for it.
-    pub(super) fn name(&mut self, at: Moment, out: &mut Out<E>) -> bool {
+    pub(super) fn name(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let assigned = self.order.assigned();
         let decided = self.decided.last_key_value().map_or(self.passed, |(slot, _)| *slot);
         let open = assigned.0.saturating_sub(decided.0);

@@ -12,7 +12,7 @@
 //! Without trusted counters a quorum holds f + 1 correct replicas, so where one leaves all do. The
 //! owner counts as any other: of 2f + 1 replicas only f others may be alive.
 
-use super::{Dqbft, Instances, Lane, Out};
+use super::{Dqbft, Instances, Lane, Orders, Out};
 use crate::{Input, To};
 use quorate_types::{Committee, Moment, ReplicaId, Tally, Time, View};
 use std::{collections::BTreeMap, time::Duration};
@@ -56,7 +56,7 @@ impl Wishes {
     }
 }
 
-impl<E: Instances> Dqbft<E> {
+impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     pub(super) fn hear_of(&mut self, now: Time, peer: ReplicaId) {
         if let Some((last, since)) = self.heard.get_mut(peer.position()) {
             if now.since(*last) > PAUSE {
@@ -69,7 +69,7 @@ impl<E: Instances> Dqbft<E> {
     /// What this replica still wishes. That it is on its way to an owner's view counts, too: a
     /// restart keeps that, and no wish.
     pub(super) fn wishes(&self) -> Vec<Wish> {
-        let wish = |lane: &Lane<E>| {
+        let wish = |lane: &Lane<D>| {
             let leader = self.config.committee.led_first_by(lane.owner).primary(lane.view);
             let on_way = (lane.primary.is_none() && leader == lane.owner).then_some(lane.view);
             let said = lane.wishes.views.get(&self.config.me).filter(|view| **view > lane.view);
@@ -78,7 +78,7 @@ impl<E: Instances> Dqbft<E> {
         self.lanes.iter().filter_map(wish).collect()
     }
 
-    pub(super) fn on_wish(&mut self, at: Moment, from: ReplicaId, wish: Wish, out: &mut Out<E>) {
+    pub(super) fn on_wish(&mut self, at: Moment, from: ReplicaId, wish: Wish, out: &mut Out<D, O>) {
         let Some(owner) = self.state.owner(wish.0) else { return };
         if self.lanes.get_mut(owner.position()).is_some_and(|it| it.wishes.add(from, wish.1)) {
             self.give_back(at, owner, out);
@@ -86,7 +86,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Wishes, and leaves, as the module's table says.
-    pub(super) fn give_back(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<E>) {
+    pub(super) fn give_back(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<D, O>) {
         let (me, committee) = (self.config.me, self.config.committee);
         let is_due = self.lanes.get(owner.position()).is_some_and(|it| self.is_back(at.now, it));
         let Some(lane) = self.lanes.get_mut(owner.position()) else { return };
@@ -95,7 +95,7 @@ impl<E: Instances> Dqbft<E> {
         let (instance, wishes) = (self.state.instance(owner), &mut lane.wishes);
         if (is_due || wishes.tally(committee, to).has_one_correct()) && wishes.add(me, to) {
             (wishes.times, wishes.last) = (wishes.times(at.now).saturating_add(1), at.now);
-            out.send(To::All, E::bundle(Vec::new(), vec![(instance, to)]));
+            out.send(To::All, D::bundle(Vec::new(), vec![(instance, to)]));
         }
         if wishes.tally(committee, to).is_quorum() {
             self.tell(at, instance, Input::Change { to }, out);
@@ -103,7 +103,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Whether another replica leads a lane whose owner has been there for long enough.
-    fn is_back(&self, now: Time, lane: &Lane<E>) -> bool {
+    fn is_back(&self, now: Time, lane: &Lane<D>) -> bool {
         if lane.primary.is_none_or(|primary| primary == lane.owner) {
             return false;
         }

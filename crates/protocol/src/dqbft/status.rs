@@ -4,7 +4,7 @@
 //! common beat, and what they then say to the same replicas leaves as one message: n(n-1) messages
 //! a beat instead of n(n-1)(n+1).
 
-use super::{Dqbft, Instances, Out, Timer};
+use super::{Dqbft, Instances, Orders, Out, Timer};
 use crate::{Effect, Input, To};
 use quorate_types::{Moment, Time};
 use std::{collections::BTreeMap, time::Duration};
@@ -22,16 +22,16 @@ impl<M> Default for Statuses<M> {
     }
 }
 
-impl<E: Instances> Dqbft<E> {
+impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// Keeps an instance's status, or the timer for its next; gives back every other effect.
     pub(super) fn hold_status(
         &mut self,
         now: Time,
-        (instance, effect): (u32, Effect<E>),
-        out: &mut Out<E>,
-    ) -> Option<Effect<E>> {
+        (instance, effect): (u32, Effect<D>),
+        out: &mut Out<D, O>,
+    ) -> Option<Effect<D>> {
         match effect {
-            Effect::Timer { timer, after: Some(after) } if timer == E::STATUS => {
+            Effect::Timer { timer, after: Some(after) } if timer == D::STATUS => {
                 // Earlier lanes only answer.
                 if instance == 0 || self.state.owner(instance).is_some() {
                     let due = next_beat(now, after);
@@ -39,7 +39,7 @@ impl<E: Instances> Dqbft<E> {
                     self.arm_status(now, due, out);
                 }
             }
-            Effect::Send { to, message } if E::is_status(&message) => {
+            Effect::Send { to, message } if D::is_status(&message) => {
                 match self.statuses.leaving.iter_mut().find(|(known, _)| *known == to) {
                     Some((_, statuses)) => statuses.push(message),
                     None => self.statuses.leaving.push((to, vec![message])),
@@ -50,7 +50,7 @@ impl<E: Instances> Dqbft<E> {
         None
     }
 
-    fn arm_status(&mut self, now: Time, due: Time, out: &mut Out<E>) {
+    fn arm_status(&mut self, now: Time, due: Time, out: &mut Out<D, O>) {
         if self.statuses.armed.is_none_or(|armed| armed > due) {
             self.statuses.armed = Some(due);
             out.push(Effect::Timer { timer: Timer::Status, after: Some(due.since(now)) });
@@ -58,7 +58,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// Lets every instance speak whose time has come.
-    pub(super) fn on_status_timer(&mut self, at: Moment, out: &mut Out<E>) {
+    pub(super) fn on_status_timer(&mut self, at: Moment, out: &mut Out<D, O>) {
         let beat = self.statuses.armed.take().map_or(at.now, |armed| armed.max(at.now));
         let all = std::mem::take(&mut self.statuses.due).into_iter();
         let (due, later): (BTreeMap<_, _>, _) = all.partition(|(_, due)| *due <= beat);
@@ -67,14 +67,14 @@ impl<E: Instances> Dqbft<E> {
             self.arm_status(at.now, next, out);
         }
         for instance in due.into_keys() {
-            self.tell(at, instance, Input::Timer(E::STATUS), out);
+            self.tell(at, instance, Input::Timer(D::STATUS), out);
         }
     }
 
     /// Sends what the instances said during one input.
-    pub(super) fn send_statuses(&mut self, out: &mut Out<E>) {
+    pub(super) fn send_statuses(&mut self, out: &mut Out<D, O>) {
         for (to, statuses) in std::mem::take(&mut self.statuses.leaving) {
-            out.send(to, E::bundle(statuses, self.wishes()));
+            out.send(to, D::bundle(statuses, self.wishes()));
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::{
     Verdict,
     adversary::{Behaviour, Byzantine},
     conformance::{self, Network, Random, Subject, Weather, certificate_with},
+    engine::DqPbft,
     pbft::{
         Body, Message, Pbft, PbftConfig,
         message::{Header, Phase, PrePrepare, Vote, digest_of},
@@ -69,7 +70,7 @@ impl Cluster {
         VoteSigner::Mac { keyring: self.keyring, replica }
     }
 
-    fn dqbft(&self, me: ReplicaId) -> Dqbft<Pbft<Batch>> {
+    fn dqbft(&self, me: ReplicaId) -> DqPbft {
         let order =
             PbftConfig { window: 8, ..PbftConfig::new(me, self.committee, self.domain.clone()) };
         let config = DqbftConfig {
@@ -83,7 +84,7 @@ impl Cluster {
             instances: false,
             patience: Duration::from_secs(1),
         };
-        Dqbft::new(config, Pbft::new(order, self.key(me)))
+        Dqbft::of_one(config, Pbft::new(order, self.key(me)))
     }
 
     fn holds(&self, claims: &[Claim]) -> bool {
@@ -100,7 +101,7 @@ impl Cluster {
 }
 
 impl Subject for Cluster {
-    type Engine = Byzantine<Dqbft<Pbft<Batch>>>;
+    type Engine = Byzantine<DqPbft>;
 
     fn committee(&self) -> Committee {
         self.committee

@@ -1,6 +1,6 @@
 //! Who keeps others waiting.
 
-use super::{Dqbft, Instances, Out, Timer, order::references};
+use super::{Dqbft, Instances, Orders, Out, Timer, order::references};
 use crate::{Effect, Input, To, view_change::carriage};
 use quorate_types::{
     Moment, ReplicaId, Slot, Time,
@@ -8,7 +8,7 @@ use quorate_types::{
 };
 use std::time::Duration;
 
-impl<E: Instances> Dqbft<E> {
+impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// How much longer than usual anything may take, because lanes had large proposals just now.
     pub(super) fn carriage(&self, now: Time) -> Duration {
         carriage(self.lanes.iter().filter_map(|lane| lane.large(now)))
@@ -16,11 +16,11 @@ impl<E: Instances> Dqbft<E> {
 
     /// Whether anything has to be looked at after a while.
     fn is_due(&self) -> bool {
-        let is_open = |lane: &super::Lane<E>| lane.has_any() || lane.primary != Some(lane.owner);
+        let is_open = |lane: &super::Lane<D>| lane.has_any() || lane.primary != Some(lane.owner);
         !self.asked.is_empty() || !self.decided.is_empty() || self.lanes.iter().any(is_open)
     }
 
-    pub(super) fn keep_watch(&mut self, out: &mut Out<E>) {
+    pub(super) fn keep_watch(&mut self, out: &mut Out<D, O>) {
         if !self.watches && self.is_due() {
             self.watches = true;
             let after = self.config.patience.checked_div(4);
@@ -28,7 +28,7 @@ impl<E: Instances> Dqbft<E> {
         }
     }
 
-    pub(super) fn watch(&mut self, at: Moment, out: &mut Out<E>) {
+    pub(super) fn watch(&mut self, at: Moment, out: &mut Out<D, O>) {
         self.watches = false;
         if self.is_order_ignored(at.now) {
             self.tell(at, 0, Input::Suspect, out);
@@ -40,7 +40,7 @@ impl<E: Instances> Dqbft<E> {
     }
 
     /// A slot waits for a lane for too long: the lane's leader is to be replaced.
-    fn press(&mut self, at: Moment, out: &mut Out<E>) {
+    fn press(&mut self, at: Moment, out: &mut Out<D, O>) {
         let known = self.blocked.take();
         let Some((owner, number)) = self.waits_for() else { return };
         let known = known.filter(|it| (it.0, it.1) == (owner, number));
@@ -57,7 +57,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// A slot that arrives long after a lane's change of view waits for the lane's decision (R8).
     /// The lane's leader brings one about, so that a lost message costs the order no primary.
-    fn fill_proposed(&mut self, at: Moment, out: &mut Out<E>) {
+    fn fill_proposed(&mut self, at: Moment, out: &mut Out<D, O>) {
         let named = self.proposed.values().flat_map(|it| references(it.as_deref()));
         let free = named.map(|(reference, _)| *reference).filter(|it| {
             let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
@@ -75,7 +75,7 @@ impl<E: Instances> Dqbft<E> {
 
     /// R5: a lane's leader may have sent its proposal to the order's primary alone, who serves what
     /// it relies on.
-    fn ask_for_proposals(&self, out: &mut Out<E>) {
+    fn ask_for_proposals(&self, out: &mut Out<D, O>) {
         let Some(primary) = self.primary.filter(|primary| *primary != self.config.me) else {
             return;
         };

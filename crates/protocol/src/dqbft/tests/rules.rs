@@ -174,7 +174,7 @@ fn r8_probation_follows_from_the_log_and_binds_votes() {
     let entered = (reference.instance, Effect::Enter { view, primary, proposer: primary });
     engine.lift_of_lane(Time(0), entered, &mut VecDeque::new(), &mut Outbox::new());
     let asked = [hiding(400), hiding(600), striking(4), striking(5)];
-    let votes = |engine: &Dqbft<_>| {
+    let votes = |engine: &DqPbft| {
         asked.each_ref().map(|it| engine.verdict(Slot(1), it) == Some(Verdict::Accepted))
     };
     assert_eq!(votes(&engine), [true, false, false, false]);
@@ -184,7 +184,7 @@ fn r8_probation_follows_from_the_log_and_binds_votes() {
     assert_eq!(after.to_string(), "lanes 0 0 0 1 0 p2=4,1,64");
 }
 
-fn approve(engine: &mut Dqbft<Pbft<Batch>>, reference: Reference) {
+fn approve(engine: &mut DqPbft, reference: Reference) {
     let Reference { instance, number: slot, digest } = reference;
     let (view, verdict) = (View(0), Verdict::Accepted);
     let input = Input::Verdict { instance, slot, view, digest, verdict };
@@ -192,7 +192,7 @@ fn approve(engine: &mut Dqbft<Pbft<Batch>>, reference: Reference) {
 }
 
 /// An engine that has just started, and a lane's first proposal as its leader sent it.
-fn told_of_a_proposal() -> (Dqbft<Pbft<Batch>>, Reference) {
+fn told_of_a_proposal() -> (DqPbft, Reference) {
     let cluster = Cluster::new(4);
     let mut engine = cluster.dqbft(ReplicaId(1));
     let start = Input::Start { records: Vec::new(), stable: Stable::genesis() };

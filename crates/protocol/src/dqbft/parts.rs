@@ -1,0 +1,83 @@
+//! What the combinator needs of the engines that it is made of.
+
+use super::Wish;
+use crate::Protocol;
+use quorate_crypto::Verified;
+use quorate_types::{Batch, Digest, QueueUsage, ReplicaId, Slot, View};
+use std::time::Duration;
+
+/// A command of the order: the agreed time, and references as its items. It has the form of a
+/// batch, so that one kind of message and of record serves all instances.
+pub type Order = Batch;
+
+/// An engine that can order for lanes of `D`: both share links, a vote log and one `Status`.
+pub trait Orders<D: Instances>:
+    Instances<Message = D::Message, Record = D::Record, Timer = D::Timer>
+{
+}
+
+impl<D: Instances, O> Orders<D> for O where
+    O: Instances<Message = D::Message, Record = D::Record, Timer = D::Timer>
+{
+}
+
+/// An engine of which many instances work side by side.
+pub trait Instances: Protocol<Command = Batch> {
+    /// The timer at which an instance tells where it stands.
+    const STATUS: Self::Timer;
+
+    /// Whether a message tells where one instance stands.
+    fn is_status(message: &Self::Message) -> bool;
+
+    /// One message of the order for the statuses of several instances, and for wishes.
+    fn bundle(statuses: Vec<Self::Message>, wishes: Vec<Wish>) -> Self::Message;
+
+    /// The wishes in such a message.
+    fn wishes_in(message: &Self::Message) -> &[Wish];
+
+    /// The statuses in such a message; `None` for any other.
+    fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
+
+    /// Which instance a message is of.
+    fn instance_of(message: &Self::Message) -> u32;
+
+    /// Another instance for the same replica, which `owner` leads first.
+    fn sibling(&self, instance: u32, owner: ReplicaId) -> Self;
+
+    /// The highest slot that this replica proposed in, or must, while it leads.
+    fn assigned(&self) -> Slot;
+
+    /// The highest slot that it votes for now.
+    fn high(&self) -> Slot;
+
+    /// How many slots it votes for at a time.
+    fn window(&self) -> u64;
+
+    /// Asks for the proposal with this digest, whoever made it.
+    fn question(&self, slot: Slot, digest: Digest) -> Self::Message;
+
+    /// Asks for the decisions and the view that it lacks.
+    fn pull(&self) -> Self::Message;
+
+    /// How much it keeps, with its bounds.
+    fn held(&self) -> Vec<QueueUsage>;
+
+    /// Says how much longer than usual its leader may take: all instances share a disk, and some
+    /// have large proposals to write.
+    fn allow(&mut self, carriage: Duration);
+
+    /// Whether a replica that lost its disk cannot vote twice all the same.
+    fn outlives_disks(&self) -> bool {
+        false
+    }
+
+    /// Whether it has had a view. With trusted counters the first one needs every replica.
+    fn has_begun(&self) -> bool {
+        true
+    }
+
+    /// The first view in which anything is proposed, where nothing goes wrong.
+    fn first_view(&self) -> View {
+        View(0)
+    }
+}
