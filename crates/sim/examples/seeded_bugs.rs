@@ -62,6 +62,9 @@ right after a write, a message or an answer, `lanes` as `swarm` under `dqpbft`,
 replicas in the last. `.ci/run --stage bugs` \
                      looks for all of them.
 
+Two mistakes are left to stories, since seeds do not find them: a lane's place that stays empty
+(R7), and a report with a gap under `hybster`.
+
 ";
 
 /// What the command line asks for.

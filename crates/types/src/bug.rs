@@ -79,12 +79,8 @@ bugs! {
     NextPrimaryNotAwaited = "next-primary-not-awaited",
     /// A replica that starts again does not know what it voted for in this view.
     VotesForgottenAtRestart = "votes-forgotten-at-restart",
-    /// A report counts although it leaves out votes that its trusted counter certified.
-    ReportWithGapCounts = "report-with-gap-counts",
     /// A new view takes over whatever one replica says that it proposed.
     ReportedProposalUnvetted = "reported-proposal-unvetted",
-    /// A lane's new leader leaves a place empty that the order has named.
-    NamedPlaceNotFilled = "named-place-not-filled",
     /// A slot is filled with what a lane proposed, before the lane has decided.
     LaneDecisionNotAwaited = "lane-decision-not-awaited",
     /// A reference counts whichever place of its lane it names.

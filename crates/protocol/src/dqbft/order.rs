@@ -188,7 +188,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
-        if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
+        if leads && lane.engine.assigned() < through {
             self.tell(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }

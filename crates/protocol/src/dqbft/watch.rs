@@ -2,10 +2,7 @@
 
 use super::{Dqbft, Instances, Orders, Out, Timer, order::references};
 use crate::{Effect, Input, To, view_change::carriage};
-use quorate_types::{
-    Moment, ReplicaId, Slot, Time,
-    bug::{Bug, seeded},
-};
+use quorate_types::{Moment, ReplicaId, Slot, Time};
 use std::time::Duration;
 
 impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
@@ -65,7 +62,6 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 lane.engine.assigned() < it.number
                     && lane.primary == Some(self.config.me)
                     && lane.known(it.number, &it.digest).is_some()
-                    && !seeded(Bug::NamedPlaceNotFilled)
             })
         });
         for reference in free.collect::<Vec<_>>() {

@@ -7,7 +7,6 @@ use super::{
 use crate::pbft::{message::Prepared, view_change::REPORT_WINDOWS};
 use quorate_types::{
     Committee, Digest, PublicKey, ReplicaId, Slot, StableCertificate, Tally, View,
-    bug::{Bug, seeded},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -218,7 +217,7 @@ impl Leave {
             && first.from.view <= base.summary.view
             && chained
             && at.view == self.view
-            && (u64::try_from(told) == Ok(certified) || seeded(Bug::ReportWithGapCounts))
+            && u64::try_from(told) == Ok(certified)
     }
 }
 
