@@ -1,9 +1,9 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
-use super::{Dqbft, Instances, Orders, Out, Tagged, lifted, reinstate::Wishes};
+use super::{Dqbft, Instances, Orders, Out, Tagged, lifted, order::references, reinstate::Wishes};
 use crate::{Effect, Input, Stable, Verdict, window::padding};
 use quorate_types::{
-    Batch, Digest, ReplicaId, Slot, Time, View,
+    Batch, Digest, Reference, ReplicaId, Slot, Time, View,
     bug::{Bug, seeded},
 };
 use std::{
@@ -109,6 +109,10 @@ impl<D> Lane<D> {
         }
     }
 
+    fn lacks(&self, named: &Reference) -> bool {
+        self.proposed.get(&named.number).into_iter().flatten().all(|it| it.digest != named.digest)
+    }
+
     /// The replica found nothing wrong with a proposal.
     pub(super) fn approve(&mut self, number: Slot, view: View, digest: Digest) {
         let kept = self.proposed.get_mut(&number).into_iter().flatten();
@@ -180,6 +184,35 @@ impl<D: Instances> Lane<D> {
 }
 
 impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+    /// The proposal in a message, if a slot waits for it and it is not here.
+    pub(super) fn awaited_in(&self, message: &D::Message) -> Option<(Reference, View, Arc<Batch>)> {
+        let question = self.asked.values().next()?;
+        let lane = self.lanes.get(self.state.owner(D::instance_of(message))?.position())?;
+        lane.engine.proposal_in(message).filter(|(reference, ..)| {
+            references(Some(&question.batch)).any(|(named, _)| named == reference)
+                && lane.lacks(reference)
+        })
+    }
+
+    /// R6: it counts also where its lane did not take it, because that holds another proposal or
+    /// has left the view.
+    pub(super) fn take_awaited(
+        &mut self,
+        now: Time,
+        (reference, view, batch): (Reference, View, Arc<Batch>),
+        out: &mut Out<D, O>,
+    ) {
+        let Reference { instance, number: slot, digest } = reference;
+        let lane = self.state.owner(instance).and_then(|it| self.lanes.get_mut(it.position()));
+        let next = self.state.position(instance).unwrap_or_default().next();
+        let is_open = |lane: &Lane<D>| (next..=lane.engine.high()).contains(&slot);
+        if let Some(lane) = lane.filter(|lane| lane.lacks(&reference) && is_open(lane)) {
+            lane.keep_proposal(now, (slot, view, digest), Arc::clone(&batch));
+            let (proposal, fresh) = (Some(batch), false);
+            out.push(Effect::Judge { instance, slot, view, digest, proposal, fresh });
+        }
+    }
+
     pub(super) fn lift_of_lane(
         &mut self,
         now: Time,

@@ -378,6 +378,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         self.stirred = false;
         let high = self.order.high();
         D::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, via, *wish, out));
+        let awaited = self.awaited_in(message.get());
         let mut tell = |message: Verified<D::Message>| {
             let instance = D::instance_of(message.get());
             self.tell(at, instance, Input::Message { signer, via, message }, out);
@@ -385,6 +386,9 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         match D::unbundle(&message) {
             Some(statuses) => statuses.into_iter().for_each(tell),
             None => tell(message),
+        }
+        if let Some(awaited) = awaited {
+            self.take_awaited(at.now, awaited, out);
         }
         self.stirred || high != self.order.high()
     }
@@ -562,7 +566,10 @@ impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
     fn wants(&self, from: ReplicaId, message: &D::Message) -> bool {
         match D::instance_of(message) {
             0 => self.order.wants(from, message),
-            lane => self.engine(lane).is_some_and(|engine| engine.wants(from, message)),
+            lane => {
+                self.engine(lane).is_some_and(|engine| engine.wants(from, message))
+                    || self.awaited_in(message).is_some()
+            }
         }
     }
 

@@ -3,8 +3,8 @@
 use super::Wish;
 use crate::Protocol;
 use quorate_crypto::Verified;
-use quorate_types::{Batch, Digest, QueueUsage, ReplicaId, Slot, View};
-use std::time::Duration;
+use quorate_types::{Batch, Digest, QueueUsage, Reference, ReplicaId, Slot, View};
+use std::{sync::Arc, time::Duration};
 
 /// A command of the order: the agreed time, and references as its items. It has the form of a
 /// batch, so that one kind of message and of record serves all instances.
@@ -55,6 +55,9 @@ pub trait Instances: Protocol<Command = Batch> {
 
     /// Asks for the proposal with this digest, whoever made it.
     fn question(&self, slot: Slot, digest: Digest) -> Self::Message;
+
+    /// The batch that a message proposes, if it comes from who led this instance in that view.
+    fn proposal_in(&self, message: &Self::Message) -> Option<(Reference, View, Arc<Batch>)>;
 
     /// Asks for the decisions and the view that it lacks.
     fn pull(&self) -> Self::Message;

@@ -111,7 +111,8 @@ use hybster::{Trusted, vote::UNSIGNED};
 use message::{Fetch, Header, NewView, Phase, PrePrepare, ViewChange, Vote};
 use quorate_crypto::{Claims, Domain, Verified, VoteSigner};
 use quorate_types::{
-    Batch, Committee, Digest, Moment, PublicKey, QueueUsage, ReplicaId, Slot, Time, View, Wire,
+    Batch, Committee, Digest, Moment, PublicKey, QueueUsage, Reference, ReplicaId, Slot, Time,
+    View, Wire,
 };
 use slot::SlotState;
 use status::{Early, Peer, Pull};
@@ -548,6 +549,14 @@ impl Instances for Pbft<Batch> {
 
     fn question(&self, slot: Slot, digest: Digest) -> Message<Batch> {
         self.message(Body::Fetch(Fetch { slot, digest }))
+    }
+
+    fn proposal_in(&self, message: &Message<Batch>) -> Option<(Reference, View, Arc<Batch>)> {
+        let Body::PrePrepare(PrePrepare { vote, command }) = &message.body else { return None };
+        let Header { view, slot: number, digest } = vote.header;
+        let counts = vote.signer == self.primary(view) && self.knows_counter(vote);
+        let reference = Reference { instance: message.instance, number, digest };
+        Some((reference, view, command.clone().filter(|_| counts)?))
     }
 
     fn pull(&self) -> Message<Batch> {

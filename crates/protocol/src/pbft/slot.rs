@@ -181,6 +181,8 @@ struct Known<C> {
     digest: Digest,
     command: Arc<C>,
     is_recorded: bool,
+    /// The proposal of an earlier view that brought it.
+    proposed: Option<Vote>,
 }
 
 impl<C: Clone> SlotState<C> {
@@ -205,7 +207,12 @@ impl<C: Clone> SlotState<C> {
 
     /// Forgets what belonged to the view that is left; certificates and payloads stay.
     pub(super) fn leave_view(&mut self) {
-        self.proposal = None;
+        if let Some(Proposal { vote, judgement: Judgement::Accepted }) = self.proposal.take()
+            && let Some(known) = self.payloads.iter_mut().find(|it| it.digest == vote.header.digest)
+            && vote.signature != UNSIGNED
+        {
+            known.proposed = Some(vote);
+        }
         if seeded(Bug::VotesAcrossViews) {
             return;
         }
@@ -222,7 +229,7 @@ impl<C: Clone> SlotState<C> {
             let old = self.payloads.iter().position(|it| !needed.contains(&Some(it.digest)));
             old.map(|at| self.payloads.remove(at));
         }
-        self.payloads.push(Known { digest, command, is_recorded: false });
+        self.payloads.push(Known { digest, command, is_recorded: false, proposed: None });
     }
 
     /// Notes that the payload is being persisted; the command, if it was not before.
@@ -265,6 +272,14 @@ impl<C: Clone> SlotState<C> {
     /// The proposal of the current view as it was sent, once this replica voted for it.
     pub(super) fn preprepare(&self, noop: &Digest) -> Option<PrePrepare<C>> {
         self.accepted(noop).filter(|proposal| proposal.vote.signature != UNSIGNED)
+    }
+
+    /// A proposal with this digest as it was sent, in whichever view.
+    pub(super) fn proposed(&self, digest: &Digest, noop: &Digest) -> Option<PrePrepare<C>> {
+        self.preprepare(noop).filter(|it| it.vote.header.digest == *digest).or_else(|| {
+            let known = self.payloads.iter().find(|it| it.digest == *digest)?;
+            Some(PrePrepare { vote: known.proposed?, command: Some(Arc::clone(&known.command)) })
+        })
     }
 
     /// The proposal of the current view that was judged good, whether it may be sent yet or not.

@@ -3,7 +3,7 @@
 
 use super::{
     Body, Command, Out, Pbft, Timer,
-    message::{Fetch, Payload, PrePrepare, Stage, Status},
+    message::{Fetch, Payload, Stage, Status},
 };
 use crate::{Effect, To, view_change::carriage, window::padding};
 use quorate_types::{
@@ -639,12 +639,11 @@ impl<C: Command> Pbft<C> {
         let state = self.slots.get(&slot);
         let Some(command) = state.and_then(|state| state.payload(&digest)).cloned() else { return };
         // Whoever orders a lane's proposals must have seen that its leader made them.
-        let proposal = state.and_then(|state| state.preprepare(&self.noop));
+        let proposal = state.and_then(|state| state.proposed(&digest, &self.noop));
         if !self.may_answer(from) {
             return;
         }
-        let is_asked = |it: &PrePrepare<C>| it.vote.header.digest == digest;
-        if let Some(proposal) = proposal.filter(|it| self.config.instance != 0 && is_asked(it)) {
+        if let Some(proposal) = proposal.filter(|_| self.config.instance != 0) {
             self.send(To::One(from), Body::PrePrepare(proposal), out);
         }
         self.answer(from, Body::Payload(Payload { slot, command, digest }), out);

@@ -58,6 +58,22 @@ fn r5_who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
     }
 }
 
+/// Of five or more, neither half is a quorum: the lane decides neither proposal.
+#[test]
+fn r6_who_tells_two_halves_two_things_costs_the_order_no_primary() {
+    for (n, liar) in [5, 6, 7].into_iter().flat_map(|n| (1..n).map(move |it| (n, it))) {
+        let mut network = Network::new(Cluster::new(n), 1, Weather::FAIR);
+        network.byzantine.insert(ReplicaId(liar));
+        network.node_mut(liar).engine.as_mut().unwrap().set(Some(Behaviour::Equivocate));
+        network.run_for(Duration::from_millis(100));
+        network.feed(ReplicaId(liar), Input::Propose(network.subject.command(99)));
+        network.run_for(Duration::from_secs(3));
+        network.submit([1]);
+        assert!(network.run_until(Duration::from_secs(60), |it| it.is_served() && it.is_level()));
+        assert_eq!(network.node(0).entered, Some(View(0)), "r{liar} of {n}");
+    }
+}
+
 #[test]
 fn a_lane_goes_back_to_its_owner_after_a_while() {
     let mut network = Network::new(Cluster::new(4), 5, Weather::FAIR);

@@ -6,8 +6,10 @@ use crate::{
     pbft::{Command, Message, Pbft, PbftConfig, Record, Timer},
 };
 use quorate_crypto::{Verified, VoteSigner};
-use quorate_types::{Batch, Digest, Moment, PublicKey, QueueUsage, ReplicaId, Slot, View};
-use std::{ops::Deref, time::Duration};
+use quorate_types::{
+    Batch, Digest, Moment, PublicKey, QueueUsage, Reference, ReplicaId, Slot, View,
+};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 /// Hybster. Votes go to all, or with `LINEAR` to a collector.
 #[derive(Clone, Debug)]
@@ -89,6 +91,10 @@ impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
 
     fn question(&self, slot: Slot, digest: Digest) -> Message<Batch> {
         self.0.question(slot, digest)
+    }
+
+    fn proposal_in(&self, message: &Message<Batch>) -> Option<(Reference, View, Arc<Batch>)> {
+        self.0.proposal_in(message)
     }
 
     fn pull(&self) -> Message<Batch> {
