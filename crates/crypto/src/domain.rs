@@ -1,7 +1,9 @@
 //! What ties a signature to one chain and one kind of statement.
 
-use crate::CounterKeys;
+use crate::{Claim, CounterKeys};
 use borsh::BorshSerialize;
+use quorate_types::{PublicKey, ReplicaId, Signature};
+use std::sync::Arc;
 
 /// What most statements take beside their kind and origin, at most: a vote takes 60 bytes.
 const CONTENT_BYTES_USUAL: usize = 96;
@@ -12,6 +14,7 @@ pub struct Domain {
     origin: String,
     authority: String,
     counters: Option<CounterKeys>,
+    identities: Arc<[PublicKey]>,
 }
 
 impl Domain {
@@ -19,7 +22,7 @@ impl Domain {
     #[must_use]
     pub fn new(origin: &str) -> Self {
         let authority = origin.split('/').next().unwrap_or_default().to_owned();
-        Self { origin: origin.to_owned(), authority, counters: None }
+        Self { origin: origin.to_owned(), authority, counters: None, identities: Arc::default() }
     }
 
     /// The same, where votes are signed by trusted counters, whose keys an engine keeps here.
@@ -32,6 +35,35 @@ impl Domain {
     #[must_use]
     pub fn counters(&self) -> Option<&CounterKeys> {
         self.counters.as_ref()
+    }
+
+    /// The same, where a counter's key needs the endorsement of its identity; these are by replica.
+    #[must_use]
+    pub fn identifying(self, identities: &[PublicKey]) -> Self {
+        Self { identities: identities.into(), ..self }
+    }
+
+    /// What an identity signs to say that a key was made inside its counter.
+    #[must_use]
+    pub fn endorsement(&self, key: &PublicKey) -> Vec<u8> {
+        self.statement("quorate-counter-key/1", key)
+    }
+
+    /// What a replica claims by naming a key as its counter's; nothing without identities.
+    #[must_use]
+    pub fn endorsement_claim(
+        &self,
+        signer: ReplicaId,
+        key: &PublicKey,
+        signature: Option<Signature>,
+    ) -> Option<Claim> {
+        let identity = *self.identities.get(signer.position())?;
+        Some(match signature {
+            Some(signature) => {
+                Claim::Counter { signer, key: identity, bytes: self.endorsement(key), signature }
+            }
+            None => Claim::Broken("a counter's key that its identity did not endorse"),
+        })
     }
 
     /// The origin.

@@ -53,13 +53,15 @@ pub enum Role {
     Share,
     /// No signatures: that secret itself. See [`crate::CommonSecret`].
     Common,
+    /// A trusted counter's identity, which vouches for the key of each of its starts.
+    Counter,
 }
 
 impl Role {
     /// The four keys of a replica.
     pub const OF_A_REPLICA: [Self; 4] = [Self::Vote, Self::Cosign, Self::Log, Self::Tls];
 
-    /// The word in the file: `vote`, `cosign`, `log`, `tls`, `client`, `share` or `common`.
+    /// The word in the file: its name in lower case.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -70,6 +72,7 @@ impl Role {
             Self::Client => "client",
             Self::Share => "share",
             Self::Common => "common",
+            Self::Counter => "counter",
         }
     }
 

@@ -5,6 +5,7 @@
 //! that forms a quorum, members with distinct names and keys, addresses that parse. Nothing later
 //! checks any of that again.
 
+mod counter;
 mod error;
 mod instance;
 mod layer2;
@@ -35,7 +36,7 @@ use quorate_proof::{
     sha256,
 };
 use quorate_protocol::EngineKind;
-use quorate_types::{Chain, Committee, Digest, FaultModel, ReplicaId, plain_text};
+use quorate_types::{Chain, Committee, Digest, ReplicaId, plain_text};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -114,6 +115,14 @@ pub struct ConfigFile {
     /// root starts it through `sudo` (docs/trusted-counters.md). Each operator's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_user: Option<String>,
+    /// The key file of that counter's identity (`quorate keygen --counter`), which its user alone
+    /// should be able to read; relative to this file. Each operator's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counter_identity: Option<PathBuf>,
+    /// The public halves of all counters' identities in hex, in the order of `members`; the same at
+    /// all members. Without them each replica is believed that a new key is its counter's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub counter_identities: Vec<String>,
     /// The folder of this replica's private keys, relative to this file.
     #[serde(default = "default_keys")]
     pub keys: PathBuf,
@@ -276,6 +285,7 @@ pub struct Config {
     members: Vec<Member>,
     policy: Policy,
     layer2: Vec<LayerMember>,
+    counter_identities: Vec<quorate_types::PublicKey>,
     instance: Option<InstancePlan>,
     public_urls: Vec<PublicUrl>,
 }
@@ -411,12 +421,7 @@ impl Config {
         // parse_members refuses more members than an id can name.
         let n = u16::try_from(members.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, engine.fault_model()).map_err(ConfigError::Quorum)?;
-        // A counter gives a vote out again for so many slots only.
-        let of_counters = match engine.fault_model() {
-            FaultModel::Bft => u64::MAX,
-            FaultModel::Hybrid => WINDOW_MAX_OF_COUNTERS,
-        };
-        let bounds = 4..=window_max(n).min(of_counters);
+        let bounds = 4..=window_max(n).min(counter::window_max(engine));
         if !bounds.contains(&file.ordering.window) {
             let (field, value) = ("ordering.window", file.ordering.window);
             return Err(ConfigError::OutOfBounds { field, value, bounds });
@@ -429,6 +434,7 @@ impl Config {
         let shared = (&answers, &layer2[..]);
         let policy = policy_of((&file.name, chain, rules), committee, &members, shared)?;
         Ok(Self {
+            counter_identities: counter::identities(&file, engine)?,
             file,
             folder,
             chain,
@@ -583,9 +589,6 @@ impl Config {
         self.folder.join(&self.file.data)
     }
 }
-
-/// The widest window with trusted counters: they remember seven of them, and more.
-const WINDOW_MAX_OF_COUNTERS: u64 = quorate_crypto::counter::ISSUED_MAX as u64 / 8;
 
 /// The widest window whose view changes fit into one frame of a link, at most 4,096.
 ///

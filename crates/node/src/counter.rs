@@ -9,6 +9,9 @@
 //! another one, whatever anybody copied; `quorate_protocol::pbft::hybster` says what the replicas
 //! do then. What keeps the operator of this machine from reading the process's memory is the
 //! machine: the same program can run where not even the operator can.
+//!
+//! An identity is a key in a file of the counter's user. It signs nothing but the key that the
+//! process made, so that peers can tell that from one which a replica made up.
 
 mod launch;
 
@@ -16,17 +19,19 @@ use crate::run::RunError;
 use borsh::{BorshDeserialize, BorshSerialize};
 use launch::Handles;
 use quorate_crypto::{
-    Counter,
+    Counter, Domain, Role, SecretKey,
     counter::{Backend, Certified, CounterError, Request},
 };
-use quorate_types::{Digest, PublicKey, Wire};
+use quorate_types::{Digest, PublicKey, Signature, Wire};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
+    ffi::OsStr,
     fs::File,
     io::{self, Read as _, Write as _},
     os::{
         fd::{AsFd as _, AsRawFd as _},
         unix::{
+            ffi::OsStrExt as _,
             fs::MetadataExt as _,
             net::{UnixListener, UnixStream},
         },
@@ -63,6 +68,8 @@ enum Order {
     Certify(Request),
     AdvanceEpoch(Digest),
     End,
+    /// Endorse the key with the identity in the file of this path.
+    Endorse(Vec<u8>),
 }
 
 /// What is answered.
@@ -71,6 +78,7 @@ enum Answer {
     Key(PublicKey),
     Certified(Result<Certified, CounterError>),
     Ended,
+    Endorsed(Result<(PublicKey, Signature), String>),
 }
 
 /// A path to the socket that is short enough, however deep the folder lies: by way of the open
@@ -136,6 +144,17 @@ impl CounterProcess {
     #[must_use]
     pub fn uid(&self) -> u32 {
         self.uid
+    }
+
+    /// Has the counter endorse its key by the identity in a file; gives the identity, too.
+    ///
+    /// # Errors
+    /// Why it cannot.
+    pub fn endorse(&self, identity: &Path) -> Result<(PublicKey, Signature), String> {
+        match self.ask(&Order::Endorse(identity.as_os_str().as_bytes().to_vec())) {
+            Ok(Answer::Endorsed(answer)) => answer,
+            _ => Err("it knows no identities; remove counter.lock to end an older one".to_owned()),
+        }
     }
 
     /// Ends the process: for clusters that leave nothing behind.
@@ -213,6 +232,7 @@ fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Result<(), RunEr
         .map_err(|error| RunError::new("counter-start", format!("no randomness: {error}")))?;
     let served = Arc::new(Served {
         counter: Mutex::new(Counter::new(origin, &seed)),
+        domain: Domain::new(origin),
         connected: AtomicU64::new(0),
         ended: AtomicBool::new(false),
     });
@@ -233,6 +253,7 @@ fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Result<(), RunEr
 
 struct Served {
     counter: Mutex<Counter>,
+    domain: Domain,
     connected: AtomicU64,
     ended: AtomicBool,
 }
@@ -261,6 +282,12 @@ impl Served {
                 Ok(key) => Answer::Key(key),
                 Err(error) => Answer::Certified(Err(error)),
             },
+            Order::Endorse(path) => {
+                let identity = SecretKey::read(Path::new(OsStr::from_bytes(path)), Role::Counter);
+                let bytes = self.domain.endorsement(&counter.key());
+                let endorsed = identity.map(|identity| (identity.public(), identity.sign(&bytes)));
+                Answer::Endorsed(endorsed.map_err(|error| error.to_string()))
+            }
             Order::End => {
                 self.ended.store(true, SeqCst);
                 Answer::Ended

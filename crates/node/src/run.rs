@@ -39,7 +39,7 @@ use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::PbftConfig};
 use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
-use quorate_types::{FaultModel, PublicKey, UnixMillis};
+use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
 use std::{
     fmt,
     io::Read as _,
@@ -533,6 +533,7 @@ struct Trust {
     domain: Domain,
     counter: Option<CounterProcess>,
     key: Option<PublicKey>,
+    endorsement: Option<Signature>,
 }
 
 impl Trust {
@@ -540,7 +541,7 @@ impl Trust {
         let origin = config.policy().origin_text();
         let domain = Domain::new(origin);
         if config.committee().model() == FaultModel::Bft {
-            return Ok(Self { domain, counter: None, key: None });
+            return Ok(Self { domain, counter: None, key: None, endorsement: None });
         }
         let failed = |reason| {
             let message = format!("the trusted counter does not start: {reason}");
@@ -550,8 +551,23 @@ impl Trust {
         let mut counter = CounterProcess::open(&config.data(), origin, user).map_err(failed)?;
         let key = counter.public().map_err(|error| failed(error.to_string()))?;
         info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
-        let domain = domain.trusting(CounterKeys::new());
-        Ok(Self { domain, counter: Some(counter), key: Some(key) })
+        let endorsement = Self::endorsement(config, &counter).map_err(failed)?;
+        let domain = domain.trusting(CounterKeys::new()).identifying(config.counter_identities());
+        Ok(Self { domain, counter: Some(counter), key: Some(key), endorsement })
+    }
+
+    fn endorsement(config: &Config, counter: &CounterProcess) -> Result<Option<Signature>, String> {
+        let known = config.counter_identities().get(config.me().position());
+        if known.is_none() && !config.file().development {
+            warn!("without counter_identities, a replica that is taken over can fake its counter");
+        }
+        let Some(path) = config.counter_identity() else { return Ok(None) };
+        let failed = |why| format!("counter_identity, as the user {}: {why}", counter.uid());
+        let (identity, signature) = counter.endorse(&path).map_err(failed)?;
+        match known.filter(|known| **known != identity) {
+            Some(known) => Err(format!("it is {identity}, but counter_identities names {known}")),
+            None => Ok(Some(signature)),
+        }
     }
 
     /// The counter, and the way of what it says to the driver.
@@ -569,6 +585,7 @@ fn engine(config: &Config, key: VoteSigner, trust: &Trust) -> Result<Engine, Run
         window: ordering.window,
         view_timeout: ordering.view_timeout(),
         counter: trust.key,
+        endorsement: trust.endorsement,
         ..PbftConfig::new(config.me(), config.committee(), trust.domain.clone())
     };
     let (items, bytes) = (ordering.batch_requests_max, ordering.batch_bytes_max);

@@ -22,6 +22,10 @@ pub(crate) struct Keygen {
     /// their public halves, as a member of `quorate.toml` holds them
     #[arg(long)]
     replica: bool,
+    /// Make the identity of a trusted counter instead, and print its public half for
+    /// `counter_identities`. Run it as the counter's user
+    #[arg(long, conflicts_with = "replica")]
+    counter: bool,
     /// The file to write; with --replica, the folder
     file: PathBuf,
 }
@@ -32,13 +36,15 @@ impl Keygen {
         if self.replica {
             return self.replica(console);
         }
-        let key = SecretKey::generate(Role::Client).map_err(key_failure)?;
+        let role = if self.counter { Role::Counter } else { Role::Client };
+        let key = SecretKey::generate(role).map_err(key_failure)?;
         key.create(&self.file).map_err(key_failure)?;
-        let public = STANDARD.encode(key.public().0);
+        let public =
+            if self.counter { key.public().to_string() } else { STANDARD.encode(key.public().0) };
         if console.is_json() {
             console.json(&serde_json::json!({ "file": self.file, "public": public }));
         } else {
-            console.line(format_args!("{}: a client key, public {public}", self.file.display()));
+            console.line(format_args!("{}: a {role} key, public {public}", self.file.display()));
         }
         Ok(Exit::Done)
     }

@@ -7,7 +7,7 @@ use crate::{
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
-    os::unix::{net::UnixStream, process::CommandExt as _},
+    os::unix::{fs::chown, net::UnixStream, process::CommandExt as _},
     path::Path,
     process::Command,
 };
@@ -117,4 +117,41 @@ fn three_replicas_without_trusted_counters_are_refused() {
     let refused = person.run(&["init", "--replicas", "3", "--dir", "cluster"]).exits(2);
     assert!(refused.stderr.contains("error[config-no-quorum]"), "{refused:?}");
     person.run(&["init", "--replicas", "3", "--dir", "cluster", "--engine", "hybster"]).exits(0);
+}
+
+#[test]
+fn counters_with_identities_agree_and_a_wrong_identity_is_named() {
+    let person = Person::new();
+    let base = free_ports().to_string();
+    let mut dev =
+        Dev::start(&person, &["--dir", "cluster", "--engine", "hybster", "--port", &base]);
+    put(&person, &gateway(&dev.event("ready"), 0), "before");
+    let socket = UnixStream::connect(person.path("cluster/r0/data/counter.sock")).unwrap();
+    let uid = rustix::net::sockopt::socket_peercred(socket).unwrap().uid.as_raw();
+    assert_eq!(dev.stop(), Some(0));
+
+    // Where the counter's user can get at it.
+    let home = tempfile::tempdir_in("/tmp").unwrap();
+    let file = |i| format!("{}/{i}.key", home.path().display());
+    chown(&home, Some(uid), None).unwrap();
+    let identities = [0, 1, 2].map(|i| {
+        let made = person.run(&["--output", "json", "keygen", "--counter", &file(i)]).exits(0);
+        chown(file(i), Some(uid), None).unwrap();
+        made.json()["public"].as_str().unwrap().to_owned()
+    });
+    let config = |i| format!("cluster/r{i}/quorate.toml");
+    let plain = [0, 1, 2].map(|i| std::fs::read_to_string(person.path(&config(i))).unwrap());
+    let configure = |i: usize, own, all: &[String]| {
+        let lines = format!("counter_identity = {:?}\ncounter_identities = {all:?}\n", file(own));
+        person.write(&config(i), lines + &plain[i])
+    };
+    for (own, known, said) in [(0, 2, "each member"), (1, 3, "identities names"), (7, 3, "7.key")] {
+        let run = person.run(&["start", "--config", &configure(0, own, &identities[..known])]);
+        assert!(run.exit != 0 && run.stderr.contains(said), "{run:?}");
+    }
+
+    (0..3).for_each(|i| drop(configure(i, i, &identities)));
+    let mut dev = Dev::start(&person, &["--dir", "cluster"]);
+    holds(&person, &gateway(&dev.event("ready"), 2), "before");
+    assert_eq!(dev.stop(), Some(0));
 }

@@ -111,8 +111,8 @@ use hybster::{Trusted, vote::UNSIGNED};
 use message::{Fetch, Header, NewView, Phase, PrePrepare, ViewChange, Vote};
 use quorate_crypto::{Claims, Domain, Verified, VoteSigner};
 use quorate_types::{
-    Batch, Committee, Digest, Moment, PublicKey, QueueUsage, Reference, ReplicaId, Slot, Time,
-    View, Wire,
+    Batch, Committee, Digest, Moment, PublicKey, QueueUsage, Reference, ReplicaId, Signature, Slot,
+    Time, View, Wire,
 };
 use slot::SlotState;
 use status::{Early, Peer, Pull};
@@ -153,6 +153,8 @@ pub struct PbftConfig {
     /// The key of this replica's trusted counter. With it this is Hybster ([`hybster`]): all
     /// replicas must have one, and the committee's model is the hybrid one.
     pub counter: Option<PublicKey>,
+    /// The signature of the counter's identity over that key, where it has one.
+    pub endorsement: Option<Signature>,
     /// With a counter: whether backups vote to the primary alone, which shows all others a quorum
     /// of votes ([`hybster::linear`]). The same at all replicas.
     pub linear: bool,
@@ -172,6 +174,7 @@ impl PbftConfig {
             status_busy: Duration::from_millis(200),
             status_idle: Duration::from_secs(1),
             counter: None,
+            endorsement: None,
             linear: false,
         }
     }

@@ -92,6 +92,8 @@ pub struct Leave {
     pub entries: Vec<Prepared>,
     /// The key of its counter.
     pub key: PublicKey,
+    /// The signature of the counter's identity over that key, where it has one.
+    pub endorsement: Option<Signature>,
     /// The last view in which it could vote; none if it knows of none.
     pub base: Option<Arc<Established>>,
     /// All moves of its counter since.
@@ -248,7 +250,7 @@ impl Leave {
     pub fn announcement(&self) -> Announcement {
         let Self { view, key, signer, signature, .. } = *self;
         let content = (&self.stable, &self.certificate, &self.entries, &self.base);
-        let rest = (&self.links, &self.doubts, &self.signer);
+        let rest = (&self.endorsement, &self.links, &self.doubts, &self.signer);
         let mut bytes = Vec::new();
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
         let _ = (content, rest).serialize(&mut bytes);
@@ -259,6 +261,7 @@ impl Leave {
     /// What it claims.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
         out.push(self.announcement().claim(domain, instance));
+        out.extend(domain.endorsement_claim(self.signer, &self.key, self.endorsement));
         out.extend(self.doubts.iter().map(|it| it.claim(domain, instance)));
         stable_claim(instance, self.stable, self.certificate.as_ref(), out);
         for link in &self.links {

@@ -76,6 +76,7 @@ impl<C: Command> Pbft<C> {
             certificate: None,
             entries: Vec::new(),
             key: quorate_types::PublicKey([0; 32]),
+            endorsement: self.config.endorsement,
             base: None,
             links: Vec::new(),
             doubts: Vec::new(),

@@ -241,6 +241,7 @@ fn leave(world: &Counters, from: ReplicaId, view: View, chained: bool) -> Arc<Le
         certificate: None,
         entries: Vec::new(),
         key: PublicKey([3; 32]),
+        endorsement: None,
         base: None,
         links: if chained { vec![link] } else { Vec::new() },
         doubts: Vec::new(),

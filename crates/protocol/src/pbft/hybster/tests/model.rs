@@ -66,6 +66,7 @@ fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Le
         certificate: None,
         entries: told.vote.map(entry).into_iter().collect(),
         key: key(counter),
+        endorsement: None,
         base: Some(Arc::clone(&told.base)),
         links: vec![Link { from, to: view, signature: vote::UNSIGNED }],
         doubts: told.doubts.clone(),

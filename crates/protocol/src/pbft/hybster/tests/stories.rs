@@ -81,6 +81,7 @@ impl Three {
             certificate: None,
             entries,
             key: self.world.counters.lock().unwrap()[usize::from(replica)].0.key(),
+            endorsement: None,
             base: Some(Arc::clone(&self.base)),
             links,
             doubts: Vec::new(),
@@ -279,4 +280,22 @@ fn nobody_can_cast_doubt_on_a_counter_that_lives() {
     assert_eq!(opened.summary.keys, three.base.summary.keys);
     let body = Body::Leave(doubting(Announcement { key: PublicKey([9; 32]), ..said }));
     assert!(three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
+}
+
+#[test]
+fn a_key_that_no_counter_made_does_not_pass_for_a_restart() {
+    let mut three = Three::new();
+    let identities = [10, 11, 12].map(|byte| PublicKey([byte; 32]));
+    three.world.domain = three.world.domain.clone().identifying(&identities);
+    let (world, plain) = (&three.world, three.leave(0, 4, Vec::new(), Vec::new()));
+    let by = |identity| Some(world.keyring.mac_by(identity, &world.domain.endorsement(&plain.key)));
+    let verifies = |key, endorsement| {
+        let mut leave = Leave { key, endorsement, ..Leave::clone(&plain) };
+        leave.signature = world.key(leave.signer).sign(&leave.statement(&world.domain, 0));
+        let body = Body::Leave(Arc::new(leave));
+        world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
+    };
+    assert!(verifies(plain.key, by(&identities[0])));
+    assert!(!verifies(plain.key, by(&identities[1])) && !verifies(plain.key, None));
+    assert!(!verifies(PublicKey([9; 32]), by(&identities[0])));
 }
