@@ -15,6 +15,7 @@
 //! 5. A quorum, not all: one operator who is away, or a Byzantine one, must not be able to keep a
 //!    repair from all others. Of a quorum, f + 1 replicas are correct and have the version, which
 //!    is enough for every answer. The instance of a replica without it gives none until it has it.
+//!    With trusted counters a quorum has none to spare: answers need all who have the version.
 //! 6. On chains of the first rules, such a request is the service's like any other.
 
 use borsh::{BorshDeserialize, BorshSerialize};

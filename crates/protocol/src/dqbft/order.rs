@@ -3,7 +3,8 @@
 use super::{Dqbft, Instances, Orders, Out, RETIRED_MAX, Retired, Timer, lifted};
 use crate::{Effect, Input, Stable, Verdict};
 use quorate_types::{
-    Batch, Digest, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis, View,
+    Batch, Digest, FaultModel, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis,
+    View,
     bug::{Bug, seeded},
     lanes::generation_of,
 };
@@ -135,6 +136,10 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// The slot that names these; `None` as long as a lane's decision is missing (R1).
     pub(super) fn join(&self, named: Option<&Batch>) -> Option<Joined> {
         let (mut lanes, mut batches, mut misses_own) = (self.state.clone(), Vec::new(), false);
+        // With trusted counters no correct replica may have seen a slot's size (`vet`), and
+        // instances of a service cannot report on more calls.
+        let is_cut = self.config.instances && self.config.committee.model() == FaultModel::Hybrid;
+        let mut room = if is_cut { self.config.items_max } else { usize::MAX };
         for (reference, view) in references(named) {
             let Some(owner) = lanes.pass(reference, view) else { continue };
             let lane = self.lanes.get(owner.position())?;
@@ -145,9 +150,12 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 continue;
             }
             let (digest, batch) = lane.decided.get(&reference.number)?;
-            match *digest == reference.digest {
-                true => batches.extend(batch),
-                false => misses_own |= owner == self.config.me && batch.is_some(),
+            let count = batch.as_ref().map_or(0, |batch| batch.items.len());
+            if *digest == reference.digest && count <= room {
+                room = room.saturating_sub(count);
+                batches.extend(batch);
+            } else {
+                misses_own |= owner == self.config.me && batch.is_some();
             }
         }
         let outcome = named.filter(|named| is_outcome(named));

@@ -226,7 +226,10 @@ impl<C: Clone> SlotState<C> {
         }
         if self.payloads.len() >= Self::PAYLOADS_MAX {
             let needed = self.needed();
-            let old = self.payloads.iter().position(|it| !needed.contains(&Some(it.digest)));
+            let spare = self.payloads.iter().enumerate();
+            let spare = spare.filter(|(_, it)| !needed.contains(&Some(it.digest)));
+            // What is on the disk may have been acknowledged.
+            let old = spare.min_by_key(|(_, it)| it.is_recorded).map(|(at, _)| at);
             old.map(|at| self.payloads.remove(at));
         }
         self.payloads.push(Known { digest, command, is_recorded: false, proposed: None });

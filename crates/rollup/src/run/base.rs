@@ -21,8 +21,8 @@ use quorate_proof::{
     exchange_digest, receipt::BatchProof, verify_checkpoint, verify_proof_text,
 };
 use quorate_types::{
-    ClientSignature, Digest, EntryFacts, Exchange, Index, PublicKey, Request, Response, Salt,
-    Signature, Wire as _,
+    ClientSignature, Digest, EntryFacts, Exchange, FaultModel, Index, PublicKey, Request, Response,
+    Salt, Signature, Wire as _,
 };
 use serde::Deserialize;
 use std::{
@@ -149,7 +149,7 @@ impl Base {
     }
 
     /// How many entries the certified log has. A quorum has to tell: one of them signed the newest
-    /// head, and is correct.
+    /// head, and is correct. With trusted counters that takes all.
     pub(super) async fn size(&self) -> Option<u64> {
         let mut asked = JoinSet::new();
         for place in 0..self.endpoints.len() {
@@ -163,7 +163,11 @@ impl Base {
                 largest = largest.max(Some(size));
             }
         }
-        largest.filter(|_| self.policy.is_satisfied(&told))
+        let is_enough = match self.policy.origin().model {
+            FaultModel::Bft => self.policy.is_satisfied(&told),
+            FaultModel::Hybrid => !told.contains(&false),
+        };
+        largest.filter(|_| is_enough)
     }
 
     async fn size_at(&self, place: usize) -> Option<u64> {

@@ -167,6 +167,20 @@ fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_to_come() {
 }
 
 #[test]
+fn with_counters_a_slot_has_no_more_calls_than_instances_can_report_on() {
+    let (mut engine, reference) = told_of_a_proposal();
+    engine.config = engine.config.with_batches(1, 1 << 20, true);
+    engine.config.committee = Committee::new(4, FaultModel::Hybrid).unwrap();
+    let batch = Some(Arc::new(Cluster::new(4).command(1)));
+    let items = [2, 3].map(ReplicaId).map(|owner| {
+        engine.lanes[owner.position()].decided.insert(Slot(1), (reference.digest, batch.clone()));
+        Item::Reference(Reference { instance: engine.state.instance(owner), ..reference })
+    });
+    let joined = engine.join(Some(&Batch { time: UnixMillis(0), items: items.into() })).unwrap();
+    assert_eq!((joined.command, joined.lanes.positions[3]), (batch, Slot(1)));
+}
+
+#[test]
 fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
     let (mut engine, Reference { digest, .. }) = told_of_a_proposal();
     engine.config.instances = true;
