@@ -153,6 +153,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             self.ask_for_certificate(out);
         }
         self.greet(out);
+        self.rejoining.iter_mut().for_each(rejoin::Rejoining::tick);
         self.rejoin(at, out);
     }
 
@@ -567,7 +568,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         // Where there are lanes, they begin anew for it.
         let lanes = self.certifier.stable().and_then(|certificate| certificate.lanes());
         let begun = lanes.is_none_or(|lanes| lanes.knows(rejoin.replica, &rejoin.nonce));
-        let passed = self.certifier.stable_slot() >= bound && begun;
+        let stable = self.certifier.stable_slot();
+        let passed = stable >= bound && begun
+            || rejoining.is_needed(self.config.committee, stable, self.ticks_unmoved);
         if !passed && !seeded(Bug::RejoinWithoutBound) {
             out.push(Effect::Send { to: To::All, message: Message::RejoinOffer(rejoin) });
             return;

@@ -15,18 +15,25 @@
 //! then begins on its way to a view above all those. The rejoin is ordered, so that everyone sees
 //! it: they leave for the same view, and fill the slots with no-ops, so that an idle cluster does
 //! not keep it waiting.
+//!
+//! **With trusted counters** nothing may get ordered without it: new keys need all replicas. So
+//! where it holds all that is certified and nothing moves, it takes part as it is. Its counter
+//! keeps it from voting twice, and it is one of the f replicas whose reports may leave votes out.
 
 use crate::config::Config;
 use quorate_crypto::{Verifier, VoteSigner, rejoin_claims, rejoin_statement};
 use quorate_types::{
-    Committee, Digest, Rejoin, RejoinReport, ReplicaId, Signature, Slot, StableCertificate, Tally,
-    View,
+    Committee, Digest, FaultModel, Rejoin, RejoinReport, ReplicaId, Signature, Slot,
+    StableCertificate, Tally, View,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
 /// How far the views of two reports may lie apart. A Byzantine replica could name the last view
 /// there is.
 pub(crate) const VIEWS_APART_MAX: u64 = 1 << 32;
+
+/// After so many ticks without progress the others are taken to need this replica.
+const STALLED_TICKS: u32 = 20;
 
 /// Answers a replica that asks how far this one is.
 pub(crate) fn report(
@@ -50,11 +57,13 @@ pub(crate) struct Rejoining {
     pub(crate) nonce: Digest,
     reports: BTreeMap<ReplicaId, RejoinReport>,
     offer: Option<Rejoin>,
+    /// For how many ticks the offer has stood.
+    ticks: u32,
 }
 
 impl Rejoining {
     pub(crate) fn new(nonce: Digest) -> Self {
-        Self { nonce, reports: BTreeMap::new(), offer: None }
+        Self { nonce, reports: BTreeMap::new(), offer: None, ticks: 0 }
     }
 
     /// Takes a report, if it answers this start's nonce.
@@ -85,6 +94,17 @@ impl Rejoining {
     /// What to have ordered, once a quorum of others reported believably. It stays the same.
     pub(crate) fn offer(&self) -> Option<&Rejoin> {
         self.offer.as_ref()
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.ticks = self.ticks.saturating_add(self.offer.is_some().into());
+    }
+
+    /// Whether to take part before the rejoin is ordered, after so many ticks at this stable slot.
+    pub(crate) fn is_needed(&self, committee: Committee, stable: Slot, unmoved: u32) -> bool {
+        committee.model() == FaultModel::Hybrid
+            && unmoved.min(self.ticks) >= STALLED_TICKS
+            && self.reports.values().all(|report| report.stable_slot() <= stable)
     }
 
     /// The reports of a quorum whose views lie together: a Byzantine replica may name any view.

@@ -45,6 +45,7 @@ impl Plan {
     pub fn draw_counters(seed: u64, size: Size) -> Self {
         let mut plan = Self::draw_disks(seed, size);
         plan.faults.retain(|(_, fault)| fault.keeps_disks());
+        plan.cast.clocks_mended = true;
         let mut rng = Rng::new(seed.rotate_left(37));
         let all: Vec<_> = (0..plan.n).map(MachineId).collect();
         let faulty: Vec<_> = plan.cast.faulty.iter().copied().map(MachineId::first).collect();

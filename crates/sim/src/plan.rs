@@ -154,13 +154,13 @@ fn is_usual(engine: &EngineKind) -> bool {
 const REMEMBERED_EACH: u64 = 10;
 
 impl Plan {
-    /// Whether nobody lies or loses what is on its disk. A replica whose trusted counter is gone
-    /// counts as faulty until all have reported: beside others that cannot, it is one too many.
+    /// Whether nobody lies or keeps a wrong clock. A replica whose trusted counter is gone counts
+    /// as faulty until all have agreed to the next: beside such a one, it is one too many.
     #[must_use]
     pub fn all_can_report(&self) -> bool {
         self.cast.liars.is_empty()
             && self.cast.twins.is_empty()
-            && self.faults.iter().all(|(_, fault)| fault.keeps_disks())
+            && (self.cast.clocks.is_empty() || self.cast.clocks_mended)
     }
 
     /// How many faulty replicas its engine survives.

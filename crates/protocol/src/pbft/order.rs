@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{Accusation, Effect, Stable, To, Verdict, window::padding};
 use quorate_types::{
-    Digest, ReplicaId, Slot,
+    Digest, ReplicaId, Slot, View,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
@@ -422,7 +422,7 @@ impl<C: Command> Pbft<C> {
         let voted = self.slots.get(&header.slot).and_then(|state| state.prepared.as_ref());
         let knows = voted.is_some_and(|prepared| prepared.header.view >= header.view);
         // What lies below may have been forgotten as it should.
-        let remembers = header.slot > self.window.stable().slot;
+        let remembers = header.slot > self.window.stable().slot && self.has_log_of(header.view);
         if remembers && !knows && commits.iter().any(|ballot| ballot.signer == self.config.me) {
             return self.forgot(out);
         }
@@ -571,6 +571,14 @@ impl<C: Command> Pbft<C> {
             out.push(Effect::Accuse(super::evidence::charge(instance, phase, first, second)));
         }
         news
+    }
+
+    /// Whether the records must hold all own votes of a view. With trusted counters a replica may
+    /// begin without them: in a later view of the order, and anywhere in a lane.
+    pub(super) fn has_log_of(&self, view: View) -> bool {
+        self.trusted.as_ref().is_none_or(|trusted| {
+            self.config.instance == 0 && view >= trusted.acked.map_or(self.view, |(acked, _)| acked)
+        })
     }
 
     /// Others hold a vote of this replica that its own log does not: the log was rolled back.

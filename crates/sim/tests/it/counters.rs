@@ -162,6 +162,16 @@ fn when_all_counters_are_gone_nothing_is_ordered_before_all_machines_are_back() 
     }
 }
 
+#[test]
+fn a_disk_that_is_lost_with_all_counters_does_not_stop_the_cluster() {
+    for engine in [EngineKind::Hybster, EngineKind::Destiny] {
+        let mut plan = Scenario::named("lost-disk").unwrap().plan_under(engine, 0, Some(3));
+        let (seats, down) = (vec![MachineId(0), MachineId(1)], Duration::from_millis(100));
+        plan.faults.push((moment(501), Fault::Crash { seats, power: true, down, empty: false }));
+        assert_eq!(record(plan).0.failures, [], "{engine:?}");
+    }
+}
+
 /// `QUORATE_SEED=0..2000 cargo test -p quorate-sim --release -- --ignored counters --nocapture`;
 /// with a folder in `QUORATE_TRACES`, the first that fail are written there.
 #[test]

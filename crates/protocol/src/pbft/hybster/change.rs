@@ -124,7 +124,9 @@ impl<C: Command> Pbft<C> {
         };
         if opening.view > self.view {
             let me = self.config.me;
-            if opening.leaves.iter().any(|leave| leave.signer == me) {
+            if opening.leaves.iter().any(|leave| leave.signer == me)
+                && self.has_log_of(opening.view)
+            {
                 return self.forgot(out);
             }
             self.quit(opening.view, out);

@@ -119,7 +119,7 @@ pub(super) struct Trusted {
     /// The opening of this view, until it is established.
     opened: Option<(history::Opened, Arc<Opening>)>,
     /// The last opening that this replica acknowledged.
-    acked: Option<(View, Digest)>,
+    pub(super) acked: Option<(View, Digest)>,
     acks: BTreeMap<ReplicaId, Ack>,
     /// Payloads without which no view can be opened or acknowledged.
     pub(super) wanted: BTreeSet<(Slot, Digest)>,
