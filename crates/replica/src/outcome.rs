@@ -75,7 +75,8 @@ pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
         let most = alike.max().unwrap_or(0);
         most > f || reports.len() - most > f
     };
-    reports.len() > 2 * f || (0..reports.first().map_or(0, |it| it.answers.len())).all(is_settled)
+    reports.len().max(committee.quorum()) > 2 * f
+        || (0..reports.first().map_or(0, |it| it.answers.len())).all(is_settled)
 }
 
 fn result(reports: &[Report], call: usize, committee: Committee) -> Agreed {
