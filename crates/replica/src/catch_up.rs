@@ -576,6 +576,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             return;
         }
         self.rejoining = None;
+        self.instances.forgotten = bound;
         self.vote_from_here(at, Some(rejoin::view(&rejoin, self.config.committee)), out);
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct Instances {
     awaiting: Option<Awaiting>,
     /// The highest slot whose calls the own instance was given.
     called: Slot,
+    /// Through here this replica may have reported before it lost its disk, and does not again.
+    pub(crate) forgotten: Slot,
     /// Reports and answers, by slot, above the stable one and a little below it.
     known: BTreeMap<Slot, Known>,
     /// Ordered outcomes, by the slot that they are about; of several the first.
@@ -130,6 +132,7 @@ impl Instances {
             calls_max,
             awaiting: None,
             called: Slot(0),
+            forgotten: Slot(0),
             known: BTreeMap::new(),
             ordered: BTreeMap::new(),
             absent: BTreeSet::new(),
@@ -455,7 +458,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let answers = answers::admitted(&Rules::from(&self.config), &awaiting.calls, answers);
         let known = self.instances.known.entry(slot).or_default();
         // Without a vote log nothing binds this replica to what it says.
-        if known.own.is_some() || !self.votes {
+        if known.own.is_some() || !self.votes || slot <= self.instances.forgotten {
             return;
         }
         let own = Given::all(&answers);

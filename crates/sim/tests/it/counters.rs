@@ -242,3 +242,9 @@ fn a_primary_that_leaves_out_a_report_spoils_one_answer_at_most() {
     });
     assert!(count <= 1, "{count}");
 }
+
+#[test]
+fn who_takes_part_without_its_disk_does_not_report_on_a_slot_again() {
+    let scenario = Scenario::named("swarm-copies").unwrap();
+    assert_eq!(record(scenario.plan_under(EngineKind::Hybster, 109, Some(3))).0.failures, []);
+}
