@@ -33,8 +33,8 @@ const FUZZ: &str = ".ci/fuzz";
 
 /// The names that `--mix` takes. `small` is `swarm` in the smallest cluster alone, which is two to
 /// three times as quick.
-const KINDS: [&str; 9] =
-    ["swarm", "small", "twins", "disks", "copies", "counters", "kill", "fuzz", "model"];
+const KINDS: [&str; 10] =
+    ["swarm", "small", "twins", "disks", "copies", "counters", "leaders", "kill", "fuzz", "model"];
 
 struct Campaign {
     hours: f64,

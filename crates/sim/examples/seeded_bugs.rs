@@ -56,14 +56,14 @@ make trouble, \
                      `copies` with bad instances of a service that runs outside, `crash-points` \
                      with a death
 right after a write, a message or an answer, `lanes` as `swarm` under `dqpbft`,
+`leaders` with Byzantine leaders under `dqpbft`,
 `reports` with lies in changes of view under `hybster`.
 *Seeds* is how many \
                      of them it took, with so many
 replicas in the last. `.ci/run --stage bugs` \
                      looks for all of them.
 
-Two mistakes are left to stories, since seeds do not find them: a lane's place that stays empty
-(R7), and a report with a gap under `hybster`.
+One mistake is left to a story, since seeds do not find it: a report with a gap under `hybster`.
 
 ";
 

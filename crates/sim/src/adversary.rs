@@ -36,10 +36,14 @@
 //! | [`Behaviour::WithholdOutcome`] | as primary, never an outcome |
 //! | [`Behaviour::ForgeOutcome`] | as primary, outcomes of too few reports, or of invented ones |
 //! | [`Behaviour::AnswerWrongly`] | other answers than were asked for |
+//! | [`Behaviour::Whisper`] | the batches of its lane, if they are the order's primary |
+//! | [`Behaviour::IgnoreLanes`] | as the order's primary, slots without the lanes of the deceived |
+//! | [`Behaviour::ServeNothing`] | as the order's primary, none of the batches that it names |
 
 mod answers;
 mod behaviour;
 mod forge;
+mod lanes;
 mod reports;
 
 pub use behaviour::Behaviour;
@@ -114,11 +118,12 @@ pub struct Adversary {
     answers: VecDeque<(Request, ReceivedResponse)>,
     /// Of its first snapshot.
     oldest: Option<Arc<StableCertificate>>,
-    proposals: BTreeMap<(View, Slot), Order<Batch>>,
+    /// What it sends in place of its proposals, by instance, view and slot.
+    proposals: BTreeMap<(u32, View, Slot), Order<Batch>>,
     /// What it says in place of its reports.
     reports: BTreeMap<Slot, Report>,
-    /// The furthest place that anybody voted for.
-    newest: Option<(View, Slot)>,
+    /// The furthest place that anybody voted for, in each instance.
+    newest: BTreeMap<u32, (View, Slot)>,
     /// Payloads of invented proposals that somebody asked for.
     asked_for: Vec<Sent>,
     rejoin: Option<Rejoin>,
@@ -151,7 +156,7 @@ impl Adversary {
             oldest: None,
             proposals: BTreeMap::new(),
             reports: BTreeMap::new(),
-            newest: None,
+            newest: BTreeMap::new(),
             asked_for: Vec::new(),
             rejoin: None,
             losses: 0,
@@ -240,6 +245,7 @@ impl Adversary {
             let withheld = order && self.deceived.contains(&to);
             if (passed_on && self.tempted(Behaviour::PassOnToFew, 600))
                 || (withheld && self.tempted(Behaviour::Withhold, 1_000))
+                || self.keeps_batch(engine, to, &message)
             {
                 continue;
             }
@@ -538,7 +544,7 @@ impl Adversary {
             Body::ViewChange(mut report)
                 if report.signer == self.me && self.tempted(Behaviour::InventPrepared, 800) =>
             {
-                self.invent_prepared(&mut report);
+                self.invent_prepared(instance, &mut report);
                 Order { instance, body: Body::ViewChange(report) }
             }
             Body::Leave(leave) if leave.signer == self.me => {
@@ -566,7 +572,7 @@ impl Adversary {
         {
             return order;
         }
-        let place = (vote.header.view, vote.header.slot);
+        let place = (order.instance, vote.header.view, vote.header.slot);
         if let Some(known) = self.proposals.get(&place) {
             return known.clone();
         }

@@ -50,11 +50,13 @@ pub enum Deal {
     Lanes,
     /// Three replicas with trusted counters, of which one lies in its reports.
     Reports,
+    /// Byzantine replicas misuse the lead of a lane or of the order.
+    Leaders,
 }
 
 impl Deal {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -63,6 +65,7 @@ impl Deal {
         Self::Instances,
         Self::Lanes,
         Self::Reports,
+        Self::Leaders,
     ];
 
     /// Its name.
@@ -77,6 +80,7 @@ impl Deal {
             Self::CrashPoints => "crash-points",
             Self::Lanes => "lanes",
             Self::Reports => "reports",
+            Self::Leaders => "leaders",
         }
     }
 
@@ -99,6 +103,7 @@ impl Deal {
             Self::Disks => of(Mix::Disks),
             Self::Instances => of(Mix::Instances),
             Self::Lanes => of(Mix::Swarm).under(EngineKind::DqPbft),
+            Self::Leaders => of(Mix::Leaders).under(EngineKind::DqPbft),
             Self::Reports => {
                 let lies = [Behaviour::Forget, Behaviour::InventPrepared, Behaviour::Withhold];
                 Plan::draw_with(seed, 3, &lies, true).under(EngineKind::Hybster)

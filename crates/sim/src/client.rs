@@ -183,9 +183,9 @@ impl Client {
     }
 
     /// A salt, as the gateway that takes the request would draw it; `true` where it is that of the
-    /// try before.
-    pub fn salt(&mut self) -> (Salt, bool) {
-        let again = self.salt != Salt([0; 16]) && self.rng.permille(30);
+    /// try before, which only a faulty gateway `may_repeat`.
+    pub fn salt(&mut self, may_repeat: bool) -> (Salt, bool) {
+        let again = may_repeat && self.salt != Salt([0; 16]) && self.rng.permille(30);
         if !again {
             self.salt = Salt(self.rng.sixteen());
         }

@@ -11,7 +11,9 @@ use quorate_proof::{ChainRules, Coverage, Origin, Policy};
 use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, pbft::PbftConfig};
 use quorate_replica::{Config, Limits, Replica};
 use quorate_service::{Elsewhere, Kv, Service};
-use quorate_types::{Chain, Committee, FaultModel, PublicKey, ReplicaId, Time, UnixMillis};
+use quorate_types::{
+    Chain, Committee, FaultModel, PublicKey, ReplicaId, Time, UnixMillis, View, lanes::owner_of,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -177,6 +179,12 @@ impl Cluster {
             wrong,
             wrongs,
         })
+    }
+
+    /// Who leads a view of the order, or of a lane.
+    #[must_use]
+    pub fn leader(&self, instance: u32, view: View) -> ReplicaId {
+        self.committee.led_first_by(owner_of(instance).unwrap_or_default()).primary(view)
     }
 
     /// What one process checks votes by: it learns the keys of trusted counters by itself.

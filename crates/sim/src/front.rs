@@ -70,7 +70,7 @@ impl World {
         let asked = self.clients[number].gateway(self.plan.n);
         let seats: Vec<MachineId> = self.seating.of(asked).collect();
         let gateway = self.rng.pick(&seats).copied().unwrap_or_default();
-        let (salt, again) = self.clients[number].salt();
+        let (salt, again) = self.clients[number].salt(!self.plan.checks_blame);
         if again {
             self.outcome.inject("salt-reused");
         }

@@ -15,6 +15,7 @@
 //! | [`trouble`] | why a process cannot go on |
 //! | [`disks`] | which troubles a disk brings, and who comes to help |
 //! | [`counters`] | what befalls trusted counters |
+//! | `leaders` | Byzantine leaders, and who pays for what they do |
 //! | [`watch`] | where a watched process dies |
 //! | [`crash_points`] | the same run again and again, with a crash at every place |
 //! | [`network`] | how links behave: distance, bandwidth, loss, repetition, clogs |
@@ -74,6 +75,7 @@ mod front;
 pub mod instance;
 pub mod journal;
 pub mod keys;
+mod leaders;
 pub mod linear;
 mod machine;
 pub mod machine_id;

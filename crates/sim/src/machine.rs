@@ -203,12 +203,16 @@ impl World {
     }
 
     fn handle(&mut self, at: MachineId, input: Input, acts: &mut Vec<Act>) {
+        let lying = self.is_time_to_lie();
         let (now, machine) = (self.now, &mut self.machines[at.position()]);
         let Some(process) = &mut machine.process else { return };
         match input {
             Input::Deliver { from, message } => {
                 if let Some(adversary) = &mut machine.adversary {
                     adversary.hear(&message);
+                    if lying && adversary.ignores(process.replica().engine(), &message) {
+                        return;
+                    }
                 }
                 process.deliver(now, from, Arc::unwrap_or_clone(message), acts);
             }

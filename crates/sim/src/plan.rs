@@ -143,6 +143,9 @@ pub struct Plan {
     /// How the instances of the service behave; `None` where it runs inside the replicas.
     #[serde(rename = "copies", default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<Instances>,
+    /// Whether so little fails that no correct leader may be replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_blame: bool,
 }
 
 fn is_usual(engine: &EngineKind) -> bool {
@@ -214,7 +217,7 @@ impl Plan {
         Self::draw_shares(seed, size.into(), &[], false, Shares { liars: 0, twins: 1_000 })
     }
 
-    fn draw_shares(
+    pub(crate) fn draw_shares(
         seed: u64,
         size: Size,
         behaviours: &[Behaviour],
@@ -268,6 +271,7 @@ impl Plan {
             link_notice: rng.permille(600).then(|| Duration::from_millis(rng.range(0, 300))),
             engine: EngineKind::Pbft,
             instances: None,
+            checks_blame: false,
         }
     }
 

@@ -34,6 +34,7 @@ impl Scenario {
         Self { name: "swarm-disks", about: "the same of a swarm of bad disks", plan: of_disks },
         Self { name: "swarm-copies", about: "the same of a swarm of copies", plan: instances_of },
         Self { name: "swarm-counters", about: "the same of bad counters", plan: of_counters },
+        Self { name: "swarm-leaders", about: "the same of Byzantine leaders", plan: of_leaders },
         Self { name: "calm", about: "nothing fails", plan: calm },
         Self { name: "view-change", about: "the primary dies for a while", plan: view_change },
         Self { name: "partition", about: "the primary alone is cut off", plan: partition },
@@ -41,6 +42,18 @@ impl Scenario {
         Self { name: "lost-disk", about: "one loses its disk, and rejoins", plan: lost_disk },
         Self { name: "pruned", about: "one loses its disk, and others pruned", plan: pruned },
         Self { name: "equivocation", about: "the primary tells two stories", plan: equivocation },
+        Self { name: "lane-equivocation", about: "a lane's owner does", plan: lane_equivocation },
+        Self {
+            name: "selective-sender",
+            about: "a lane's owner tells the primary alone",
+            plan: selective_sender,
+        },
+        Self { name: "ignored-lane", about: "the primary leaves a lane out", plan: ignored_lane },
+        Self {
+            name: "colluding-pair",
+            about: "an owner and the primary hide a batch",
+            plan: colluding_pair,
+        },
         Self { name: "twins", about: "two processes run with one key", plan: twins },
         Self { name: "copies", about: "of a service outside, one instance lies", plan: instances },
     ];
@@ -55,6 +68,12 @@ impl Scenario {
     #[must_use]
     pub fn plan(self, seed: u64, replicas: Option<u16>) -> Plan {
         (self.plan)(seed, replicas)
+    }
+
+    /// The engine that it is about.
+    #[must_use]
+    pub fn engine(self) -> EngineKind {
+        self.plan(0, None).engine
     }
 
     /// Its plan under an engine. What a swarm draws depends on how many faults that survives.
@@ -81,6 +100,10 @@ fn of_disks(seed: u64, replicas: Option<u16>) -> Plan {
 
 fn of_counters(seed: u64, replicas: Option<u16>) -> Plan {
     Options { mix: Mix::Counters, replicas, ..Options::new(seed, 1) }.plan(seed)
+}
+
+fn of_leaders(seed: u64, replicas: Option<u16>) -> Plan {
+    Options { mix: Mix::Leaders, replicas, ..Options::new(seed, 1) }.plan(seed)
 }
 
 fn instances_of(seed: u64, replicas: Option<u16>) -> Plan {
@@ -162,6 +185,34 @@ fn equivocation(seed: u64, replicas: Option<u16>) -> Plan {
     plan
 }
 
+/// Of five replicas neither half is a quorum, so the lane decides on neither proposal.
+fn lane_equivocation(seed: u64, replicas: Option<u16>) -> Plan {
+    attack_on_lanes(seed, replicas.unwrap_or(5), &[(1, Behaviour::Equivocate)])
+}
+
+fn selective_sender(seed: u64, replicas: Option<u16>) -> Plan {
+    attack_on_lanes(seed, replicas.unwrap_or(4), &[(1, Behaviour::Whisper)])
+}
+
+fn ignored_lane(seed: u64, replicas: Option<u16>) -> Plan {
+    attack_on_lanes(seed, replicas.unwrap_or(4), &[(0, Behaviour::IgnoreLanes)])
+}
+
+fn colluding_pair(seed: u64, replicas: Option<u16>) -> Plan {
+    let pair = [(0, Behaviour::ServeNothing), (1, Behaviour::Whisper)];
+    attack_on_lanes(seed, replicas.unwrap_or(7), &pair)
+}
+
+/// Every replica proposes, and nothing fails but these. They deceive the upper half.
+fn attack_on_lanes(seed: u64, n: u16, liars: &[(u16, Behaviour)]) -> Plan {
+    let mut plan = calm(seed, Some(n));
+    (plan.clients, plan.requests, plan.checks_blame) = (4, 8, true);
+    plan.cast.liars = liars.iter().map(|(id, does)| (ReplicaId(*id), [*does].into())).collect();
+    plan.cast.faulty = plan.cast.liars.keys().copied().collect();
+    plan.cast.deceived = (n.div_ceil(2)..n).map(ReplicaId).collect();
+    plan.under(EngineKind::DqPbft)
+}
+
 /// The primary runs twice, and the others are split between the two for a while.
 fn twins(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
@@ -217,6 +268,16 @@ mod tests {
                 "lost-disk" => outcome.rejoins > 0,
                 "pruned" => outcome.checked.contains_key("entries-alone"),
                 "equivocation" => outcome.accusations.contains_key("equivocation"),
+                "lane-equivocation" => {
+                    outcome.accusations.contains_key("equivocation") && outcome.views == 0
+                }
+                "selective-sender" => {
+                    outcome.injected.contains_key("whisper") && outcome.views == 0
+                }
+                "ignored-lane" => outcome.views == 1,
+                "colluding-pair" => {
+                    outcome.injected.contains_key("serve-nothing") && outcome.views > 0
+                }
                 _ => outcome.entries > 1,
             };
             assert!(shows, "{}: {outcome:?}", scenario.name);

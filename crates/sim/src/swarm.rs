@@ -56,12 +56,14 @@ pub enum Mix {
     Instances,
     /// Trusted counters restart and roll back.
     Counters,
+    /// Byzantine replicas misuse the lead of a lane or of the order.
+    Leaders,
 }
 
 impl Mix {
     /// All of them.
-    pub const ALL: [Self; 5] =
-        [Self::Swarm, Self::Twins, Self::Disks, Self::Instances, Self::Counters];
+    pub const ALL: [Self; 6] =
+        [Self::Swarm, Self::Twins, Self::Disks, Self::Instances, Self::Counters, Self::Leaders];
 
     /// How people call it.
     #[must_use]
@@ -72,6 +74,7 @@ impl Mix {
             Self::Disks => "disks",
             Self::Instances => "copies",
             Self::Counters => "counters",
+            Self::Leaders => "leaders",
         }
     }
 
@@ -84,6 +87,7 @@ impl Mix {
             Self::Disks => "swarm-disks",
             Self::Instances => "swarm-copies",
             Self::Counters => "swarm-counters",
+            Self::Leaders => "swarm-leaders",
         }
     }
 
@@ -94,6 +98,7 @@ impl Mix {
             Self::Disks => Plan::draw_disks(seed, size),
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
+            Self::Leaders => Plan::draw_leaders(seed, size),
         }
     }
 }

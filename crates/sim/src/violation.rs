@@ -35,13 +35,15 @@ pub enum Check {
     Running,
     /// In the second phase everybody comes up, is level and answers.
     Progress,
+    /// Where nothing else fails, no correct leader is replaced for what a Byzantine replica does.
+    Blame,
     /// Nothing panics.
     Panic,
 }
 
 impl Check {
     /// All of them.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Agreement,
         Self::Validity,
         Self::AtMostOnce,
@@ -56,6 +58,7 @@ impl Check {
         Self::Bounds,
         Self::Running,
         Self::Progress,
+        Self::Blame,
         Self::Panic,
     ];
 
@@ -77,14 +80,15 @@ impl Check {
             Self::Bounds => "bounds",
             Self::Running => "running",
             Self::Progress => "progress",
+            Self::Blame => "blame",
             Self::Panic => "panic",
         }
     }
 
-    /// Whether it says that a run got stuck, and not that a promise of safety was broken.
+    /// Whether it says that a run got stuck or was held up, and not that safety was broken.
     #[must_use]
     pub fn is_liveness(self) -> bool {
-        self == Self::Progress
+        matches!(self, Self::Progress | Self::Blame)
     }
 
     /// A violation that this check found.

@@ -449,6 +449,11 @@ impl World {
         self.plan.cast.lies(who)
     }
 
+    /// Whether Byzantine replicas do as the plan says now.
+    pub(crate) fn is_time_to_lie(&self) -> bool {
+        self.begun && !(self.plan.cast.reform && self.now >= self.plan.healed)
+    }
+
     /// Whether what is said at a seat is what its replica thinks and what it has on its disk.
     pub(crate) fn is_sound(&self, at: MachineId) -> bool {
         !self.lies(self.who(at)) && !self.disks.lies(at)
@@ -633,7 +638,7 @@ impl World {
             To::One(one) => std::iter::once(*one).filter(|&to| to != from).collect(),
         };
         let meant = self.meant(&message, &receivers);
-        let lying = self.begun && !(self.plan.cast.reform && self.now >= self.plan.healed);
+        let lying = self.is_time_to_lie();
         let machine = &mut self.machines[at.position()];
         let parcels = match (&mut machine.adversary, &machine.process) {
             (Some(adversary), Some(process)) if lying => {
@@ -649,6 +654,10 @@ impl World {
                     };
                     let sent = self.witness.sent(from, &message);
                     self.hold(at, sent.and(signed));
+                    if self.plan.checks_blame {
+                        let blamed = self.blames_rightly(at, &message);
+                        self.hold(at, blamed);
+                    }
                 }
                 parcels(&receivers, message)
             }

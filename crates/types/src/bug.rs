@@ -83,6 +83,16 @@ bugs! {
     ReportedProposalUnvetted = "reported-proposal-unvetted",
     /// A slot is filled with what a lane proposed, before the lane has decided.
     LaneDecisionNotAwaited = "lane-decision-not-awaited",
+    /// What the order's new view implies is judged like a fresh proposal.
+    ImpliedSlotJudged = "implied-slot-judged",
+    /// A backup does not ask the order's primary for a proposal that it lacks.
+    ProposalNotPulled = "proposal-not-pulled",
+    /// A backup votes for a reference only if its lane took that very proposal.
+    ReferenceNeedsLaneVote = "reference-needs-lane-vote",
+    /// A lane's new leader leaves a place empty that the order has named.
+    NamedPlaceNotFilled = "named-place-not-filled",
+    /// Nobody suspects a primary of the order that leaves out a lane.
+    IgnoredLaneUnnoticed = "ignored-lane-unnoticed",
     /// A reference counts whichever place of its lane it names.
     ReferenceOutOfTurn = "reference-out-of-turn",
     /// When the order forgets its old records, those of the lanes go with them.

@@ -65,23 +65,29 @@ impl SimCommand {
 struct Engine {
     /// The ordering engine: pbft, or dqpbft, in which every replica proposes. With trusted
     /// counters, for 2f+1 replicas: hybster, dqhybster; for many replicas: linear-hybster, destiny
-    #[arg(long, value_name = "E", default_value = "pbft")]
-    engine: String,
+    /// [default: pbft; dqpbft in scenarios about lanes]
+    #[arg(long, value_name = "E")]
+    engine: Option<String>,
 }
 
 impl Engine {
     /// The engine, if so many replicas can have it.
     fn kind(&self, replicas: Option<u16>) -> Result<EngineKind, Failure> {
-        let kind = self.named()?;
+        self.kind_or(EngineKind::Pbft, replicas)
+    }
+
+    /// The same, where another one is usual.
+    fn kind_or(&self, usual: EngineKind, replicas: Option<u16>) -> Result<EngineKind, Failure> {
+        let kind = self.engine.as_deref().map_or(Ok(usual), Self::named)?;
         let committee = replicas.map(|n| Committee::new(n, kind.fault_model()));
         let refused = |error| Failure::usage("config-no-quorum", error);
         committee.transpose().map_err(refused).map(|_| kind)
     }
 
-    fn named(&self) -> Result<EngineKind, Failure> {
-        EngineKind::simulated(&self.engine).ok_or_else(|| {
+    fn named(name: &str) -> Result<EngineKind, Failure> {
+        EngineKind::simulated(name).ok_or_else(|| {
             let known = EngineKind::SIMULATED.map(EngineKind::name).join(", ");
-            let message = format!("the simulator has no engine {:?}", self.engine);
+            let message = format!("the simulator has no engine {name:?}");
             Failure::usage("config-unknown-engine", message)
                 .hint(format!("this build has: {known}"))
         })

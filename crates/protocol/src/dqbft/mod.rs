@@ -93,7 +93,10 @@ use crate::{
 use lane::Lane;
 use order::{Decided, Question, is_outcome};
 use quorate_crypto::Verified;
-use quorate_types::{Batch, Committee, Lanes, Moment, QueueUsage, ReplicaId, Slot, Time, View};
+use quorate_types::{
+    Batch, Committee, Lanes, Moment, QueueUsage, ReplicaId, Slot, Time, View,
+    bug::{Bug, seeded},
+};
 use status::Statuses;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -387,7 +390,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             Some(statuses) => statuses.into_iter().for_each(tell),
             None => tell(message),
         }
-        if let Some(awaited) = awaited {
+        if let Some(awaited) = awaited.filter(|_| !seeded(Bug::ReferenceNeedsLaneVote)) {
             self.take_awaited(at.now, awaited, out);
         }
         self.stirred || high != self.order.high()

@@ -58,7 +58,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                     return out.push(judge);
                 }
                 // R4: what an earlier view may have decided is voted for, whatever it names.
-                let Some(batch) = proposal.filter(|_| fresh) else {
+                let Some(batch) = proposal.filter(|_| fresh || seeded(Bug::ImpliedSlotJudged))
+                else {
                     let verdict = Verdict::Accepted;
                     let input = Input::Verdict { instance, slot, view, digest, verdict };
                     return inputs.push_back((instance, input));
@@ -196,7 +197,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
-        if leads && lane.engine.assigned() < through {
+        if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
             self.tell(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }

@@ -2,7 +2,10 @@
 
 use super::{Dqbft, Instances, Orders, Out, Timer, order::references};
 use crate::{Effect, Input, To, view_change::carriage};
-use quorate_types::{Moment, ReplicaId, Slot, Time};
+use quorate_types::{
+    Moment, ReplicaId, Slot, Time,
+    bug::{Bug, seeded},
+};
 use std::time::Duration;
 
 impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
@@ -27,12 +30,14 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
 
     pub(super) fn watch(&mut self, at: Moment, out: &mut Out<D, O>) {
         self.watches = false;
-        if self.is_order_ignored(at.now) {
+        if self.is_order_ignored(at.now) && !seeded(Bug::IgnoredLaneUnnoticed) {
             self.tell(at, 0, Input::Suspect, out);
         }
         self.press(at, out);
         self.fill_proposed(at, out);
-        self.ask_for_proposals(out);
+        if !seeded(Bug::ProposalNotPulled) {
+            self.ask_for_proposals(out);
+        }
         self.config.committee.replicas().for_each(|owner| self.give_back(at, owner, out));
     }
 
@@ -62,6 +67,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 lane.engine.assigned() < it.number
                     && lane.primary == Some(self.config.me)
                     && lane.known(it.number, &it.digest).is_some()
+                    && !seeded(Bug::NamedPlaceNotFilled)
             })
         });
         for reference in free.collect::<Vec<_>>() {

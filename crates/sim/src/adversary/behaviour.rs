@@ -74,10 +74,16 @@ pub enum Behaviour {
     ForgeOutcome,
     /// Gives others wrong answers of its instance.
     AnswerWrongly,
+    /// Sends the batches of its lane to the order's primary alone.
+    Whisper,
+    /// As the order's primary, names nothing of the lanes of those whom it deceives.
+    IgnoreLanes,
+    /// As the order's primary, gives nobody the batches that it names.
+    ServeNothing,
 }
 
 impl Behaviour {
-    /// All but those about the answers of instances.
+    /// All but those about lanes, and about the answers of instances.
     pub const ALL: [Self; 28] = [
         Self::Equivocate,
         Self::Mute,
@@ -146,6 +152,9 @@ impl Behaviour {
             Self::WithholdOutcome => "withhold-outcome",
             Self::ForgeOutcome => "forge-outcome",
             Self::AnswerWrongly => "answer-wrongly",
+            Self::Whisper => "whisper",
+            Self::IgnoreLanes => "ignore-lanes",
+            Self::ServeNothing => "serve-nothing",
         }
     }
 
@@ -168,6 +177,16 @@ impl Behaviour {
         Self::WithholdOutcome,
         Self::ForgeOutcome,
         Self::AnswerWrongly,
+    ];
+
+    /// Those that misuse the lead of a lane or of the order.
+    pub const OF_LEADERS: [Self; 6] = [
+        Self::Equivocate,
+        Self::Withhold,
+        Self::ProposeOddly,
+        Self::Whisper,
+        Self::IgnoreLanes,
+        Self::ServeNothing,
     ];
 
     /// Draws one of some.

@@ -17,35 +17,40 @@ use std::sync::Arc;
 impl Adversary {
     /// Notes where the others are.
     pub(super) fn follow(&mut self, message: &Sent) {
-        let Message::Engine(Order { instance: 0, body: Body::Prepare(vote) | Body::Commit(vote) }) =
+        let Message::Engine(Order { instance, body: Body::Prepare(vote) | Body::Commit(vote) }) =
             message
         else {
             return;
         };
-        let place = (vote.header.view, vote.header.slot);
-        self.newest = self.newest.max(Some(place));
+        if *instance == 0 || self.cluster.engine.has_lanes() {
+            let newest = self.newest.entry(*instance).or_default();
+            *newest = (vote.header.view, vote.header.slot).max(*newest);
+        }
     }
 
-    /// Messages of the order that no correct replica makes, unasked for.
+    /// Messages that no correct replica makes, unasked for: of the order, or of one of the lanes.
     pub(super) fn pretended(&mut self) -> Vec<Sent> {
-        let Some((view, slot)) = self.newest else { return Vec::new() };
+        let known = self.newest.len() as u64;
+        let turn = if known > 1 { self.rng.below(known) } else { 0 };
+        let chosen = self.newest.iter().nth(usize::try_from(turn).unwrap_or(0));
+        let Some((&instance, &(view, slot))) = chosen else { return Vec::new() };
         let mut bodies = Vec::new();
-        let moved = self.relabelled();
+        let moved = self.relabelled(instance);
         if !moved.is_empty() && self.tempted(Behaviour::Relabel, 700) {
             bodies.extend(moved);
         }
-        if self.cluster.committee.primary(view) != self.me && self.tempted(Behaviour::Usurp, 700) {
+        if self.cluster.leader(instance, view) != self.me && self.tempted(Behaviour::Usurp, 700) {
             let slot = Slot(slot.0.saturating_add(self.rng.below(3)));
             let header = self.nothing(view, slot);
-            let vote = self.signed(header, Phase::PrePrepare);
+            let vote = self.signed(instance, header, Phase::PrePrepare);
             bodies.push(Body::PrePrepare(PrePrepare { vote, command: None }));
         }
         if self.tempted(Behaviour::InventDecisions, 700) {
             let slot = Slot(slot.0.saturating_add(self.rng.below(3)));
             let header = self.nothing(view, slot);
-            bodies.push(Body::Decided(self.decision(header)));
+            bodies.push(Body::Decided(self.decision(instance, header)));
         }
-        bodies.into_iter().map(|body| Message::Engine(Order { instance: 0, body })).collect()
+        bodies.into_iter().map(|body| Message::Engine(Order { instance, body })).collect()
     }
 
     /// The no-op at a place.
@@ -53,17 +58,18 @@ impl Adversary {
         Header { view, slot, digest: digest_of::<Batch>(None) }
     }
 
-    fn signed(&self, header: Header, phase: Phase) -> Vote {
-        Vote::sign(header, phase, self.me, &self.key(), &self.cluster.domain, 0)
+    fn signed(&self, instance: u32, header: Header, phase: Phase) -> Vote {
+        Vote::sign(header, phase, self.me, &self.key(), &self.cluster.domain, instance)
     }
 
     /// Others' votes, as if they had been cast in the view after.
-    fn relabelled(&self) -> Vec<Body<Batch>> {
+    fn relabelled(&self, instance: u32) -> Vec<Body<Batch>> {
         let moved = |vote: &Vote| Vote {
             header: Header { view: vote.header.view.next(), ..vote.header },
             ..*vote
         };
         let relabel = |message: &Arc<Sent>| match &**message {
+            Message::Engine(order) if order.instance != instance => None,
             Message::Engine(Order { body: Body::Prepare(vote), .. }) => {
                 Some(Body::Prepare(moved(vote)))
             }
@@ -76,9 +82,9 @@ impl Adversary {
     }
 
     /// A decision that it made alone, or one that others are said to have made.
-    fn decision(&mut self, header: Header) -> Decided<Batch> {
-        let own =
-            Ballot { signer: self.me, signature: self.signed(header, Phase::Commit).signature };
+    fn decision(&mut self, instance: u32, header: Header) -> Decided<Batch> {
+        let signature = self.signed(instance, header, Phase::Commit).signature;
+        let own = Ballot { signer: self.me, signature };
         let commits = match self.rng.permille(500) {
             true => vec![own],
             false => self.cluster.committee.replicas().map(unsigned).collect(),
@@ -100,10 +106,10 @@ impl Adversary {
     }
 
     /// In its report, certificates of the no-op that nobody voted for.
-    pub(super) fn invent_prepared(&mut self, report: &mut ViewChange) {
+    pub(super) fn invent_prepared(&mut self, instance: u32, report: &mut ViewChange) {
         let committee = self.cluster.committee;
         let Some(view) = report.view.0.checked_sub(1).map(View) else { return };
-        let (first, primary) = (report.stable.next(), committee.primary(view));
+        let (first, primary) = (report.stable.next(), self.cluster.leader(instance, view));
         for slot in (first.0..first.0 + self.rng.range(1, 4)).map(Slot) {
             let others = committee.replicas().filter(|&it| it != primary);
             let invented = Prepared {
@@ -115,7 +121,7 @@ impl Adversary {
             report.prepared.push(invented);
         }
         report.prepared.sort_by_key(|prepared| prepared.header.slot);
-        report.signature = self.key().sign(&report.statement(&self.cluster.domain, 0));
+        report.signature = self.key().sign(&report.statement(&self.cluster.domain, instance));
     }
 
     /// A certificate that no quorum stands behind: of another root, of a later slot, or of one.

@@ -19,18 +19,18 @@ impl Adversary {
             leave.entries.clear();
         }
         if self.tempted(Behaviour::InventPrepared, 800) {
-            leave.entries.extend(self.invented_entry(leave));
+            leave.entries.extend(self.invented_entry(instance, leave));
         }
         leave.signature = self.key().sign(&leave.statement(&self.cluster.domain, instance));
         report
     }
 
     /// As the last primary a proposal that nobody votes for, otherwise a decision without votes.
-    fn invented_entry(&self, leave: &Leave) -> Option<Prepared> {
+    fn invented_entry(&self, instance: u32, leave: &Leave) -> Option<Prepared> {
         let (committee, view) = (self.cluster.committee, leave.base.as_ref()?.summary.view);
         let slot = leave.entries.last().map_or(leave.stable, |it| it.header.slot).next();
         let others = committee.replicas().filter(|it| *it != self.me).map(unsigned);
-        let led = committee.primary(view) == self.me;
+        let led = self.cluster.leader(instance, view) == self.me;
         Some(Prepared {
             header: Header { view, slot, digest: digest_of(Some(&unfit())) },
             proposal: Ballot { signer: self.me, signature: Signature([0; 64]) },

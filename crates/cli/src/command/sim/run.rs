@@ -196,7 +196,14 @@ impl Run {
                 let scenario = Scenario::named(name).ok_or_else(|| {
                     Failure::usage("scenario-unknown", format!("no scenario is called {name:?}"))
                 })?;
-                scenario.plan_under(self.engine.kind(self.replicas)?, self.seed, self.replicas)
+                let usual = scenario.engine();
+                let engine = self.engine.kind_or(usual, self.replicas)?;
+                if usual.has_lanes() && !engine.has_lanes() {
+                    let message = format!("`{name}` needs lanes, and `{}` has none", engine.name());
+                    return Err(Failure::usage("scenario-unknown", message)
+                        .hint("take --engine dqpbft, dqhybster or destiny"));
+                }
+                scenario.plan_under(engine, self.seed, self.replicas)
             }
         };
         if let Some(commands) = self.commands {

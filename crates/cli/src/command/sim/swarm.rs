@@ -54,7 +54,8 @@ pub(super) struct Swarm {
     #[arg(long, value_name = "S", default_value_t = 0)]
     first_seed: u64,
     /// What is drawn: anything, twins (two processes with one key), disks that fail and lie,
-    /// instances of an outside service that disagree, or counters that restart and roll back
+    /// instances of an outside service that disagree, counters that restart and roll back, or
+    /// Byzantine leaders of lanes and of the order
     #[arg(long, value_name = "MIX", default_value = Mix::Swarm.name(), value_parser = mixes())]
     mix: String,
     /// How many replicas each has [default: 4 to 10, as the seed draws]
@@ -279,7 +280,8 @@ impl Told<'_> {
 
 /// Who does what is injected under this name: the world, a Byzantine replica, or a client.
 fn kind_of(name: &str) -> &'static str {
-    let mut behaviours = Behaviour::ALL.iter().chain(&Behaviour::ABOUT_ANSWERS);
+    let mut behaviours =
+        Behaviour::ALL.iter().chain(&Behaviour::ABOUT_ANSWERS).chain(&Behaviour::OF_LEADERS);
     if behaviours.any(|behaviour| behaviour.name() == name) {
         "lies"
     } else if name.starts_with("client-") || name.starts_with("salt-") {

@@ -1,0 +1,35 @@
+//! What a Byzantine replica does where every replica proposes: as a lane's owner, and as the
+//! order's primary.
+
+use super::{Adversary, Behaviour};
+use crate::process::{Engine, Sent};
+use quorate_protocol::pbft::{Body, message::Message as Order};
+use quorate_replica::Message;
+use quorate_types::{ReplicaId, lanes::owner_of};
+
+impl Adversary {
+    /// Whether a message is kept from the replica inside. What that never hears of, it never names.
+    pub fn ignores(&mut self, engine: &Engine, message: &Sent) -> bool {
+        let Message::Engine(Order { instance, .. }) = message else { return false };
+        let is_victim = |owner| owner != self.me && self.deceived.contains(&owner);
+        owner_of(*instance).is_some_and(is_victim)
+            && self.cluster.leader(0, engine.view()) == self.me
+            && self.tempted(Behaviour::IgnoreLanes, 1_000)
+    }
+
+    /// Whether a lane's batch is kept from this receiver.
+    pub(super) fn keeps_batch(&mut self, engine: &Engine, to: ReplicaId, message: &Sent) -> bool {
+        let Message::Engine(Order { instance, body }) = message else { return false };
+        if !matches!(body, Body::PrePrepare(_) | Body::Payload(_) | Body::Decided(_)) {
+            return false;
+        }
+        let primary = self.cluster.leader(0, engine.view());
+        match owner_of(*instance) {
+            Some(owner) if owner == self.me => {
+                to != primary && self.tempted(Behaviour::Whisper, 1_000)
+            }
+            Some(_) => primary == self.me && self.tempted(Behaviour::ServeNothing, 1_000),
+            None => false,
+        }
+    }
+}
