@@ -6,6 +6,10 @@ use quorate_client::{Call, Endpoint, plain};
 use quorate_proof::ReceivedResponse;
 use std::time::Duration;
 
+/// How much longer a gateway may take for each MiB of content: a second on the wire, and the second
+/// that it waits for its quorum.
+pub(crate) const PER_MEBIBYTE: Duration = Duration::from_secs(2);
+
 /// Sends a request as it is, once.
 pub(crate) async fn request(endpoint: &Endpoint, call: Call) -> Result<ReceivedResponse, Failure> {
     plain(endpoint, call, Duration::from_secs(10)).await.map_err(|error| {

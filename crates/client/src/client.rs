@@ -6,7 +6,7 @@ use crate::{
     },
     key::{RequestSigner, idempotency_key},
     tls::Authorities,
-    transport::{Transport, TransportError},
+    transport::{Patience, Transport, TransportError},
     url::Endpoint,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -88,6 +88,7 @@ pub struct Client {
     transport: Transport,
     signer: Option<RequestSigner>,
     options: Options,
+    per_mebibyte: Duration,
 }
 
 impl Client {
@@ -96,13 +97,22 @@ impl Client {
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, options: Options) -> Self {
         let transport =
             Transport::new(&options.authorities, options.http2, options.answer_bytes_max);
-        Self { policy, endpoints, transport, signer: None, options }
+        Self { policy, endpoints, transport, signer: None, options, per_mebibyte: Duration::ZERO }
     }
 
     /// Signs every request by RFC 9421, so that no gateway can alter it before it is ordered.
     #[must_use]
     pub fn signing_as(mut self, signer: RequestSigner) -> Self {
         self.signer = Some(signer);
+        self
+    }
+
+    /// Gives a gateway so much more than [`Options::attempt`] for each whole MiB of the request,
+    /// and of the answer as it comes. [`Options::deadline`] holds all the same. A gateway itself
+    /// waits a second longer for each MiB of a request.
+    #[must_use]
+    pub fn allowing_per_mebibyte(mut self, time: Duration) -> Self {
+        self.per_mebibyte = time;
         self
     }
 
@@ -165,7 +175,8 @@ impl Client {
                 if left.is_zero() {
                     return Err(passed_over);
                 }
-                let error = match self.attempt(&endpoint, &sent, left).await {
+                let patience = self.patience(sent.body.len(), left, endpoints.len());
+                let error = match self.attempt(&endpoint, &sent, patience).await {
                     Ok((verdict, response)) => {
                         let elapsed = start.elapsed();
                         return Ok(Answer {
@@ -230,17 +241,28 @@ impl Client {
         what: &str,
     ) -> Result<ReceivedResponse, TransportError> {
         let path = format!("/.well-known/quorate/{what}");
-        fetch_from(&self.transport, endpoint, &path, self.options.attempt).await
+        fetch_from(&self.transport, endpoint, &path, self.patience(0, Duration::MAX, 1)).await
+    }
+
+    /// How long one of so many gateways may take. One that answers drop by drop leaves the others
+    /// half of the time.
+    fn patience(&self, request_bytes: usize, left: Duration, gateways: usize) -> Patience {
+        let (least, per_mebibyte) = (self.options.attempt, self.per_mebibyte);
+        let least = Patience { least, per_mebibyte, most: left }.with(request_bytes);
+        Patience {
+            least,
+            per_mebibyte,
+            most: if gateways > 1 { least.max(left / 2) } else { left },
+        }
     }
 
     async fn attempt(
         &self,
         endpoint: &Endpoint,
         sent: &SentRequest,
-        left: Duration,
+        patience: Patience,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse), SendError> {
-        let within = left.min(self.options.attempt);
-        let mut response = self.transport.exchange(endpoint, sent, within).await?;
+        let mut response = self.transport.exchange(endpoint, sent, patience).await?;
         if let Some(refused) = refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
         }
@@ -392,7 +414,7 @@ pub async fn plain(
     let request = SentRequest { method, path, query, fields, body };
     let transport =
         Transport::new(&Authorities::of_system(), false, Options::default().answer_bytes_max);
-    transport.exchange(endpoint, &request, within).await
+    transport.exchange(endpoint, &request, within.into()).await
 }
 
 /// Reads a path of a gateway.
@@ -400,7 +422,7 @@ pub(crate) async fn fetch_from(
     transport: &Transport,
     endpoint: &Endpoint,
     path: &str,
-    within: Duration,
+    patience: Patience,
 ) -> Result<ReceivedResponse, TransportError> {
     let request = SentRequest {
         method: "GET".to_owned(),
@@ -409,5 +431,8 @@ pub(crate) async fn fetch_from(
         fields: Vec::new(),
         body: Bytes::new(),
     };
-    transport.exchange(endpoint, &request, within).await
+    transport.exchange(endpoint, &request, patience).await
 }
+
+#[cfg(test)]
+mod tests;

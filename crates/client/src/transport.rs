@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, Full};
 use hyper_util::{
     client::legacy::Client as Pool,
     rt::{TokioExecutor, TokioTimer},
@@ -15,12 +15,36 @@ use hyper_util::{
 use quorate_proof::{ReceivedResponse, SentRequest};
 use std::{error::Error, fmt, time::Duration};
 use thiserror::Error;
+use tokio::time::{Instant, timeout};
 
 /// Keep-alive connections to any number of gateways.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     pool: Pool<Connector, Full<Bytes>>,
     bytes_max: usize,
+}
+
+/// How long an exchange may take.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    pub(crate) least: Duration,
+    /// How much longer for each whole MiB of the answer that has come.
+    pub(crate) per_mebibyte: Duration,
+    pub(crate) most: Duration,
+}
+
+impl From<Duration> for Patience {
+    fn from(within: Duration) -> Self {
+        Self { least: within, per_mebibyte: Duration::ZERO, most: within }
+    }
+}
+
+impl Patience {
+    /// How long, with so many bytes.
+    pub(crate) fn with(self, bytes: usize) -> Duration {
+        let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
+        self.least.saturating_add(self.per_mebibyte.saturating_mul(mebibytes)).min(self.most)
+    }
 }
 
 /// Why there is no answer at all.
@@ -108,33 +132,30 @@ impl Transport {
         &self,
         endpoint: &Endpoint,
         request: &SentRequest,
-        within: Duration,
+        patience: Patience,
     ) -> Result<ReceivedResponse, TransportError> {
-        let message = message(endpoint, request)?;
-        tokio::time::timeout(within, self.round_trip(message))
-            .await
-            .unwrap_or(Err(TransportError::TimedOut(within)))
-    }
-
-    async fn round_trip(
-        &self,
-        message: http::Request<Full<Bytes>>,
-    ) -> Result<ReceivedResponse, TransportError> {
-        let response = self.pool.request(message).await.map_err(|error| told(&error))?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, self.bytes_max).collect().await.map_err(|error| {
-            if error.downcast_ref::<LengthLimitError>().is_some() {
-                TransportError::TooLarge(self.bytes_max)
-            } else {
-                TransportError::Broken(error.to_string())
+        let (message, began) = (message(endpoint, request)?, Instant::now());
+        let left = |bytes| patience.with(bytes).saturating_sub(began.elapsed());
+        let late = |bytes| TransportError::TimedOut(patience.with(bytes));
+        let response = timeout(left(0), self.pool.request(message)).await.map_err(|_| late(0))?;
+        let (head, mut content) = response.map_err(|error| told(&error))?.into_parts();
+        let mut body = Vec::new();
+        while let Some(frame) =
+            timeout(left(body.len()), content.frame()).await.map_err(|_| late(body.len()))?
+        {
+            let frame = frame.map_err(|error| TransportError::Broken(error.to_string()))?;
+            let data = frame.into_data().unwrap_or_default();
+            if data.len() > self.bytes_max - body.len() {
+                return Err(TransportError::TooLarge(self.bytes_max));
             }
-        })?;
+            body.extend_from_slice(&data);
+        }
         let fields = head
             .headers
             .iter()
             .map(|(name, value)| (name.as_str().to_owned(), latin(value.as_bytes())))
             .collect();
-        Ok(ReceivedResponse { status: head.status.as_u16(), fields, body: body.to_bytes() })
+        Ok(ReceivedResponse { status: head.status.as_u16(), fields, body: body.into() })
     }
 }
 

@@ -127,7 +127,7 @@ pub async fn served_policy(
     let bytes_max = quorate_proof::policy::POLICY_BYTES_MOST;
     let transport = Transport::new(authorities, false, bytes_max);
     let path = "/.well-known/quorate/policy";
-    let response = fetch_from(&transport, endpoint, path, Duration::from_secs(10))
+    let response = fetch_from(&transport, endpoint, path, Duration::from_secs(10).into())
         .await
         .map_err(|source| TrustError::Transport { endpoint: endpoint.clone(), source })?;
     let unserved = |reason| TrustError::Unserved { endpoint: endpoint.clone(), reason };

@@ -6,6 +6,7 @@ use super::{block_on, verify::check_age, verify::unverified};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    http::PER_MEBIBYTE,
     keys, trust, verdict,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -81,9 +82,9 @@ pub(crate) struct Curl {
     /// Speak HTTP/2
     #[arg(long)]
     http2: bool,
-    /// Give up after so many seconds, retries included
-    #[arg(long, value_name = "SECONDS", default_value_t = 25)]
-    max_time: u64,
+    /// Give up after so many seconds, retries included [default: 25, and 4 for each MiB sent]
+    #[arg(long, value_name = "SECONDS")]
+    max_time: Option<u64>,
     /// What to wait for where a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
@@ -120,11 +121,12 @@ impl Curl {
         for also in &self.also {
             endpoints.push(parse_url(also)?.endpoint);
         }
-        let deadline = Duration::from_secs(self.max_time);
+        let deadline = self.deadline(call.body.len());
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
         let policy = trusted.policy.clone().into();
-        let mut client = Client::new(policy, endpoints.clone(), options);
+        let mut client =
+            Client::new(policy, endpoints.clone(), options).allowing_per_mebibyte(PER_MEBIBYTE);
         if let Some(path) = &self.sign {
             client = client.signing_as(keys::request_signer(path)?);
         }
@@ -142,6 +144,13 @@ impl Curl {
             Ok(answer) => self.show(url, &trusted, &answer, console),
             Err(error) => Err(self.explain(url, &trusted, error, console).await),
         }
+    }
+
+    /// Unless it is given, there is time for two tries of a large request.
+    fn deadline(&self, bytes: usize) -> Duration {
+        let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
+        let usual = Options::default().deadline + PER_MEBIBYTE * 2 * mebibytes;
+        self.max_time.map_or(usual, Duration::from_secs)
     }
 
     fn show(
@@ -221,6 +230,9 @@ impl Curl {
                     | TransportError::Authorities(_)
                     | TransportError::Handshake(_)
                     | TransportError::NoHttp => trust::way_out(cause),
+                    TransportError::TimedOut(_) => {
+                        "`--max-time` allows longer, and `--also URL` names a further gateway"
+                    }
                     _ => "is the gateway running? `--also URL` names a further one to try",
                 };
                 return Failure::failed(code, format!("{}: {error}", url.endpoint)).hint(hint);

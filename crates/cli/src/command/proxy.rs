@@ -14,6 +14,7 @@ use super::{curl::parse_url, end_signal};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    http::PER_MEBIBYTE,
     log::LogArgument,
     trust,
 };
@@ -59,7 +60,7 @@ pub(crate) struct Proxy {
     #[arg(long, value_name = "SECONDS", default_value_t = 25)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     max_time: u64,
-    /// Ask another gateway after so many seconds without an answer
+    /// Ask another gateway after so many seconds without an answer, and 2 more for each MiB
     #[arg(long, value_name = "SECONDS", default_value_t = 6)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     attempt_time: u64,
@@ -118,7 +119,8 @@ impl Proxy {
             ..Options::default()
         };
         let standing = Arc::new(Standing::new(endpoints.clone(), options.attempt));
-        let client = Client::new(policy.clone(), endpoints.clone(), options);
+        let client = Client::new(policy.clone(), endpoints.clone(), options)
+            .allowing_per_mebibyte(PER_MEBIBYTE);
         let upstream = Verified::new(client, standing, self.max_age);
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;

@@ -1,7 +1,7 @@
 //! Where an audited log is read from.
 
 use super::{Finding, Stop, folder::Folder};
-use crate::{command::status, failure::Failure};
+use crate::{command::status, failure::Failure, http::PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};
@@ -50,7 +50,8 @@ impl Source {
     pub(super) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
         let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
-        let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options);
+        let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options)
+            .allowing_per_mebibyte(PER_MEBIBYTE);
         Self::Gateway(Box::new(Gateway { client, endpoint, withheld: None, pruned: 0 }))
     }
 

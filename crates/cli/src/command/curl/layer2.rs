@@ -47,7 +47,7 @@ impl Curl {
     ) -> Result<Result<Exit, SentRequest>, Failure> {
         let sent = client.prepare(call).map_err(SendError::from);
         let sent = sent.map_err(|error| Failure::failed(error.code().to_owned(), error))?;
-        let until = Instant::now() + Duration::from_secs(self.max_time);
+        let until = Instant::now() + self.deadline(sent.body.len());
         while Instant::now() < until {
             let mut passing = false;
             for endpoint in endpoints {

@@ -1,0 +1,48 @@
+//! How long a client waits for large contents.
+
+use super::*;
+use crate::Url;
+use std::io::{Read as _, Write as _};
+
+const MEBIBYTE: usize = 1 << 20;
+
+fn client(attempt: Duration) -> Client {
+    let policy = Policy::parse(include_str!("../../../proof/testdata/example/policy.txt")).unwrap();
+    Client::new(Arc::new(policy), Vec::new(), Options { attempt, ..Options::default() })
+}
+
+#[test]
+fn a_large_request_has_more_time_but_not_past_the_deadline() {
+    let seconds = Duration::from_secs;
+    let (usual, left) = (client(seconds(15)), seconds(200));
+    let patient = usual.clone().allowing_per_mebibyte(seconds(2));
+    assert_eq!(usual.patience(32 * MEBIBYTE, left, 1).with(32 * MEBIBYTE), seconds(15));
+    assert_eq!(patient.patience(MEBIBYTE - 1, left, 1).with(0), seconds(15));
+    assert_eq!(patient.patience(32 * MEBIBYTE, left, 1).with(0), seconds(79));
+    assert_eq!(patient.patience(32 * MEBIBYTE, seconds(20), 1).with(MEBIBYTE), seconds(20));
+    let dripping = |gateways| patient.patience(0, seconds(60), gateways).with(32 * MEBIBYTE);
+    assert_eq!((dripping(1), dripping(2)), (seconds(60), seconds(30)));
+}
+
+/// Reads from a server that sends a MiB, and one more byte after the client's usual time.
+async fn fetched(per_mebibyte: Duration) -> Result<usize, TransportError> {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept()?;
+        let _ = stream.read(&mut [0; 4096])?;
+        write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", MEBIBYTE + 1)?;
+        stream.write_all(&vec![7; MEBIBYTE])?;
+        std::thread::sleep(Duration::from_secs(5));
+        stream.write_all(&[7])
+    });
+    let client = client(Duration::from_secs(3)).allowing_per_mebibyte(per_mebibyte);
+    Ok(client.fetch(&url.endpoint, "exchange/1").await?.body.len())
+}
+
+#[tokio::test]
+async fn what_has_come_of_an_answer_earns_time_for_the_rest() {
+    let (usual, patient) = tokio::join!(fetched(Duration::ZERO), fetched(Duration::from_secs(60)));
+    assert_eq!(usual, Err(TransportError::TimedOut(Duration::from_secs(3))));
+    assert_eq!(patient, Ok(MEBIBYTE + 1));
+}
