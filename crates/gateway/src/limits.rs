@@ -12,7 +12,7 @@ pub struct Limits {
     /// Header lines of a request, 100 at most: 431.
     pub header_lines_max: usize,
     /// Content of a request, and of a response: 413 and 502. The same at all members. Where the
-    /// chain's `rules` are 2, the default is the most: 33554432, with CometBFT or layer 2 8388608.
+    /// chain's `rules` are 2, the default is the most: 33554432, with layer 2 8388608.
     pub body_bytes_max: usize,
     /// From the first byte of a request head to its last: 408. Also how long a fresh connection
     /// may stay silent.

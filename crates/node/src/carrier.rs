@@ -37,6 +37,13 @@ const INBOX_BYTES_MAX: usize = 20 << 20;
 const ORDERED_BYTES_MAX: usize = BODY_BYTES_MAX + (1 << 20);
 const _: () = assert!(ORDERED_BYTES_MAX < quorate_ledger::wal::RECORD_BYTES_MAX);
 
+/// How often, and how many times, a body is looked for before a peer is asked again.
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+const LOOKS_A_PEER: u32 = 20;
+
+/// Hears of a body that a peer asked for and that is not in memory.
+pub(crate) type Missing = Box<dyn Fn(Name) + Send + Sync>;
+
 /// Sends a frame to a peer.
 pub(crate) type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
@@ -61,6 +68,7 @@ pub(crate) struct Carrier<M> {
     started: Instant,
     bodies: Mutex<Bodies>,
     send: OnceLock<Sender>,
+    missing: OnceLock<Missing>,
     /// Who has the bodies that are being offered.
     holders: Mutex<BTreeMap<Name, watch::Sender<Tally>>>,
     /// Bytes of the own gateway's large bodies between offer and answer: peers' stores hold them.
@@ -78,6 +86,7 @@ impl<M: Wire + Send + 'static> Carrier<M> {
             started: Instant::now(),
             bodies: Mutex::new(Bodies::new(parts.me, n)),
             send: OnceLock::new(),
+            missing: OnceLock::new(),
             holders: Mutex::default(),
             turns: Semaphore::new(BODY_BYTES_MAX),
             arriving: (0..n).map(|_| Semaphore::new(2 * MESSAGE_BYTES_MAX)).collect(),
@@ -100,26 +109,68 @@ impl<M: Wire + Send + 'static> Carrier<M> {
 
     /// The frame for a message.
     pub(crate) fn encode(self: &Arc<Self>, message: &M) -> Bytes {
-        if !self.parts.outlines {
-            return message.to_wire().into();
-        }
-        let keep = |bytes: &[u8]| {
-            let alike = locked(&self.bodies).of_length(bytes.len());
-            let known = alike.into_iter().find(|body| body.bytes() == bytes);
-            let body = known.unwrap_or_else(|| Body::new(Bytes::copy_from_slice(bytes)));
-            self.handle(Input::Keep(body.clone()));
-            body.name()
-        };
-        match bodies::encode(message, keep) {
+        match self.outline(message) {
             Encoded::Plain(bytes) => bytes.into(),
             Encoded::Outline(outline) => frame(&Message::Outline(outline)),
         }
+    }
+
+    /// Writes a value, and keeps its large bodies for those who ask.
+    pub(crate) fn outline(self: &Arc<Self>, value: &impl Wire) -> Encoded {
+        if !self.parts.outlines {
+            return Encoded::Plain(value.to_wire());
+        }
+        bodies::encode(value, |bytes| {
+            let alike = locked(&self.bodies).of_length(bytes.len());
+            let known = alike.into_iter().find(|body| body.bytes() == bytes);
+            let body = known.unwrap_or_else(|| Body::new(Bytes::copy_from_slice(bytes)));
+            self.keep(body.clone());
+            body.name()
+        })
+    }
+
+    /// Keeps a body for those who ask.
+    pub(crate) fn keep(self: &Arc<Self>, body: Body) {
+        self.handle(Input::Keep(body));
+    }
+
+    /// A body that was seen lately.
+    pub(crate) fn find(&self, name: &Name) -> Option<Body> {
+        locked(&self.bodies).find(self.now(), name)
+    }
+
+    /// Asks the peers in turn until one gives this body. Each is asked twice: after the first time
+    /// it may have read it from its disk.
+    pub(crate) async fn obtain(self: &Arc<Self>, name: Name) -> Body {
+        let Parts { me, committee, .. } = self.parts;
+        loop {
+            let peers = committee.replicas().filter(|peer| *peer != me);
+            for peer in peers.flat_map(|peer| [peer; 2]).collect::<Vec<_>>() {
+                self.handle(Input::Message(peer, Message::Offer(name)));
+                for _ in 0..LOOKS_A_PEER {
+                    sleep(LOOK_EVERY).await;
+                    if let Some(body) = self.find(&name) {
+                        return body;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Says who hears of bodies that peers ask for in vain. It must not wait.
+    pub(crate) fn on_missing(&self, hear: Missing) {
+        let _ = self.missing.set(hear);
     }
 
     /// Takes a frame if it is about bodies.
     pub(crate) fn receive(self: &Arc<Self>, from: ReplicaId, frame: &[u8]) -> bool {
         let bytes = frame.strip_prefix(MARK).filter(|_| self.parts.outlines);
         let message = bytes.and_then(|bytes| Message::from_wire(bytes, bytes.len()).ok());
+        if let (Some(Message::Ask(name, 0)), Some(hear)) = (&message, self.missing.get())
+            && self.find(name).is_none()
+        {
+            hear(*name);
+        }
         message.map(|message| self.handle(Input::Message(from, message))).is_some()
     }
 
@@ -144,7 +195,7 @@ impl<M: Wire + Send + 'static> Carrier<M> {
         let mut holders = locked(&self.holders).entry(body.name()).or_insert_with(new).subscribe();
         loop {
             if gateway == me {
-                self.handle(Input::Keep(body.clone()));
+                self.keep(body.clone());
             }
             let others = committee.replicas().filter(|peer| *peer != me);
             others.for_each(|peer| self.tell(peer, &Message::Offer(body.name())));
@@ -152,6 +203,10 @@ impl<M: Wire + Send + 'static> Carrier<M> {
                 return;
             }
         }
+    }
+
+    fn now(&self) -> Time {
+        Time::default().plus(self.started.elapsed())
     }
 
     fn tell(&self, to: ReplicaId, message: &Message) {
@@ -163,7 +218,7 @@ impl<M: Wire + Send + 'static> Carrier<M> {
     fn handle(self: &Arc<Self>, input: Input) {
         // Locked until all is sent: pieces are taken in their order alone.
         let (mut bodies, mut out) = (locked(&self.bodies), Vec::new());
-        bodies.handle(Time::default().plus(self.started.elapsed()), input, &mut out);
+        bodies.handle(self.now(), input, &mut out);
         for effect in out {
             match effect {
                 Effect::Send(to, message) => self.tell(to, &message),

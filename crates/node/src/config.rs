@@ -672,8 +672,8 @@ fn body_most(file: &ConfigFile) -> usize {
     match file.rules {
         // Slots and links of the first rules have no room for more.
         1 => 4 << 20,
-        // CometBFT's blocks and a sequencer's batches hold their requests whole.
-        _ if file.engine == EngineKind::CometBft.name() || !file.layer2.is_empty() => 8 << 20,
+        // A sequencer's batches hold their requests whole.
+        _ if !file.layer2.is_empty() => 8 << 20,
         _ => quorate_replica::bodies::BODY_BYTES_MAX,
     }
 }

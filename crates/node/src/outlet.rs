@@ -216,6 +216,8 @@ impl barrier::Outlet<Action> for Outlet {
                     if error.is_fatal() {
                         self.fatal.end(error.code(), error.to_string());
                     }
+                } else if let Some(cometbft) = &self.cometbft {
+                    cometbft.certified(&certificate);
                 }
             }
             Action::Snapshot(snapshot) => self.snapshots.save(snapshot),

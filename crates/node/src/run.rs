@@ -59,7 +59,7 @@ use tokio::{
 use tracing::{info, warn};
 
 /// What replicas exchange under the engine `pbft`.
-type Exchanged = Message<<Engine as Protocol>::Message>;
+pub(crate) type Exchanged = Message<<Engine as Protocol>::Message>;
 
 /// How long the gateway may take to end beyond its own grace, and the driver to write what waits.
 const LAST_WORDS: Duration = Duration::from_millis(1_500);
@@ -272,13 +272,13 @@ impl Assembled {
         let figures = Arc::new(BarrierFigures::default());
         let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
         let host = start_host(config, &coverage, &reader, &recovered, &inbox)?;
-        let (cometbft, orderer) = start_cometbft(config, keys, &inbox)?.unzip();
         let sight = host.as_ref().map(|host| Arc::clone(host.sight()));
         let reach = Reach::new(me, config.committee());
         let standing = Arc::new(NodeStatus::new(Arc::clone(&figures), evidence, sight, reach));
         let Linked { links, faults, carrier, pages, states } =
             links(config, keys, listener, (&inbox, &standing), &reader)?;
         let log = Arc::new(LogWriter::new(log));
+        let (cometbft, orderer) = start_cometbft(config, keys, &inbox, (&carrier, &log))?.unzip();
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), states);
         let pruning = pruner.status();
         let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
@@ -420,12 +420,14 @@ fn start_cometbft(
     config: &Config,
     keys: &ReplicaKeys,
     inbox: &Arc<Inbox<Exchanged>>,
+    (carrier, log): (&Arc<Carrier<Exchanged>>, &Arc<LogWriter>),
 ) -> Result<Option<(CometBft, Arc<Figures>)>, RunError> {
     if config.engine() != EngineKind::CometBft {
         return Ok(None);
     }
     let inbox = Arc::clone(inbox);
-    CometBft::start(config, keys, move |notice| inbox.notify(Notice::CometBft(notice))).map(Some)
+    let notices = move |notice| inbox.notify(Notice::CometBft(notice));
+    CometBft::start(config, keys, (Arc::clone(carrier), Arc::clone(log)), notices).map(Some)
 }
 
 /// The host of this replica's instance, where the service runs outside.

@@ -151,6 +151,11 @@ impl Bodies {
         self.store.bodies().filter(|body| body.bytes().len() == length).cloned().collect()
     }
 
+    /// A stored body, which then counts as used.
+    pub fn find(&mut self, now: Time, name: &Name) -> Option<Body> {
+        self.store.find(now, name)
+    }
+
     /// Advances by one input.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
         match input {

@@ -9,16 +9,18 @@ use rustix::process::{Signal, kill_process};
 const LONGEST: usize = 32 << 20;
 
 /// Written while r2 is frozen, read from r2 after it was killed, and after all were stopped.
-fn outlives_its_replicas(engine: &str, bytes: usize) {
+fn outlives_its_replicas(engine: &str, program: &[&str], bytes: usize) {
     let person = Person::new();
     let body: String = (0..bytes / 4096).map(|page| format!("{page:>4096}")).collect();
     person.write("body", &body);
     let base = free_ports().to_string();
-    let mut dev = Dev::start(&person, &["--dir", "cluster", "--engine", engine, "--port", &base]);
+    let folder = [&["--dir", "cluster"], program].concat();
+    let mut dev =
+        Dev::start(&person, &[&folder[..], &["--engine", engine, "--port", &base]].concat());
     let ready = dev.event("ready");
     let url = |i| format!("{}/kv/large", gateway(&ready, i));
     let reads = |i| {
-        let run = person.run(&["curl", &url(i)]);
+        let run = person.run(&["curl", &url(i), "--max-time", "100"]);
         assert!(run.exit != 0 || run.stdout == body, "another body came back");
         run.exit == 0
     };
@@ -29,7 +31,7 @@ fn outlives_its_replicas(engine: &str, bytes: usize) {
     wait_for("r2 to have the body", || reads(2));
 
     assert_eq!(dev.stop(), Some(0));
-    let mut dev = Dev::start(&person, &["--dir", "cluster"]);
+    let mut dev = Dev::start(&person, &folder);
     dev.event("ready");
     wait_for("the body after a restart", || reads(0));
     person.run(&["audit", &gateway(&ready, 0)]).exits(0);
@@ -41,10 +43,16 @@ fn outlives_its_replicas(engine: &str, bytes: usize) {
 
 #[test]
 fn the_longest_body_passes_both_ways_and_reaches_a_replica_that_was_away() {
-    outlives_its_replicas("pbft", LONGEST);
+    outlives_its_replicas("pbft", &[], LONGEST);
 }
 
 #[test]
 fn lanes_carry_large_bodies_the_same_way() {
-    outlives_its_replicas("dqpbft", 5 << 20);
+    outlives_its_replicas("dqpbft", &[], 5 << 20);
+}
+
+#[test]
+fn cometbft_orders_the_names_of_bodies_that_no_block_would_hold() {
+    let Some(program) = crate::cometbft::program() else { return };
+    outlives_its_replicas("cometbft", &["--cometbft", &program], 24 << 20);
 }

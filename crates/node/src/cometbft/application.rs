@@ -1,10 +1,10 @@
 //! The replica as CometBFT's application: what it answers to each of its questions.
 //!
 //! A block's time is the clock of who proposed it. So each proposal begins with that time, and a
-//! validator votes for none whose time is far ahead of its own clock. That is the one reason to
-//! refuse a proposal: it passes by itself, and the next proposer has a time of its own. Everything
-//! else that a block may hold is settled when it is executed, for what is refused in a proposal
-//! would stay in every validator's pool, and the chain would stand.
+//! validator votes for none whose time is far ahead of its own clock. That and missing bodies
+//! ([`super::bodies`]) are the reasons to refuse a proposal: the next proposer makes its own.
+//! Everything else that a block may hold is settled when it is executed, for what is refused in a
+//! proposal would stay in every validator's pool, and the chain would stand.
 
 use super::{
     abci::{
@@ -14,6 +14,7 @@ use super::{
     transaction::{OVERHEAD, Transaction},
 };
 use bytes::Bytes;
+use quorate_replica::bodies::Outline;
 use quorate_types::{Batch, UnixMillis};
 use std::collections::BTreeSet;
 
@@ -37,8 +38,8 @@ pub(super) enum Reaction {
     Answer(Answer),
     /// How far the replica is.
     Info,
-    /// Pass the block on, and answer.
-    Decided(Decided, Answer),
+    /// Put the batches of these outlines into their places, pass the block on, and answer.
+    Decided(Decided, Vec<(usize, Outline)>, Answer),
     /// Answer when the replica has passed on all of the last block.
     Commit,
 }
@@ -112,26 +113,31 @@ impl Application {
         });
         let (stated, txs) = stated_time(&block.txs);
         let time = stated.map_or(0, |time| time.0).max(validators);
-        let batch = |tx: &Bytes| match Transaction::read(tx) {
-            Some(Transaction::Batch(batch)) => Some(batch),
-            _ => None,
-        };
-        let decided = Decided {
-            number: u64::try_from(block.height).unwrap_or(0),
-            time: UnixMillis(time),
-            batches: txs.iter().map(batch).collect(),
-        };
+        let (mut batches, mut outlines) = (Vec::new(), Vec::new());
+        for tx in txs {
+            match Transaction::read(tx) {
+                Some(Transaction::Batch(batch)) => batches.push(Some(batch)),
+                Some(Transaction::Offered(..)) => {}
+                Some(Transaction::Vouched(outline)) => {
+                    outlines.push((batches.len(), outline));
+                    batches.push(None);
+                }
+                Some(Transaction::Time(_)) | None => batches.push(None),
+            }
+        }
+        let number = u64::try_from(block.height).unwrap_or(0);
+        let decided = Decided { number, time: UnixMillis(time), batches };
         // Every validator must give the same results, whatever its release can read.
         let tx_results = vec![Coded::default(); block.txs.len()];
         let finalized = Finalized { tx_results, app_hash: self.app_hash.clone() };
-        Reaction::Decided(decided, Answer::FinalizeBlock(finalized))
+        Reaction::Decided(decided, outlines, Answer::FinalizeBlock(finalized))
     }
 }
 
 /// Whether a transaction may wait for its block.
 fn admit(check: &CheckTx) -> Coded {
     match Transaction::read(&check.tx) {
-        Some(Transaction::Batch(_)) => Coded::default(),
+        Some(Transaction::Batch(_) | Transaction::Offered(..)) => Coded::default(),
         _ => Coded { code: 1, log: "not a batch of requests".to_owned() },
     }
 }
@@ -215,7 +221,7 @@ mod tests {
             let time = Some(Timestamp { seconds, nanos: 5_000_000 });
             let ask = Ask::FinalizeBlock(FinalizeBlock { txs, height: 4, time });
             match application().react(Some(ask), UnixMillis(0)) {
-                Reaction::Decided(decided, Answer::FinalizeBlock(finalized)) => {
+                Reaction::Decided(decided, _, Answer::FinalizeBlock(finalized)) => {
                     (decided, finalized.tx_results.len())
                 }
                 _ => panic!("a block is decided"),

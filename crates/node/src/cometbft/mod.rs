@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The engine's own part is [`quorate_protocol::cometbft`], which says what comes from CometBFT and
-//! what is ours. Nothing is written to the disk here for a block: CometBFT has stored it before it
-//! tells of it, and gives all blocks again that the replica's certified log does not reach.
+//! what is ours. Of a block only large bodies are written to the disk here. CometBFT has stored the
+//! rest before it tells of it, and gives all blocks again that the certified log does not reach.
 //!
 //! | file | holds |
 //! |---|---|
@@ -17,32 +17,42 @@
 //! | `keeper` | its process |
 //! | `server`, `frames`, `abci` | what it asks, and how that is written |
 //! | `application`, `transaction` | what it is answered |
+//! | `bodies`, `shelf` | large bodies, of which blocks hold the names |
 //! | `rpc` | what it is asked |
 
 mod abci;
 mod application;
+mod bodies;
 mod frames;
 mod home;
 mod keeper;
 mod program;
 mod rpc;
 mod server;
+mod shelf;
 mod transaction;
 
 pub use program::{INSTALL, MissingProgram, VARIABLE, find};
 
 pub(crate) use application::Decided;
 
-use crate::{config::Config, run::RunError};
+use crate::{
+    carrier::Carrier,
+    config::Config,
+    outlet::LogWriter,
+    run::{Exchanged, RunError},
+};
 use application::Application;
+use bodies::BlockBodies;
 use bytes::Bytes;
 use home::{ABCI_SOCKET, Home, RPC_SOCKET};
 use keeper::Keeper;
 use quorate_crypto::ReplicaKeys;
-use quorate_protocol::orderer::ToOrderer;
-use quorate_types::Batch;
+use quorate_protocol::{cometbft::Place, orderer::ToOrderer};
+use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
 use server::Server;
+use shelf::Shelf;
 use std::{
     io,
     sync::{Arc, Mutex, PoisonError, atomic::AtomicU32},
@@ -52,7 +62,6 @@ use tokio::{
     sync::{mpsc, watch},
 };
 use tracing::warn;
-use transaction::Transaction;
 
 /// How many batches may wait to be handed over. The engine hands over again what was lost.
 const ORDERS_MAX: usize = 1_024;
@@ -73,6 +82,7 @@ pub(super) type Notices = Arc<dyn Fn(Notice) + Send + Sync>;
 pub(crate) struct CometBft {
     orders: mpsc::Sender<Batch>,
     passed: watch::Sender<Option<u64>>,
+    certified: watch::Sender<u64>,
 }
 
 /// How it stands.
@@ -122,6 +132,7 @@ impl CometBft {
     pub(crate) fn start(
         config: &Config,
         keys: &ReplicaKeys,
+        (carrier, log): (Arc<Carrier<Exchanged>>, Arc<LogWriter>),
         notices: impl Fn(Notice) + Send + Sync + 'static,
     ) -> Result<(Self, Arc<Figures>), RunError> {
         let program = find(None).map_err(|error| RunError::new(error.code(), error))?;
@@ -137,7 +148,11 @@ impl CometBft {
         let listener = UnixListener::bind(home.socket(ABCI_SOCKET)).map_err(failed)?;
         let guard = Arc::<AtomicU32>::default();
         let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
+        let shelf = Shelf::open(home.path.join("bodies")).map_err(failed)?;
+        let (bodies, certified) = (BlockBodies::new(carrier, shelf), watch::Sender::new(0));
+        tokio::spawn(Arc::clone(&bodies).sweep(certified.subscribe(), log));
         let server = Server {
+            bodies: Arc::clone(&bodies),
             application: Application { app_hash, nodes: home::nodes(config) },
             home: Arc::clone(&home),
             notices: Arc::clone(&notices),
@@ -146,12 +161,19 @@ impl CometBft {
         };
         tokio::spawn(Arc::new(server).serve(listener));
         let (orders, waiting) = mpsc::channel(ORDERS_MAX);
-        tokio::spawn(hand_over(Rpc::new(home.socket(RPC_SOCKET)), waiting));
+        tokio::spawn(hand_over(Rpc::new(home.socket(RPC_SOCKET)), bodies, waiting));
         let peers_min = config.committee().quorum().saturating_sub(1);
         let figures_of = Arc::clone(&figures);
         let keeper = Keeper { program, home, notices, figures: figures_of, guard, peers_min };
         tokio::spawn(keeper.keep());
-        Ok((Self { orders, passed }, figures))
+        Ok((Self { orders, passed, certified }, figures))
+    }
+
+    /// A certificate was written to the log.
+    pub(crate) fn certified(&self, certificate: &StableCertificate) {
+        if let Ok(place) = certificate.entry_and_engine().1.parse::<Place>() {
+            self.certified.send_replace(place.block);
+        }
     }
 
     /// Does what the engine asks. Does not wait.
@@ -164,10 +186,10 @@ impl CometBft {
     }
 }
 
-async fn hand_over(mut rpc: Rpc, mut waiting: mpsc::Receiver<Batch>) {
+async fn hand_over(mut rpc: Rpc, bodies: Arc<BlockBodies>, mut waiting: mpsc::Receiver<Batch>) {
     let mut failed = false;
     while let Some(batch) = waiting.recv().await {
-        let handed_over = rpc.order(&Transaction::Batch(batch).to_bytes()).await;
+        let handed_over = rpc.order(&bodies.transaction(batch).to_bytes()).await;
         if let (Err(reason), false) = (&handed_over, failed) {
             let code = "cometbft-refuses";
             warn!(reason, code, "CometBFT did not take a batch; it is handed over again");

@@ -2,8 +2,9 @@
 
 use super::{
     Notices,
-    abci::{Answer, Ask, Request, Response},
+    abci::{Answer, Ask, Judged, Request, Response},
     application::{Application, Reaction},
+    bodies::BlockBodies,
     frames::next_message,
     home::Home,
 };
@@ -12,6 +13,7 @@ use bytes::BytesMut;
 use prost::Message as _;
 use std::{
     io,
+    mem::take,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -31,6 +33,7 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) struct Server {
     pub(super) application: Application,
     pub(super) home: Arc<Home>,
+    pub(super) bodies: Arc<BlockBodies>,
     pub(super) notices: Notices,
     /// The last block that the replica passed on whole; nothing before it was started.
     pub(super) passed: watch::Receiver<Option<u64>>,
@@ -95,7 +98,18 @@ impl Server {
         }
     }
 
-    async fn answer(&self, ask: Option<Ask>, last: &mut u64) -> io::Result<Answer> {
+    async fn answer(&self, mut ask: Option<Ask>, last: &mut u64) -> io::Result<Answer> {
+        match &mut ask {
+            Some(Ask::PrepareProposal(it)) => it.txs = self.bodies.vouch(take(&mut it.txs)),
+            Some(Ask::ProcessProposal(it)) => {
+                let height = self.home.height().saturating_add(1);
+                if !self.bodies.secure(height, &it.txs).await {
+                    return Ok(Answer::ProcessProposal(Judged::REJECT));
+                }
+            }
+            Some(Ask::FinalizeBlock(it)) => self.bodies.decided(it.height.unsigned_abs(), &it.txs),
+            _ => {}
+        }
         Ok(match self.application.react(ask, wall_clock()) {
             Reaction::Answer(answer) => answer,
             Reaction::Info => {
@@ -104,9 +118,17 @@ impl Server {
                 // would refuse to start for good.
                 self.application.info(passed.min(self.home.height()))
             }
-            Reaction::Decided(block, answer) => {
+            Reaction::Decided(mut block, outlines, answer) => {
                 *last = block.number;
                 self.home.note_height(block.number)?;
+                for (place, outline) in outlines {
+                    block.batches[place] = tokio::select! {
+                        biased;
+                        // The log has got past it, and perhaps nobody keeps its bodies.
+                        passed = self.wait_for(block.number) => passed.map(|_| None)?,
+                        batch = self.bodies.batch(block.number, outline) => batch,
+                    };
+                }
                 (self.notices)(super::Notice::Decided(block));
                 answer
             }
@@ -127,104 +149,4 @@ impl Server {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::{
-        super::{
-            Notice,
-            abci::{FinalizeBlock, Nothing},
-        },
-        *,
-    };
-    use crate::config::Config;
-    use quorate_crypto::ReplicaKeys;
-    use std::{sync::Mutex, time::Duration};
-    use tokio::time::timeout;
-
-    /// What CometBFT does, in as few words.
-    struct Mock {
-        stream: UnixStream,
-        arrived: BytesMut,
-    }
-
-    impl Mock {
-        async fn ask(&mut self, asks: &[Ask]) {
-            let mut bytes = Vec::new();
-            for ask in asks {
-                Request { ask: Some(ask.clone()) }.encode_length_delimited(&mut bytes).unwrap();
-            }
-            self.stream.write_all(&bytes).await.unwrap();
-        }
-
-        /// The next answer, unless there is none yet.
-        async fn hear(&mut self) -> Option<Answer> {
-            loop {
-                if let Some(message) = next_message(&mut self.arrived).unwrap() {
-                    return Response::decode(message).unwrap().answer;
-                }
-                let read = self.stream.read_buf(&mut self.arrived);
-                match timeout(Duration::from_millis(200), read).await {
-                    Ok(read) => assert_ne!(read.unwrap(), 0, "the server hung up"),
-                    Err(_) => return None,
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn the_parent_of_a_process_is_known() {
-        let own = i32::try_from(std::process::id()).unwrap();
-        assert_eq!(parent_of(own), Some(std::os::unix::process::parent_id()));
-        assert_eq!(parent_of(i32::MAX), None);
-    }
-
-    #[tokio::test]
-    async fn a_block_is_passed_on_at_once_and_committed_when_the_replica_has_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let made = crate::init(&crate::Plan::example(folder.path())).unwrap();
-        let config = Config::load(&made.configs[0]).unwrap();
-        let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
-        let home = Arc::new(Home::make(&config, &keys).unwrap());
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let (passed, told) = watch::channel(None);
-        let heard = Arc::clone(&said);
-        let server = Arc::new(Server {
-            application: Application { app_hash: vec![1; 32].into(), nodes: Default::default() },
-            home,
-            notices: Arc::new(move |notice| heard.lock().unwrap().push(notice)),
-            passed: told,
-            guard: Arc::default(),
-        });
-        let connect = || {
-            let (stream, other) = UnixStream::pair().unwrap();
-            let server = Arc::clone(&server);
-            tokio::spawn(async move { server.converse(other).await });
-            Mock { stream, arrived: BytesMut::new() }
-        };
-        let height = |answer| match answer {
-            Some(Answer::Info(info)) => info.last_block_height,
-            other => panic!("{other:?}"),
-        };
-
-        let mut mock = connect();
-        mock.ask(&[Ask::Info(Nothing {}), Ask::Flush(Nothing {})]).await;
-        assert_eq!(mock.hear().await, None, "the replica does not know yet how far it is");
-        passed.send_replace(Some(0));
-        assert_eq!(height(mock.hear().await), 0);
-        assert_eq!(mock.hear().await, Some(Answer::Flush(Nothing {})));
-
-        let block = FinalizeBlock { height: 1, ..FinalizeBlock::default() };
-        mock.ask(&[Ask::FinalizeBlock(block), Ask::Commit(Nothing {})]).await;
-        assert!(matches!(mock.hear().await, Some(Answer::FinalizeBlock(_))));
-        let blocks = |said: &Mutex<Vec<Notice>>| said.lock().unwrap().len();
-        assert_eq!((mock.hear().await, blocks(&said)), (None, 1));
-        passed.send_replace(Some(1));
-        assert_eq!(mock.hear().await, Some(Answer::Commit(Nothing {})));
-
-        // State transfer brought the replica far ahead. CometBFT starts again, and would refuse an
-        // application that has more blocks than itself.
-        passed.send_replace(Some(900));
-        let mut mock = connect();
-        mock.ask(&[Ask::Info(Nothing {})]).await;
-        assert_eq!(height(mock.hear().await), 1);
-    }
-}
+mod tests;

@@ -64,6 +64,12 @@ pub fn encode(message: &impl BorshSerialize, name: impl FnMut(&[u8]) -> Name) ->
 }
 
 impl Name {
+    /// The body's SHA-256.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        self.digest
+    }
+
     pub(super) fn length(&self) -> usize {
         usize::try_from(self.length).unwrap_or(usize::MAX)
     }
@@ -101,7 +107,8 @@ impl Body {
 }
 
 impl Outline {
-    pub(super) fn names(&self) -> impl Iterator<Item = Name> + '_ {
+    /// The names of its large bodies.
+    pub fn names(&self) -> impl Iterator<Item = Name> + '_ {
         self.parts.iter().map(|(_, name)| *name)
     }
 
@@ -109,11 +116,15 @@ impl Outline {
         self.parts.iter().map(|(before, _)| before.len()).sum::<usize>() + self.rest.len()
     }
 
-    fn bytes(&self) -> usize {
+    /// How long the whole message's wire form is.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.names().map(|name| name.length()).fold(self.inline_bytes(), usize::saturating_add)
     }
 
-    pub(super) fn is_bounded(&self) -> bool {
+    /// Whether it stands for a message of a size that there can be.
+    #[must_use]
+    pub fn is_bounded(&self) -> bool {
         (1..=MESSAGE_BYTES_MAX / LARGE_BYTES).contains(&self.parts.len())
             && self.names().all(|name| name.length > 0)
             && self.bytes() <= MESSAGE_BYTES_MAX
@@ -121,7 +132,9 @@ impl Outline {
 }
 
 impl Whole {
-    pub(super) fn new(outline: Outline, bodies: Vec<Body>) -> Self {
+    /// Of the bodies that the outline names, in its order.
+    #[must_use]
+    pub fn new(outline: Outline, bodies: Vec<Body>) -> Self {
         debug_assert!(outline.names().eq(bodies.iter().map(Body::name)));
         Self { outline, bodies }
     }

@@ -1,0 +1,165 @@
+//! Large bodies beside CometBFT's blocks, which hold their names alone.
+//!
+//! Bodies travel as under every engine ([`quorate_replica::bodies`]). CometBFT stores what it votes
+//! for, but not them, so the [`Shelf`] does.
+//!
+//! # Rules
+//!
+//! 1. A batch with a large body waits in the pools as an outline, which executes as nothing. A
+//!    proposer that has the bodies puts a *vouched* copy before it, and that one counts. So an
+//!    outline of bodies that nobody has leaves the pools like any other junk.
+//! 2. A validator votes for a block only when all vouched bodies are on its disk. So f + 1 correct
+//!    replicas can give them to who missed the vote.
+//! 3. Bodies go when the log on this disk is certified past their block. Who needs them later takes
+//!    the log by state transfer, and passes over the block.
+
+use super::{
+    shelf::Shelf,
+    transaction::{Transaction, weight},
+};
+use crate::{carrier::Carrier, outlet::LogWriter, run::Exchanged};
+use bytes::Bytes;
+use quorate_replica::bodies::{Body, Encoded, MESSAGE_BYTES_MAX, Name, Outline, Whole};
+use quorate_types::Batch;
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::{Semaphore, watch},
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tracing::warn;
+
+/// How long a vote waits for a body. A Byzantine proposer can make each of its turns last so long.
+const VOTE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How often it is looked what may go.
+const SWEEP_EVERY: Duration = Duration::from_secs(2);
+
+/// See the module.
+pub(super) struct BlockBodies {
+    carrier: Arc<Carrier<Exchanged>>,
+    shelf: Shelf,
+    /// The last block that passed over an outline. CometBFT takes the same bytes once, so this
+    /// number makes a second try differ.
+    passed_over: AtomicU64,
+}
+
+impl BlockBodies {
+    /// Serves peers from the shelf, too.
+    pub(super) fn new(carrier: Arc<Carrier<Exchanged>>, shelf: Shelf) -> Arc<Self> {
+        let bodies = Arc::new(Self { carrier, shelf, passed_over: AtomicU64::new(0) });
+        let (weak, reading) = (Arc::downgrade(&bodies), Arc::new(Semaphore::new(1)));
+        bodies.carrier.on_missing(Box::new(move |name| {
+            let bodies = weak.upgrade().filter(|bodies| bodies.shelf.has(&name));
+            if let (Some(bodies), Ok(turn)) = (bodies, Arc::clone(&reading).try_acquire_owned()) {
+                spawn_blocking(move || {
+                    bodies.shelf.read(&name).into_iter().for_each(|it| bodies.carrier.keep(it));
+                    drop(turn);
+                });
+            }
+        }));
+        bodies
+    }
+
+    /// The transaction that has a batch ordered.
+    pub(super) fn transaction(&self, batch: Batch) -> Transaction {
+        match self.carrier.outline(&batch) {
+            Encoded::Plain(_) => Transaction::Batch(batch),
+            Encoded::Outline(it) => Transaction::Offered(self.passed_over.load(Relaxed), it),
+        }
+    }
+
+    /// Rule 1: what a proposer makes of its pool. What has no room waits for the next block.
+    pub(super) fn vouch(&self, pool: Vec<Bytes>) -> Vec<Bytes> {
+        let (mut txs, mut room) = (Vec::new(), MESSAGE_BYTES_MAX);
+        for tx in pool {
+            let is_here = |it: &Outline| it.names().all(|name| self.carrier.find(&name).is_some());
+            if let Some(outline) = Transaction::offered(&tx).filter(is_here) {
+                let Some(left) = room.checked_sub(weight(&outline)) else { continue };
+                room = left;
+                txs.push(Transaction::Vouched(outline).to_bytes().into());
+            }
+            txs.push(tx);
+        }
+        txs
+    }
+
+    /// Rule 2: whether this replica may vote for a block.
+    pub(super) async fn secure(self: &Arc<Self>, height: u64, txs: &[Bytes]) -> bool {
+        let vouched: Vec<Outline> = txs.iter().filter_map(|it| Transaction::vouched(it)).collect();
+        if vouched.iter().map(weight).sum::<usize>() > MESSAGE_BYTES_MAX {
+            return false;
+        }
+        let names = vouched.iter().flat_map(Outline::names).collect();
+        match timeout(VOTE_PATIENCE, self.gather(names)).await {
+            Ok(bodies) => self.shelve(height, bodies).await.is_ok(),
+            Err(_) => false,
+        }
+    }
+
+    /// The batch of a decided block. Waits until somebody gives its bodies.
+    pub(super) async fn batch(self: &Arc<Self>, height: u64, outline: Outline) -> Option<Batch> {
+        let bodies = self.gather(outline.names().collect()).await;
+        // Those who voted have them, so a full disk here need not hold up the block.
+        let _ = self.shelve(height, bodies.clone()).await;
+        spawn_blocking(|| Whole::new(outline, bodies).decode().ok()).await.ok()?
+    }
+
+    /// Notes what a decided block leaves unexecuted.
+    pub(super) fn decided(&self, height: u64, txs: &[Bytes]) {
+        let count =
+            |read: fn(&[u8]) -> Option<Outline>| txs.iter().filter_map(|it| read(it)).count();
+        if count(Transaction::offered) > count(Transaction::vouched) {
+            self.passed_over.store(height, Relaxed);
+        }
+    }
+
+    /// Rule 3, for as long as the process lives. `certified` is the block of the newest certificate
+    /// that was written to the log; a restart begins with that very block.
+    pub(super) async fn sweep(
+        self: Arc<Self>,
+        certified: watch::Receiver<u64>,
+        log: Arc<LogWriter>,
+    ) {
+        loop {
+            sleep(SWEEP_EVERY).await;
+            let (bodies, log, block) = (Arc::clone(&self), Arc::clone(&log), *certified.borrow());
+            if bodies.shelf.has_before(block) {
+                // Who writes the log next tells why it cannot be synced.
+                let sweep = move || log.sync().map(|()| bodies.shelf.drop_before(block));
+                let _ = spawn_blocking(sweep).await;
+            }
+        }
+    }
+
+    async fn gather(self: &Arc<Self>, names: Vec<Name>) -> Vec<Body> {
+        let mut all = Vec::new();
+        for name in names {
+            let bodies = Arc::clone(self);
+            let own = move || bodies.carrier.find(&name).or_else(|| bodies.shelf.read(&name));
+            all.push(match spawn_blocking(own).await {
+                Ok(Some(body)) => body,
+                _ => self.carrier.obtain(name).await,
+            });
+        }
+        all
+    }
+
+    async fn shelve(self: &Arc<Self>, height: u64, all: Vec<Body>) -> io::Result<()> {
+        if all.is_empty() {
+            return Ok(());
+        }
+        let bodies = Arc::clone(self);
+        let put = move || all.iter().try_for_each(|body| bodies.shelf.put(height, body));
+        spawn_blocking(put).await?.inspect_err(|error| {
+            warn!(%error, code = "cometbft-folder", "a large body was not written");
+        })
+    }
+}
