@@ -120,6 +120,7 @@ pub(crate) struct Certifier {
     early: BTreeMap<Slot, BTreeMap<ReplicaId, Cosign>>,
     /// Verified proofs for slots not executed here yet, by the log's size.
     proven: BTreeMap<u64, Arc<ExecProof>>,
+    bad_share: Option<ReplicaId>,
     stable: Option<Arc<StableCertificate>>,
     /// The certificates of the last slots, against which late cosignatures are held.
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
@@ -143,6 +144,7 @@ impl Certifier {
             open: BTreeMap::new(),
             early: BTreeMap::new(),
             proven: BTreeMap::new(),
+            bad_share: None,
             stable: None,
             recent: BTreeMap::new(),
             accused: BTreeSet::new(),
@@ -244,8 +246,8 @@ impl Certifier {
         BTreeMap::new()
     }
 
-    /// Takes one cosignature of a peer. Wrong signatures are dropped here: the sender is known by
-    /// its link alone, which proves nothing to others.
+    /// Takes one cosignature of a peer. Who sends a wrong signature is noted for
+    /// [`Self::take_bad_share`].
     pub(crate) fn add(
         &mut self,
         verifier: &Verifier,
@@ -269,8 +271,16 @@ impl Certifier {
         let Some(key) = verifier.policy().witnesses().get(from.position()) else { return Ok(None) };
         if SignatureCheck::check(verifier, &key.key, &open.message, &cosign.signature) {
             open.signed.insert(from, cosign.signature);
+        } else {
+            self.bad_share = Some(from);
         }
         self.stabilise(verifier, cosign.slot)
+    }
+
+    /// Who just sent a cosignature that does not verify. It is known by its link alone, which
+    /// proves nothing to others.
+    pub(crate) fn take_bad_share(&mut self) -> Option<ReplicaId> {
+        self.bad_share.take()
     }
 
     /// Whether a collector's proof could still matter.

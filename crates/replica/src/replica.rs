@@ -708,6 +708,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         result: Result<Option<Stabilised>, OwnHeadWrong>,
         out: &mut Effects<P>,
     ) -> Option<Stable> {
+        if let Some(replica) = self.certifier.take_bad_share() {
+            let (charge, evidence) = ("malformed", Vec::new());
+            out.push(Effect::Accuse(Accusation { replica, charge, evidence }));
+        }
         let Stabilised { certificate, new, answers, wrong } = match result {
             Ok(stabilised) => stabilised?,
             Err(OwnHeadWrong(slot)) => {

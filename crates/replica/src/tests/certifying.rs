@@ -60,11 +60,13 @@ fn one_signer_counts_once_and_a_wrong_signature_never() {
     for _ in 0..3 {
         assert!(add(&mut certifier, 1, cosign_of(1, &own, own.head)).unwrap().is_none());
     }
+    assert_eq!(certifier.take_bad_share(), None);
     // r2's cosignature, sent by r3; then garbage by r3.
     let borrowed = cosign_of(2, &own, own.head);
     assert!(add(&mut certifier, 3, borrowed).unwrap().is_none());
     let garbage = Cosign { signature: Signature([1; 64]), ..own };
     assert!(add(&mut certifier, 3, garbage).unwrap().is_none());
+    assert_eq!(certifier.take_bad_share(), Some(ReplicaId(3)));
     assert!(add(&mut certifier, 3, cosign_of(3, &own, own.head)).unwrap().is_some());
 }
 
