@@ -359,9 +359,29 @@ impl<C: Command> Pbft<C> {
         self.report_anew(out);
         self.vet_anew();
         self.collect_leaves(out);
+        self.pass_on_leaves(out);
         self.acknowledge(out);
         self.fetch_again(out);
         self.join_who_waits_alone(out);
+    }
+
+    /// With trusted counters the rest of a quorum that left may be Byzantine, and have told nobody
+    /// else. So where no opening comes, their reports go to the next primary and to whoever has not
+    /// left: once a view, since reports are large.
+    fn pass_on_leaves(&mut self, out: &mut Out<C>) {
+        let waited = self.waiting_since.map_or(Duration::ZERO, |since| self.now.since(since));
+        let waits = waited.saturating_mul(3) >= self.patience.timeout();
+        let (view, primary, committee) =
+            (self.view, self.primary(self.view), self.config.committee);
+        let Some(trusted) = self.trusted.as_deref_mut().filter(|_| waits && !self.active) else {
+            return;
+        };
+        let leaves = trusted.leaves_to_pass_on(view, committee.quorum());
+        let lags = |it: &ReplicaId| trusted.leaves.is_news(*it, view) || *it == primary;
+        let to: Arc<[ReplicaId]> = committee.replicas().filter(lags).collect();
+        for leave in leaves {
+            self.send(To::Group(Arc::clone(&to)), Body::Leave(leave), out);
+        }
     }
 
     /// Whether one correct replica, at least, holds the state after this slot: then waiting for it
@@ -521,7 +541,7 @@ impl<C: Command> Pbft<C> {
         }
         peer.told_at = Some(now);
         if (behind || helps) && self.may_open(from) {
-            for body in self.help_into_view() {
+            for body in self.help_into_view(from, status.view) {
                 self.send(To::One(from), body, out);
             }
             if let Some(opening) = opening {

@@ -248,3 +248,19 @@ fn who_takes_part_without_its_disk_does_not_report_on_a_slot_again() {
     let scenario = Scenario::named("swarm-copies").unwrap();
     assert_eq!(record(scenario.plan_under(EngineKind::Hybster, 109, Some(3))).0.failures, []);
 }
+
+/// In these Byzantine replicas leave a view and tell the next primary nothing, or keep what their
+/// reports name.
+#[test]
+fn a_correct_primary_gets_to_open_its_view() {
+    for (engine, seed, n) in [
+        (EngineKind::Destiny, 16, 6),
+        (EngineKind::Destiny, 40, 3),
+        (EngineKind::Destiny, 280, 9),
+        (EngineKind::Hybster, 647, 3),
+    ] {
+        let plan = Scenario::named("swarm-leaders").unwrap().plan_under(engine, seed, Some(n));
+        assert!(plan.checks_blame);
+        assert_eq!(record(plan).0.failures, [], "seed {seed}");
+    }
+}

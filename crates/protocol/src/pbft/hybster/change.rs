@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use quorate_crypto::counter::Value;
-use quorate_types::Tally;
+use quorate_types::{ReplicaId, Tally, View};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl<C: Command> Pbft<C> {
@@ -88,7 +88,9 @@ impl<C: Command> Pbft<C> {
         let complete = frame.complete_among(&whole);
         let mut tally = Tally::new(self.config.committee);
         tally.extend(complete.iter().map(|leave| leave.signer));
-        let (quorum, renews) = (tally.is_quorum(), leaves.len() > complete.len());
+        // A report that only lacks payloads is not waited for: its maker may keep them.
+        let renews = leaves.len() > frame.complete_among(&leaves).len();
+        let quorum = tally.is_quorum();
         self.want(missing, out);
         let waited = self.waiting_since.map_or(Duration::ZERO, |since| self.now.since(since));
         let chosen = if whole.len() == n && !(tried && quorum) {
@@ -315,10 +317,13 @@ impl<C: Command> Pbft<C> {
         Stable { slot: summary.stable, certificate: certificate.clone() }
     }
 
-    /// What brings a peer into this replica's view, or on the way there.
-    pub(in crate::pbft) fn help_into_view(&self) -> Vec<Body<C>> {
+    /// What brings a peer from its view into this replica's, or on the way there.
+    pub(in crate::pbft) fn help_into_view(&self, peer: ReplicaId, from: View) -> Vec<Body<C>> {
         let Some(trusted) = &self.trusted else { return Vec::new() };
-        let base = trusted.base.clone().map(Body::Established);
+        let report = trusted.leaves.of(peer).filter(|(_, leave)| leave.view == from);
+        let known = report.and_then(|(_, leave)| Some(leave.base.as_ref()?.summary.view));
+        let base = trusted.base.clone().filter(|base| Some(base.summary.view) > known);
+        let base = base.map(Body::Established);
         let own = trusted.own.clone().map(Body::Leave);
         let opening = trusted.opened.as_ref().map(|(_, opening)| Arc::clone(opening));
         let opening = opening.filter(|it| it.signer == self.config.me).map(Body::Opening);

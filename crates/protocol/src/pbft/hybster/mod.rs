@@ -10,7 +10,7 @@
 //! |---|---|---|---|---|
 //! | `PrePrepare{view, slot, digest, command}` | primary -> all | its counter, at (view, slot) | persisted; it is the primary's vote | command |
 //! | `Commit{view, slot, digest}` | backup -> all | its counter, at (view, slot) | the proposal was judged good and persisted | 150 B |
-//! | [`Leave`] | each -> all | its counter, for the move; its vote key | it leaves a view | window x 150 B |
+//! | [`Leave`] | each -> all | its counter, for the move; its vote key | it leaves a view; passed on where no opening follows | window x 150 B |
 //! | [`Opening`] | new primary -> all | its vote key | reports prove enough | quorum x that |
 //! | [`Ack`] | each -> all | its vote key | it checked an opening and holds its payloads | 100 B |
 //! | [`Established`] | anyone -> who lags | its acknowledgements | a status from a lower view | quorum x 100 B |
@@ -127,6 +127,8 @@ pub(super) struct Trusted {
     vetted: BTreeMap<(Slot, Digest), bool>,
     /// Whether new keys were offered since the last established view.
     tried_all: bool,
+    /// The last view for which the reports of others were passed on.
+    passed_on: View,
 }
 
 impl Trusted {
@@ -147,6 +149,7 @@ impl Trusted {
             wanted: BTreeSet::new(),
             vetted: BTreeMap::new(),
             tried_all: false,
+            passed_on: View(0),
         }
     }
 
@@ -163,6 +166,15 @@ impl Trusted {
         self.wanted.clear();
         self.vetted.clear();
         self.base = Some(base);
+    }
+
+    /// So many complete reports for a view that is not opened; none the second time.
+    pub(super) fn leaves_to_pass_on(&mut self, view: View, most: usize) -> Vec<Arc<Leave>> {
+        if self.opened.is_some() || std::mem::replace(&mut self.passed_on, view) == view {
+            return Vec::new();
+        }
+        let complete = self.leaves.from(view).filter(|(_, (is_complete, _))| *is_complete);
+        complete.map(|(_, (_, leave))| Arc::clone(leave)).take(most).collect()
     }
 
     fn has_reported(&self, view: View) -> bool {
