@@ -5,7 +5,7 @@ use crate::{
     Effect, Input, Outbox, Protocol,
     adversary::Equivocates,
     cometbft::{CometBft, CometBftConfig},
-    dqbft::{Dqbft, DqbftConfig, Order, Tagged, Timer},
+    dqbft::{Dqbft, DqbftConfig, LaneStatus, Order, Tagged, Timer},
     pbft::{
         self, Pbft, PbftConfig,
         hybster::{Hybster, LinearHybster},
@@ -198,6 +198,12 @@ impl Engine {
     #[must_use]
     pub fn committed(&self) -> Slot {
         each!(self, it => one: it.committed(), lanes: it.passed(), program: it.committed())
+    }
+
+    /// How each lane is, where there are any.
+    #[must_use]
+    pub fn lanes(&self) -> Vec<LaneStatus> {
+        each!(self, _it => one: Vec::new(), lanes: _it.lanes(), program: Vec::new())
     }
 
     /// How much is kept, with its bounds.

@@ -525,11 +525,9 @@ impl Adversary {
                 self.boast(&mut status);
                 Order { instance, body: Body::Status(status) }
             }
-            Body::Statuses(mut all, _) if self.tempted(Behaviour::Boast, 500) => {
+            Body::Statuses(mut all) if self.tempted(Behaviour::Boast, 500) => {
                 Arc::make_mut(&mut all).iter_mut().for_each(|(_, status)| self.boast(status));
-                let lanes = all.iter().take(self.cluster.committee.n());
-                let wishes = lanes.map(|(lane, _)| (*lane, View(u64::MAX))).collect();
-                Order { instance, body: Body::Statuses(all, wishes) }
+                Order { instance, body: Body::Statuses(all) }
             }
             Body::ViewChange(mut report)
                 if report.signer == self.me
@@ -629,6 +627,7 @@ impl Adversary {
             messages.push(Arc::new(Message::Forward(junk.collect())));
         }
         messages.extend(self.claim_loss().map(Arc::new));
+        messages.extend(self.wish_for_ever().map(Arc::new));
         messages.extend(self.pretended().into_iter().map(Arc::new));
         for message in messages {
             for &to in to.iter().filter(|_| self.rng.permille(700)) {

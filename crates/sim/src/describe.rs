@@ -158,16 +158,18 @@ fn of_instance(order: &Order<Batch>) -> Described {
             described("NewView", format!("v{}", opening.view), reports.join(", "))
         }
         Body::Status(status) => of_status(status),
-        Body::Statuses(all, wishes) => {
+        Body::Statuses(all) => {
             let each = all.iter().map(|(instance, status)| {
                 let of = owner_of(*instance).map_or("order".to_owned(), |it| format!("lane {it}"));
                 let said = of_status(status);
                 format!("{of} {} {}", said.place, said.rest)
             });
-            let wishes = wishes.iter().filter_map(|(instance, view)| {
-                Some(format!("wishes {} back in v{view}", owner_of(*instance)?))
-            });
-            described("Status", "", each.chain(wishes).collect::<Vec<_>>().join("; "))
+            described("Status", "", each.collect::<Vec<_>>().join("; "))
+        }
+        Body::Wishes(wishes) => {
+            let lane = wishes.first().and_then(|it| Some((it.view, owner_of(it.instance)?)));
+            let place = lane.map(|(view, owner)| format!("v{view} of {owner}")).unwrap_or_default();
+            described("Wishes", place, names(wishes.iter().map(|wish| wish.signer)))
         }
         Body::Fetch(fetch) => described("Fetch", format!("s{}", fetch.slot), short(&fetch.digest)),
         Body::Payload(payload) => {

@@ -38,6 +38,21 @@ struct Proposed {
     is_good: bool,
 }
 
+/// How a lane is, for those who ask.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct LaneStatus {
+    /// Whose it is.
+    pub owner: ReplicaId,
+    /// The view that it is in, or on its way to.
+    pub view: View,
+    /// Who leads it; `None` while its view changes.
+    pub leader: Option<ReplicaId>,
+    /// How many of its places the log has passed.
+    pub position: Slot,
+    /// For how many more it is on probation.
+    pub probation: u64,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Lane<D> {
@@ -184,6 +199,23 @@ impl<D: Instances> Lane<D> {
 }
 
 impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+    /// How each lane is.
+    #[must_use]
+    pub fn lanes(&self) -> Vec<LaneStatus> {
+        let status = |(lane, &position): (&Lane<D>, &Slot)| {
+            let probation =
+                self.state.probation_of(lane.owner).through.0.saturating_sub(position.0);
+            LaneStatus {
+                owner: lane.owner,
+                view: lane.view,
+                leader: lane.primary,
+                position,
+                probation,
+            }
+        };
+        self.lanes.iter().zip(&self.state.positions).map(status).collect()
+    }
+
     /// The proposal in a message, if a slot waits for it and it is not here.
     pub(super) fn awaited_in(&self, message: &D::Message) -> Option<(Reference, View, Arc<Batch>)> {
         let question = self.asked.values().next()?;
@@ -270,6 +302,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             Effect::Enter { view, primary, .. } => {
                 lane.enter(now, view, primary);
                 self.anew |= owner == me;
+                // The new leader has all its time for what a slot waits for.
+                self.blocked.take_if(|(of, ..)| *of == owner);
             }
             Effect::Leave { to, .. } => (lane.view, lane.primary) = (to, None),
             Effect::Room(room) => {

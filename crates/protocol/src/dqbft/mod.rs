@@ -82,6 +82,7 @@ mod status;
 mod tests;
 mod watch;
 
+pub use lane::LaneStatus;
 pub use parts::{Instances, Order, Orders};
 pub use record::Tagged;
 pub use reinstate::Wish;
@@ -380,7 +381,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         self.hear_of(at.now, via);
         self.stirred = false;
         let high = self.order.high();
-        D::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, via, *wish, out));
+        D::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, *wish, out));
         let awaited = self.awaited_in(message.get());
         let mut tell = |message: Verified<D::Message>| {
             let instance = D::instance_of(message.get());
@@ -568,7 +569,11 @@ impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
 
     fn wants(&self, from: ReplicaId, message: &D::Message) -> bool {
         match D::instance_of(message) {
-            0 => self.order.wants(from, message),
+            0 => {
+                let wishes = D::wishes_in(message);
+                self.order.wants(from, message)
+                    && (wishes.is_empty() || wishes.iter().any(|wish| self.is_news(wish)))
+            }
             lane => {
                 self.engine(lane).is_some_and(|engine| engine.wants(from, message))
                     || self.awaited_in(message).is_some()

@@ -80,6 +80,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 (self.view, self.primary) = (view, Some(primary));
                 self.proposed.clear();
                 self.asked.clear();
+                // The new primary has all its time, however long the view took to come.
+                self.lanes.iter_mut().for_each(|lane| lane.owed = None);
             }
             Effect::Leave { to, .. } => {
                 (self.view, self.primary) = (to, None);
@@ -283,7 +285,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     }
 
     /// What R4 would have to vote for, on the word of one replica. A reference to nothing does no
-    /// harm (R2, R7). A time in the future does, and more places than a lane's window has.
+    /// harm (R2, R7). A time in the future does, and more places than a lane's window has. So does
+    /// a view that its lane is far from: no later fault of that lane would begin a probation.
     pub(super) fn vet(&self, at: Moment, slot: Slot, batch: &Batch) -> Verdict {
         let lanes: BTreeSet<u32> = references(Some(batch)).map(|(it, _)| it.instance).collect();
         if lanes.len() != batch.items.len() || lanes.len() > self.config.committee.n() {
@@ -291,7 +294,12 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         }
         let is_early = batch.time.distance(at.clock.min(batch.time)) > self.config.clock_skew_max;
         let is_crowded = self.config.instances && slot > self.last_for_references();
-        if is_early || is_crowded { Verdict::Untimely } else { Verdict::Accepted }
+        let turn = u64::try_from(self.lanes.len()).unwrap_or(u64::MAX);
+        let is_invented = references(Some(batch)).any(|(it, view)| {
+            let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
+            lane.is_some_and(|lane| view.0 > lane.view.0.saturating_add(turn))
+        });
+        if is_early || is_crowded || is_invented { Verdict::Untimely } else { Verdict::Accepted }
     }
 
     /// As the order's primary, names what lanes decided; `false` if there is nothing to name, or no

@@ -29,14 +29,20 @@ pub trait Instances: Protocol<Command = Batch> {
     /// Whether a message tells where one instance stands.
     fn is_status(message: &Self::Message) -> bool;
 
-    /// One message of the order for the statuses of several instances, and for wishes.
-    fn bundle(statuses: Vec<Self::Message>, wishes: Vec<Wish>) -> Self::Message;
-
-    /// The wishes in such a message.
-    fn wishes_in(message: &Self::Message) -> &[Wish];
+    /// One message of the order for the statuses of several instances.
+    fn bundle(statuses: Vec<Self::Message>) -> Self::Message;
 
     /// The statuses in such a message; `None` for any other.
     fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
+
+    /// This replica's wish that this instance go to a view.
+    fn wish(&self, view: View) -> Wish;
+
+    /// One message of the order for wishes.
+    fn of_wishes(wishes: Vec<Wish>) -> Self::Message;
+
+    /// The wishes in such a message; none in any other.
+    fn wishes_in(message: &Self::Message) -> &[Wish];
 
     /// Which instance a message is of.
     fn instance_of(message: &Self::Message) -> u32;

@@ -1,20 +1,23 @@
 //! A lane goes back to its owner (section 3.2.5).
 //!
 //! The owner's next view may lie many views ahead. A replica that went there alone could not come
-//! back, and the others would follow it one time-out after the other. So replicas first say in
-//! their statuses that they wish it, with the two thresholds of Bracha's broadcast:
+//! back, and the others would follow it one time-out after the other. So replicas first say that
+//! they wish it:
 //!
 //! | a replica | when |
 //! |---|---|
-//! | wishes | it has heard of the owner for long enough, or f + 1 wish |
-//! | leaves for the owner's view | a quorum wishes |
+//! | wishes | it has heard of the owner for long enough and no slot waits for the lane; or f + 1 wish |
+//! | leaves for the owner's view, and shows all the wishes | a quorum wishes |
 //!
-//! Without trusted counters a quorum holds f + 1 correct replicas, so where one leaves all do. The
-//! owner counts as any other: of 2f + 1 replicas only f others may be alive.
+//! Wishes are signed, so where one correct replica leaves, all do. With trusted counters the rest
+//! of its quorum may be Byzantine, and tell nobody else. The owner counts as any other: of 2f + 1
+//! replicas only f others may be alive.
 
 use super::{Dqbft, Instances, Lane, Orders, Out};
 use crate::{Input, To};
-use quorate_types::{Committee, Moment, ReplicaId, Tally, Time, View};
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_crypto::{Claim, Domain, VoteSigner};
+use quorate_types::{Committee, Moment, ReplicaId, Signature, Tally, Time, View};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A replica that was not heard of for so long was away.
@@ -23,19 +26,58 @@ const PAUSE: Duration = Duration::from_secs(3);
 const RETURN: Duration = Duration::from_secs(2);
 /// Each time within an hour it takes twice as long, at most so often.
 const RETURN_DOUBLINGS_MAX: u32 = 7;
+/// Wishes are repeated after 1, 2, 4 .. looks, and then after so many each time: where links are so
+/// full that a view does not come, more would keep them full.
+const REPEAT_LOOKS_MAX: u32 = 32;
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A lane's name, and the view in which its owner is to lead it again.
-pub type Wish = (u32, View);
+/// "This lane's owner is to lead it again."
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Wish {
+    /// The lane's name.
+    pub instance: u32,
+    /// In which view.
+    pub view: View,
+    /// Who wishes it.
+    pub signer: ReplicaId,
+    /// With its vote key.
+    pub signature: Signature,
+}
+
+impl Wish {
+    /// Signs a wish.
+    #[must_use]
+    pub fn sign(
+        (instance, view): (u32, View),
+        signer: ReplicaId,
+        key: &VoteSigner,
+        domain: &Domain,
+    ) -> Self {
+        Self { instance, view, signer, signature: key.sign(&statement(domain, instance, view)) }
+    }
+
+    /// What it claims.
+    #[must_use]
+    pub fn claim(&self, domain: &Domain) -> Claim {
+        let bytes = statement(domain, self.instance, self.view);
+        Claim::Vote { signer: self.signer, bytes, signature: self.signature }
+    }
+}
+
+fn statement(domain: &Domain, instance: u32, view: View) -> Vec<u8> {
+    domain.statement("quorate-dqbft-wish/1", &(instance, view))
+}
 
 /// Who wants one lane's owner back.
 #[derive(Debug, Default)]
 pub(super) struct Wishes {
-    /// The highest view that each replica wished, this one included.
-    views: BTreeMap<ReplicaId, View>,
+    /// The highest of each replica, this one included.
+    highest: BTreeMap<ReplicaId, Wish>,
     /// How often this replica wished, and when last.
     times: u32,
     last: Time,
+    /// How often the lane was looked at since this replica last wished or left.
+    looks: u32,
 }
 
 impl Wishes {
@@ -43,15 +85,17 @@ impl Wishes {
         if now.since(self.last) > HOUR { 0 } else { self.times }
     }
 
-    /// Notes a wish; `false` if it is known.
-    fn add(&mut self, replica: ReplicaId, view: View) -> bool {
-        let known = self.views.entry(replica).or_default();
-        view > std::mem::replace(known, view.max(*known))
+    fn has(&self, replica: ReplicaId, view: View) -> bool {
+        self.highest.get(&replica).is_some_and(|known| known.view >= view)
+    }
+
+    fn from(&self, view: View) -> impl Iterator<Item = Wish> {
+        self.highest.values().filter(move |wish| wish.view >= view).copied()
     }
 
     fn tally(&self, committee: Committee, view: View) -> Tally {
         let mut tally = Tally::new(committee);
-        tally.extend(self.views.iter().filter(|it| *it.1 >= view).map(|it| *it.0));
+        tally.extend(self.from(view).map(|wish| wish.signer));
         tally
     }
 }
@@ -66,23 +110,18 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         }
     }
 
-    /// What this replica still wishes. That it is on its way to an owner's view counts, too: a
-    /// restart keeps that, and no wish.
-    pub(super) fn wishes(&self) -> Vec<Wish> {
-        let wish = |lane: &Lane<D>| {
-            let leader = self.config.committee.led_first_by(lane.owner).primary(lane.view);
-            let on_way = (lane.primary.is_none() && leader == lane.owner).then_some(lane.view);
-            let said = lane.wishes.views.get(&self.config.me).filter(|view| **view > lane.view);
-            Some((self.state.instance(lane.owner), said.copied().or(on_way)?))
-        };
-        self.lanes.iter().filter_map(wish).collect()
+    /// Whether a wish may bring this replica further.
+    pub(super) fn is_news(&self, wish: &Wish) -> bool {
+        let lane = self.state.owner(wish.instance).and_then(|it| self.lanes.get(it.position()));
+        lane.is_some_and(|lane| wish.view > lane.view && !lane.wishes.has(wish.signer, wish.view))
     }
 
-    pub(super) fn on_wish(&mut self, at: Moment, from: ReplicaId, wish: Wish, out: &mut Out<D, O>) {
-        let Some(owner) = self.state.owner(wish.0) else { return };
-        if self.lanes.get_mut(owner.position()).is_some_and(|it| it.wishes.add(from, wish.1)) {
-            self.give_back(at, owner, out);
-        }
+    pub(super) fn on_wish(&mut self, at: Moment, wish: Wish, out: &mut Out<D, O>) {
+        let owner = self.state.owner(wish.instance).filter(|_| self.is_news(&wish));
+        let Some(lane) = owner.and_then(|it| self.lanes.get_mut(it.position())) else { return };
+        lane.wishes.highest.insert(wish.signer, wish);
+        let owner = lane.owner;
+        self.give_back(at, owner, out);
     }
 
     /// Wishes, and leaves, as the module's table says.
@@ -93,18 +132,52 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         let n = u64::try_from(committee.n()).unwrap_or(u64::MAX);
         let Some(to) = lane.view.next().0.checked_next_multiple_of(n).map(View) else { return };
         let (instance, wishes) = (self.state.instance(owner), &mut lane.wishes);
-        if (is_due || wishes.tally(committee, to).has_one_correct()) && wishes.add(me, to) {
+        if (is_due || wishes.tally(committee, to).has_one_correct()) && !wishes.has(me, to) {
             (wishes.times, wishes.last) = (wishes.times(at.now).saturating_add(1), at.now);
-            out.send(To::All, D::bundle(Vec::new(), vec![(instance, to)]));
+            let wish = lane.engine.wish(to);
+            wishes.highest.insert(me, wish);
+            wishes.looks = 0;
+            out.send(To::All, D::of_wishes(vec![wish]));
         }
         if wishes.tally(committee, to).is_quorum() {
+            wishes.looks = 0;
+            out.send(To::All, D::of_wishes(wishes.from(to).collect()));
             self.tell(at, instance, Input::Change { to }, out);
+        }
+    }
+
+    /// Says again what this replica wishes, and on the way to an owner's view who else did. A
+    /// restart keeps that it is on its way, and no wish.
+    pub(super) fn repeat_wishes(&mut self, out: &mut Out<D, O>) {
+        let (me, committee) = (self.config.me, self.config.committee);
+        for lane in self.lanes.iter_mut().filter(|lane| lane.engine.has_begun()) {
+            let looks = lane.wishes.looks.wrapping_add(1);
+            lane.wishes.looks = looks;
+            if !looks.is_power_of_two() && !looks.is_multiple_of(REPEAT_LOOKS_MAX) {
+                continue;
+            }
+            let leader = committee.led_first_by(lane.owner).primary(lane.view);
+            let wishes: Vec<Wish> = if lane.primary.is_none() && leader == lane.owner {
+                if !lane.wishes.has(me, lane.view) {
+                    lane.wishes.highest.insert(me, lane.engine.wish(lane.view));
+                }
+                lane.wishes.from(lane.view).collect()
+            } else {
+                lane.wishes.from(lane.view.next()).filter(|wish| wish.signer == me).collect()
+            };
+            if !wishes.is_empty() {
+                out.send(To::All, D::of_wishes(wishes));
+            }
         }
     }
 
     /// Whether another replica leads a lane whose owner has been there for long enough.
     fn is_back(&self, now: Time, lane: &Lane<D>) -> bool {
         if lane.primary.is_none_or(|primary| primary == lane.owner) {
+            return false;
+        }
+        // An owner that is Byzantine would take the lane from whoever is about to fill the place.
+        if self.blocked.is_some_and(|(owner, ..)| owner == lane.owner) {
             return false;
         }
         // Where nobody can propose, waiting protects nothing.

@@ -74,7 +74,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// Sends what the instances said during one input.
     pub(super) fn send_statuses(&mut self, out: &mut Out<D, O>) {
         for (to, statuses) in std::mem::take(&mut self.statuses.leaving) {
-            out.send(to, D::bundle(statuses, self.wishes()));
+            out.send(to, D::bundle(statuses));
         }
     }
 }

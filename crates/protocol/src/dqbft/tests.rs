@@ -129,7 +129,7 @@ impl Subject for Cluster {
 
     fn word(&self, message: &Message<Batch>) -> &'static str {
         match message.body {
-            Body::Status(_) | Body::Statuses(..) => "status",
+            Body::Status(_) | Body::Statuses(_) | Body::Wishes(_) => "status",
             _ if message.instance == 0 => "order",
             _ => "lane",
         }
@@ -176,7 +176,11 @@ impl Subject for Cluster {
         let digest = digest_of(command.as_ref());
         let header = Header { view: View(number(random)), slot: Slot(number(random)), digest };
         let vote = |phase| Vote::sign(header, phase, from, &self.key(from), &self.domain, instance);
-        let body = match random.below(3) {
+        let body = match random.below(4) {
+            3 => {
+                let wish = Wish::sign((instance, header.view), from, &self.key(from), &self.domain);
+                return Pbft::of_wishes(vec![wish; usize::try_from(random.below(9)).unwrap()]);
+            }
             0 => Body::PrePrepare(PrePrepare {
                 vote: vote(Phase::PrePrepare),
                 command: command.map(Arc::new),

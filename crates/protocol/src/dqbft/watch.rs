@@ -38,6 +38,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         if !seeded(Bug::ProposalNotPulled) {
             self.ask_for_proposals(out);
         }
+        self.repeat_wishes(out);
         self.config.committee.replicas().for_each(|owner| self.give_back(at, owner, out));
     }
 

@@ -59,9 +59,10 @@ pub enum Body<C: Clone> {
     Established(Arc<Established>),
     /// With trusted counters and a collector: a quorum's votes for a proposal.
     Collected(Collected),
-    /// Where there are lanes: the statuses of several instances, each with its name; and which
-    /// lanes are to go back to their owners.
-    Statuses(Arc<Vec<(u32, Status)>>, Arc<[Wish]>),
+    /// Where there are lanes: the statuses of several instances, each with its name.
+    Statuses(Arc<Vec<(u32, Status)>>),
+    /// Where there are lanes: who wants one to go back to its owner.
+    Wishes(Arc<[Wish]>),
 }
 
 /// The three votes on a slot.
@@ -420,7 +421,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Ack(ack) => Some(ack.signer),
             Body::Established(_) | Body::Collected(_) => None,
             Body::Decided(_) | Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => None,
-            Body::Payload(_) | Body::Stable(_) => None,
+            Body::Payload(_) | Body::Stable(_) | Body::Wishes(_) => None,
         }
     }
 
@@ -482,6 +483,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Stable(certificate) => {
                 out.push(Claim::Stable(Arc::clone(certificate)));
             }
+            Body::Wishes(wishes) => out.extend(wishes.iter().map(|wish| wish.claim(domain))),
             Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => {}
         }
     }

@@ -384,8 +384,8 @@ impl<C: Command> Pbft<C> {
             Body::ViewChange(report) => self.on_view_change(report, out),
             Body::NewView(opening) => self.on_new_view(opening, out),
             Body::Status(status) => self.on_status(via, status, out),
-            // Who owns the instances takes it apart.
-            Body::Statuses(..) => {}
+            // Who owns the instances takes them apart.
+            Body::Statuses(_) | Body::Wishes(_) => {}
             Body::Fetch(fetch) => self.on_fetch(via, fetch, out),
             Body::Payload(payload) => self.on_payload(payload, out),
             Body::Stable(certificate) => {
@@ -465,10 +465,8 @@ impl<C: Command> Protocol for Pbft<C> {
                     certificate.position(self.config.instance) > Some(self.window.known().slot)
                 }
                 Body::Status(_) | Body::Fetch(_) => true,
-                Body::Statuses(all, wishes) => {
-                    all.len() <= committee.n().saturating_mul(STATUSES_MAX)
-                        && wishes.len() <= committee.n()
-                }
+                Body::Statuses(all) => all.len() <= committee.n().saturating_mul(STATUSES_MAX),
+                Body::Wishes(wishes) => wishes.len() <= committee.n(),
             }
     }
 
@@ -510,20 +508,29 @@ impl Instances for Pbft<Batch> {
         matches!(message.body, Body::Status(_))
     }
 
-    fn bundle(statuses: Vec<Message<Batch>>, wishes: Vec<Wish>) -> Message<Batch> {
+    fn bundle(statuses: Vec<Message<Batch>>) -> Message<Batch> {
         let named = statuses.into_iter().filter_map(|message| match message.body {
             Body::Status(status) => Some((message.instance, status)),
             _ => None,
         });
-        Message { instance: 0, body: Body::Statuses(Arc::new(named.collect()), wishes.into()) }
+        Message { instance: 0, body: Body::Statuses(Arc::new(named.collect())) }
+    }
+
+    fn wish(&self, view: View) -> Wish {
+        let PbftConfig { me, domain, instance, .. } = &self.config;
+        Wish::sign((*instance, view), *me, &self.key, domain)
+    }
+
+    fn of_wishes(wishes: Vec<Wish>) -> Message<Batch> {
+        Message { instance: 0, body: Body::Wishes(wishes.into()) }
     }
 
     fn wishes_in(message: &Message<Batch>) -> &[Wish] {
-        if let Body::Statuses(_, wishes) = &message.body { wishes } else { &[] }
+        if let Body::Wishes(wishes) = &message.body { wishes } else { &[] }
     }
 
     fn unbundle(message: &Verified<Message<Batch>>) -> Option<Vec<Verified<Message<Batch>>>> {
-        let Body::Statuses(all, _) = &message.get().body else { return None };
+        let Body::Statuses(all) = &message.get().body else { return None };
         let part = |(instance, status)| {
             message.clone().map(|_| Message { instance, body: Body::Status(status) })
         };

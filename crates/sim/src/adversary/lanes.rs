@@ -3,9 +3,12 @@
 
 use super::{Adversary, Behaviour};
 use crate::process::{Engine, Sent};
-use quorate_protocol::pbft::{Body, message::Message as Order};
+use quorate_protocol::{
+    dqbft::Wish,
+    pbft::{Body, message::Message as Order},
+};
 use quorate_replica::Message;
-use quorate_types::{ReplicaId, lanes::owner_of};
+use quorate_types::{ReplicaId, View, lanes::owner_of};
 
 impl Adversary {
     /// Whether a message is kept from the replica inside. What that never hears of, it never names.
@@ -15,6 +18,17 @@ impl Adversary {
         owner_of(*instance).is_some_and(is_victim)
             && self.cluster.leader(0, engine.view()) == self.me
             && self.tempted(Behaviour::IgnoreLanes, 1_000)
+    }
+
+    /// That every lane which it knows of go back to its owner, in whatever view.
+    pub(super) fn wish_for_ever(&mut self) -> Option<Sent> {
+        if !self.cluster.engine.has_lanes() || !self.tempted(Behaviour::Boast, 500) {
+            return None;
+        }
+        let (me, key, domain) = (self.me, self.key(), &self.cluster.domain);
+        let lanes = self.newest.keys().rev().take(self.cluster.committee.n());
+        let wishes = lanes.map(|lane| Wish::sign((*lane, View(u64::MAX)), me, &key, domain));
+        Some(Message::Engine(Order { instance: 0, body: Body::Wishes(wishes.collect()) }))
     }
 
     /// Whether a lane's batch is kept from this receiver.

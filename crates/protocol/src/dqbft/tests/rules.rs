@@ -1,7 +1,7 @@
 //! What each rule is for.
 
 use super::{super::order::Decided, *};
-use crate::pbft::message::Fetch;
+use crate::pbft::{Record, message::Fetch};
 
 #[test]
 fn every_replica_proposes_and_one_log_comes_of_it() {
@@ -155,7 +155,7 @@ fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
 }
 
 #[test]
-fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_to_come() {
+fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_or_view_to_come() {
     let (engine, reference) = told_of_a_proposal();
     let at = Moment { now: Time(0), clock: UnixMillis(60_000) };
     let vet = |ms, items| engine.vet(at, Slot(1), &Batch { time: UnixMillis(ms), items });
@@ -164,6 +164,8 @@ fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_to_come() {
     assert_eq!(vet(63_000, vec![named.clone()]), Verdict::Untimely);
     assert_eq!(vet(0, vec![named.clone(), named]), Verdict::Refused);
     assert_eq!(vet(0, vec![request(1)]), Verdict::Refused);
+    assert_eq!(vet(0, vec![Item::Strike(reference, View(4))]), Verdict::Accepted);
+    assert_eq!(vet(0, vec![Item::Strike(reference, View(u64::MAX))]), Verdict::Untimely);
 }
 
 #[test]
@@ -296,6 +298,68 @@ fn who_lags_behind_a_lost_disk_still_learns_what_the_earlier_lanes_decided() {
 }
 
 #[test]
+fn a_lane_keeps_its_view_over_a_restart_after_the_order_forgot_its_records() {
+    let mut network = Network::new(Cluster::new(4), 1, Weather::FAIR);
+    // Its first proposal is lost, which leaves a hole.
+    for cut_off in [true, false] {
+        network.node_mut(2).cut_off = cut_off;
+        network.feed(ReplicaId(2), Input::Propose(network.subject.command(999)));
+        network.run_for(Duration::from_millis(20));
+    }
+    network.crash(ReplicaId(2));
+    network.run_for(Duration::from_secs(8));
+    let lane = |network: &Network<Cluster>| {
+        let LaneStatus { view, leader, .. } =
+            network.node(1).engine.as_ref().unwrap().engine().lanes()[2];
+        (view, leader)
+    };
+    let before = lane(&network);
+    assert_eq!(before.1, Some(ReplicaId(3)));
+    for round in 0..12 {
+        for command in round * 12..round * 12 + 12 {
+            network.submit([command]);
+            assert!(network.run_until(Duration::from_secs(9), |it| it.is_served()));
+        }
+        network.crash(ReplicaId(1));
+        network.start(ReplicaId(1));
+        assert_eq!(lane(&network), before, "round {round}");
+    }
+    let is_early = |it: &Tagged<Record<Batch>>| match &it.record {
+        Record::Prepared(prepared) => it.instance == 0 && prepared.header.slot < Slot(9),
+        _ => false,
+    };
+    assert!(!network.node(1).records().iter().any(is_early), "nothing was forgotten");
+}
+
+#[test]
+fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
+    let (mut engine, reference) = told_of_a_proposal();
+    let (view, primary, owner) = (View(1), ReplicaId(3), ReplicaId(2));
+    engine.lanes[2].owed = Some((Slot(1), Time(0), Slot(0)));
+    engine.blocked = Some((owner, Slot(1), Time(0)));
+    let (inputs, out) = (&mut VecDeque::new(), &mut Outbox::new());
+    let entered = || Effect::Enter { view, primary, proposer: primary };
+    engine.lift_of_order(Time(0).into(), entered(), inputs, out);
+    assert_eq!((engine.lanes[2].owed, engine.blocked.is_some()), (None, true));
+    engine.lift_of_lane(Time(0), (reference.instance, entered()), inputs, out);
+    assert_eq!(engine.blocked, None);
+}
+
+#[test]
+fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
+    let (mut engine, _) = told_of_a_proposal();
+    let (owner, now) = (ReplicaId(2), Time(0).plus(Duration::from_secs(60)));
+    engine.heard[2] = (now, Time(0));
+    (engine.lanes[2].view, engine.lanes[2].primary) = (View(1), Some(ReplicaId(3)));
+    for blocked in [Some((owner, Slot(1), now)), None] {
+        let mut out = Outbox::new();
+        engine.blocked = blocked;
+        engine.give_back(now.into(), owner, &mut out);
+        assert_eq!(out.effects().is_empty(), blocked.is_some());
+    }
+}
+
+#[test]
 fn a_replica_sends_one_status_for_all_its_instances() {
     let mut network = Network::new(Cluster::new(7), 1, Weather::FAIR);
     network.run_for(Duration::from_millis(2_500));
@@ -304,17 +368,49 @@ fn a_replica_sends_one_status_for_all_its_instances() {
     assert_eq!(network.carried, [("status", 10 * 7 * 6)].into());
 }
 
-#[test]
-fn a_lane_is_left_for_its_owner_only_when_a_quorum_wishes_it() {
+/// The last of seven replicas, which has just started.
+fn last_of_seven() -> (Cluster, DqPbft) {
     let cluster = Cluster::new(7);
     let mut engine = cluster.dqbft(ReplicaId(6));
     let start = Input::Start { records: Vec::new(), stable: Stable::genesis() };
     engine.handle(Time(0).into(), start, &mut Outbox::new());
-    let wish = (engine.state.instance(ReplicaId(5)), View(7));
-    for (from, wishes, view) in [(0, 0, 0), (1, 0, 0), (1, 0, 0), (2, 1, 0), (3, 1, 7)] {
-        let said = cluster.verify(ReplicaId(from), Pbft::bundle(Vec::new(), vec![wish]));
-        let Delivery { signer, via, message } = said.unwrap();
-        engine.handle(Time(0).into(), Input::Message { signer, via, message }, &mut Outbox::new());
-        assert_eq!((engine.wishes(), engine.lanes[5].view), (vec![wish; wishes], View(view)));
+    (cluster, engine)
+}
+
+/// That r5 get its lane back.
+fn wish_of(cluster: &Cluster, signer: u16) -> Wish {
+    let (signer, lane) = (ReplicaId(signer), Lanes::new(cluster.committee).instance(ReplicaId(5)));
+    Wish::sign((lane, View(7)), signer, &cluster.key(signer), &cluster.domain)
+}
+
+/// Has r0 show wishes; gives those that the engine sent last.
+fn show(cluster: &Cluster, engine: &mut DqPbft, wishes: Vec<Wish>) -> Vec<Wish> {
+    let Delivery { signer, via, message } =
+        cluster.verify(ReplicaId(0), Pbft::of_wishes(wishes)).unwrap();
+    let mut out = Outbox::new();
+    engine.handle(Time(0).into(), Input::Message { signer, via, message }, &mut out);
+    let mut sent = out.drain().filter_map(|effect| match effect {
+        Effect::Send { message: Message { body: Body::Wishes(all), .. }, .. } => Some(all.to_vec()),
+        _ => None,
+    });
+    sent.next_back().unwrap_or_default()
+}
+
+#[test]
+fn a_lane_is_left_for_its_owner_only_when_a_quorum_wishes_it() {
+    let (cluster, mut engine) = last_of_seven();
+    for (from, said, view) in [(0, 0, 0), (1, 0, 0), (1, 0, 0), (2, 1, 0), (3, 5, 7)] {
+        let sent = show(&cluster, &mut engine, vec![wish_of(&cluster, from)]);
+        assert_eq!((sent.len(), engine.lanes[5].view), (said, View(view)));
     }
+}
+
+#[test]
+fn who_alone_heard_a_quorum_wish_takes_the_others_along() {
+    let ((cluster, mut first), (_, mut other)) = (last_of_seven(), last_of_seven());
+    let shown = show(&cluster, &mut first, (0..4).map(|it| wish_of(&cluster, it)).collect());
+    show(&cluster, &mut other, shown);
+    assert_eq!(other.lanes[5].view, View(7));
+    let forged = Wish { signer: ReplicaId(1), ..wish_of(&cluster, 0) };
+    assert!(cluster.verify(ReplicaId(0), Pbft::of_wishes(vec![forged])).is_none());
 }

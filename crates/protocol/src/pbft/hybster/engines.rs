@@ -57,8 +57,16 @@ impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
         Pbft::is_status(message)
     }
 
-    fn bundle(statuses: Vec<Message<Batch>>, wishes: Vec<Wish>) -> Message<Batch> {
-        Pbft::bundle(statuses, wishes)
+    fn bundle(statuses: Vec<Message<Batch>>) -> Message<Batch> {
+        Pbft::bundle(statuses)
+    }
+
+    fn wish(&self, view: View) -> Wish {
+        self.0.wish(view)
+    }
+
+    fn of_wishes(wishes: Vec<Wish>) -> Message<Batch> {
+        Pbft::of_wishes(wishes)
     }
 
     fn wishes_in(message: &Message<Batch>) -> &[Wish] {
