@@ -152,6 +152,9 @@ pub struct Status {
     /// What the log keeps of requests and answers, where that is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogStatus>,
+    /// Each replica's lane, where every replica proposes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lanes: Vec<Lane>,
     /// How layer 2 is, where the replica knows its members' gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layer2: Option<Layer2Status>,
@@ -159,6 +162,21 @@ pub struct Status {
     pub version: String,
     /// This replica's operations listener, as a URL.
     pub operations: Option<String>,
+}
+
+/// The lane in which one replica proposes.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Lane {
+    /// Whose it is.
+    pub owner: u16,
+    /// The view that it is in, or on its way to.
+    pub view: u64,
+    /// Who leads it; none while its view changes.
+    pub leader: Option<u16>,
+    /// How many of its batches and no-ops the log has passed.
+    pub batches: u64,
+    /// How many more are ordered only after the lane has decided on them.
+    pub probation: u64,
 }
 
 /// How layer 2 is, by its members' own word.

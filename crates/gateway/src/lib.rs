@@ -57,8 +57,8 @@ mod well_known;
 
 pub use backend::{
     AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, Divergent, Fetch, Fetched,
-    InstanceStatus, LastHead, Layer2Status, LogStatus, NewVersion, Peer, SequencerStatus, Status,
-    Submitted, TakenVersion, Timing,
+    InstanceStatus, Lane, LastHead, Layer2Status, LogStatus, NewVersion, Peer, SequencerStatus,
+    Status, Submitted, TakenVersion, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::unpack;

@@ -1,7 +1,7 @@
 // The operations page: asks this replica every two seconds how it is, and shows it.
 
 import { connect, moment } from "./checker.mjs";
-import { chargeOf, copyOf, isLiar, layer2Of } from "./standing.mjs";
+import { chargeOf, copyOf, isLiar, laneOf, layer2Of } from "./standing.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
 const PERIOD_MS = 2000;
@@ -91,7 +91,8 @@ function showReplicas(status) {
     const isDivergent = divergent.some((one) => one.id === peer.id && isLiar(one));
     const copy = copyOf(peer.id, status);
     const standing = [
-      ...(peer.id === primary ? ["primary"] : []), ...(isDivergent ? ["divergent"] : []),
+      ...(peer.id === primary ? ["primary"] : []), ...laneOf(peer.id, status),
+      ...(isDivergent ? ["divergent"] : []),
     ].join(", ");
     return element("tr", [
       element("td", `r${peer.id}`),

@@ -28,6 +28,15 @@ export function copyOf(id, { replica, copy, divergent }) {
   return { text: text || "agrees", kind: isFine ? "good" : "bad" };
 }
 
+/** What is said of a replica's lane: nothing where the engine has none. */
+export function laneOf(id, { lanes = [] }) {
+  return lanes.filter(({ owner }) => owner === id).map(({ leader, probation }) => {
+    if (leader === null) return "its lane changes its view";
+    if (leader !== id) return `r${leader} leads its lane`;
+    return probation > 0 ? "leads its lane, on probation" : "leads its lane";
+  });
+}
+
 /** Who leads layer 2, and how far both layers are, { sequencer, heights, kind }. */
 export function layer2Of({ leader, epoch, paired, soft, final, members, ...unposted }) {
   const others = members.filter(({ name }) => name !== leader);

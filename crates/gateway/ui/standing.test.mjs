@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chargeOf, copyOf, isLiar, layer2Of } from "./standing.mjs";
+import { chargeOf, copyOf, isLiar, laneOf, layer2Of } from "./standing.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
 const status = (standing, ...divergent) => ({
@@ -48,4 +48,14 @@ test("both layers are told, and that nobody leads", () => {
   const silent = [{ name: "s0" }, { name: "s1", role: "standby" }];
   const { sequencer, kind } = layer2Of({ ...layer2, leader: null, members: silent });
   assert.deepEqual([sequencer, kind], ["nobody leads, s0 does not answer, s1 standby", "bad"]);
+});
+
+test("a lane is told beside its owner", () => {
+  const lanes = [[0, 0], [1, 9], [0, 0], [null, 0]]
+    .map(([leader, probation], owner) => ({ owner, leader, probation }));
+  assert.deepEqual(lanes.flatMap(({ owner }) => laneOf(owner, { lanes })), [
+    "leads its lane", "leads its lane, on probation", "r0 leads its lane",
+    "its lane changes its view",
+  ]);
+  assert.deepEqual(laneOf(0, {}), []);
 });

@@ -22,9 +22,10 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
-    AnswerStatus, Backend, Counters, Fault, Fetch, Fetched, InstanceStatus, LastHead, LogStatus,
-    NewVersion, OperationsBackend, Peer, Status, Submitted, TakenVersion, Timing, codes,
+    AnswerStatus, Backend, Counters, Fault, Fetch, Fetched, InstanceStatus, Lane, LastHead,
+    LogStatus, NewVersion, OperationsBackend, Peer, Status, Submitted, TakenVersion, Timing, codes,
 };
+use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
 use quorate_types::{Refusal, ReplicaId, Request, Wire};
 use std::{
@@ -285,6 +286,7 @@ impl<M> Node<M> {
             deployment: deploy::status(&inner.deployments(), config.committee().quorum()),
             answers: self.answers(),
             log: self.log(),
+            lanes: now.lanes.iter().map(lane).collect(),
             layer2: inner.sequencers.as_ref().map(|it| it.now()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(own),
@@ -331,6 +333,12 @@ impl<M> Node<M> {
         };
         self.0.links.states().map(peer).collect()
     }
+}
+
+fn lane(lane: &LaneStatus) -> Lane {
+    let LaneStatus { owner, view, leader, position, probation } = *lane;
+    let leader = leader.map(|leader| leader.0);
+    Lane { owner: owner.0, view: view.0, leader, batches: position.0, probation }
 }
 
 /// By how much the newest certified time is ahead of this machine's clock.
@@ -444,6 +452,8 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
         metrics.gauge("log_pruned", "Entries without their requests and answers", pruned);
         let stuck = u8::from(inner.pruning.obstacle().is_some());
         metrics.gauge("log_pruning_stuck", "1 while less is pruned than configured", stuck);
+        let taken = now.lanes.iter().filter(|lane| lane.leader != Some(lane.owner)).count();
+        metrics.gauge("lanes_without_owner", "Lanes that their owners do not lead", taken);
         let orderer = inner.orderer.as_ref().map(|orderer| orderer.now());
         let down = u8::from(orderer.as_ref().is_some_and(|orderer| !orderer.works));
         let help = "1 while the CometBFT of this replica does not work";

@@ -16,6 +16,7 @@ use crate::{
 use quorate_crypto::{Domain, Inbound, Verifier, verify_batch};
 use quorate_protocol::{
     Protocol, To,
+    dqbft::LaneStatus,
     orderer::{Block, FromOrderer},
 };
 use quorate_replica::{Effect, Input, Message, Recovered, Replica, Reply, Submission, Timer};
@@ -48,6 +49,8 @@ pub(crate) struct Parts<P: Protocol<Command = Batch>, O, E> {
     pub(crate) domain: Domain,
     pub(crate) standing: Arc<NodeStatus>,
     pub(crate) edge: E,
+    /// How the engine's lanes are.
+    pub(crate) lanes: fn(&P) -> Vec<LaneStatus>,
 }
 
 /// See the module.
@@ -87,7 +90,8 @@ where
         self.feed(Input::Start(Box::new(recovered)));
         let mut round = Round::default();
         loop {
-            self.parts.standing.update(self.parts.replica.sight());
+            let Parts { replica, standing, lanes, .. } = &self.parts;
+            standing.update(replica.sight(), lanes(replica.engine()));
             let deadline = self.timers.values().min().map(|due| self.instant(*due));
             self.parts.inbox.take(deadline, &mut round);
             self.fire_timers();

@@ -313,6 +313,7 @@ impl Assembled {
             domain: trust.domain,
             standing: Arc::clone(&standing),
             edge: edge(config, keys, Arc::clone(&faults)),
+            lanes: Engine::lanes,
         });
         let driver = spawn_driver(driver, recovered, fatal)?;
         let node = Node::new(backend::Parts {

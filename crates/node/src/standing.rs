@@ -16,6 +16,7 @@ use prometheus_client::{
 };
 use quorate_gateway::{Divergent, Timing};
 use quorate_protocol::Accusation;
+use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{Heard, ReplicaStatus};
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
 use serde_json::json;
@@ -62,6 +63,8 @@ struct ExecutedAt {
 pub(crate) struct Now {
     /// The replica's own view of itself; `None` before it was started.
     pub(crate) sight: Option<ReplicaStatus>,
+    /// How its lanes are, where the engine has any.
+    pub(crate) lanes: Vec<LaneStatus>,
     /// Whether the replica says that it works: it votes, in a view, and fetches nothing.
     works: bool,
     /// What is told of that.
@@ -193,12 +196,12 @@ impl NodeStatus {
     }
 
     /// Publishes what the replica says of itself.
-    pub(crate) fn update(&self, sight: ReplicaStatus) {
+    pub(crate) fn update(&self, sight: ReplicaStatus, lanes: Vec<LaneStatus>) {
         let mut now = self.lock();
         let (was_ready, works) = (now.readiness.is_ready(), now.works);
         now.readiness.update(&sight, works, Instant::now());
         let ready = now.readiness.is_ready();
-        now.sight = Some(sight);
+        (now.sight, now.lanes) = (Some(sight), lanes);
         drop(now);
         if ready != was_ready {
             info!(ready, "readiness changed");

@@ -497,7 +497,7 @@ impl Batcher {
     }
 
     /// Everything that waits.
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = &Waiting> {
+    pub(crate) fn waiting(&self) -> impl ExactSizeIterator<Item = &Waiting> {
         self.waiting.values()
     }
 

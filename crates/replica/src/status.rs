@@ -46,7 +46,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             stable,
             highest: highest.max(stable),
             behind: self.behind(),
-            waiting: self.batcher.waiting().count(),
+            waiting: self.batcher.waiting().len(),
             votes: self.votes,
             syncing: self.syncer.is_running(),
             first_start: self.missing_at_first_start(),

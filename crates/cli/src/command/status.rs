@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_gateway::{
-    DeploymentStatus, InstanceStatus, Layer2Status, LogStatus, SequencerStatus, Status,
+    DeploymentStatus, InstanceStatus, Lane, Layer2Status, LogStatus, SequencerStatus, Status,
 };
 use quorate_node::AnswerRules;
 use quorate_types::FaultModel;
@@ -85,15 +85,9 @@ fn text(status: &Status) -> String {
     line("engine", format!("{} ({})", status.engine, status.fault_model));
     trusted(status).into_iter().for_each(|what| line("trusts", what.to_owned()));
     line("service", status.service.clone());
-    line(
-        "ready",
-        match (&status.reason, status.ready) {
-            (_, true) => "yes".to_owned(),
-            (Some(reason), false) => format!("no: {reason}"),
-            (None, false) => "no".to_owned(),
-        },
-    );
+    line("ready", ready_text(status));
     line("view", format!("{} (primary r{})", status.view, status.primary));
+    lanes_text(&status.lanes).into_iter().for_each(|lanes| line("lanes", lanes));
     line("height", format!("{} (lag {})", status.height, status.lag));
     line(
         "last head",
@@ -145,6 +139,28 @@ fn text(status: &Status) -> String {
     }
     line("version", status.version.clone());
     out
+}
+
+fn ready_text(status: &Status) -> String {
+    match (&status.reason, status.ready) {
+        (_, true) => "yes".to_owned(),
+        (Some(reason), false) => format!("no: {reason}"),
+        (None, false) => "no".to_owned(),
+    }
+}
+
+/// Which lanes are not as they should be; `None` where the engine has none.
+pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
+    let trouble = |&Lane { owner, leader, probation, .. }: &Lane| match leader {
+        None => Some(format!("r{owner}'s changes its view")),
+        Some(leader) if leader != owner => Some(format!("r{owner}'s is led by r{leader}")),
+        _ if probation > 0 => Some(format!("r{owner}'s is on probation for {probation} batches")),
+        _ => None,
+    };
+    let led = lanes.iter().filter(|lane| lane.leader == Some(lane.owner)).count();
+    let all = format!("{led} of {} led by their owners", lanes.len());
+    let parts = [all].into_iter().chain(lanes.iter().filter_map(trouble));
+    (!lanes.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
 /// Who leads layer 2, and who stands by.
@@ -239,6 +255,17 @@ mod tests {
         assert_eq!(heights_text(&layer2), "soft height 120, final height 120, all of it final");
         layer2.leader = None;
         assert_eq!(leader_text(&layer2), "NOBODY LEADS: s0 leading, s1 SILENT");
+    }
+
+    #[test]
+    fn lanes_are_named_where_something_is_wrong_with_them() {
+        let lane =
+            |owner, leader, probation| Lane { owner, view: 0, leader, batches: 9, probation };
+        let lanes =
+            [lane(0, Some(0), 0), lane(1, None, 0), lane(2, Some(3), 5), lane(3, Some(3), 7)];
+        let text = "2 of 4 led by their owners; r1's changes its view; r2's is led by r3; \
+                    r3's is on probation for 7 batches";
+        assert_eq!((lanes_text(&lanes).as_deref(), lanes_text(&[])), (Some(text), None));
     }
 
     #[test]

@@ -46,14 +46,24 @@ fn wait_until_ready(person: &Person, ready: &Value) {
 
 #[test]
 fn three_replicas_survive_one_that_is_killed_or_lies_and_a_restart_of_all() {
+    survive_kills_and_lies("hybster", 0);
+}
+
+#[test]
+fn so_they_do_where_every_replica_proposes() {
+    survive_kills_and_lies("destiny", 3);
+}
+
+fn survive_kills_and_lies(engine: &str, lanes: usize) {
     let person = Person::new();
     let base = free_ports().to_string();
-    let asked = ["--dir", "cluster", "--engine", "hybster", "--replicas", "3", "--port", &base];
+    let asked = ["--dir", "cluster", "--engine", engine, "--replicas", "3", "--port", &base];
     let mut dev = Dev::start(&person, &asked);
     let ready = dev.event("ready");
     put(&person, &gateway(&ready, 0), "first");
     let said = status(&person, &gateway(&ready, 1)).unwrap();
-    assert_eq!((&said["engine"], &said["fault_model"]), (&"hybster".into(), &"hybrid".into()));
+    assert_eq!((&said["engine"], &said["fault_model"]), (&engine.into(), &"hybrid".into()));
+    assert_eq!(said["lanes"].as_array().map_or(0, Vec::len), lanes);
     assert!(said["origin"].as_str().unwrap().ends_with("/hybrid"));
 
     // The primary tells the others different things: its counter certifies one of them.

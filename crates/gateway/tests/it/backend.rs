@@ -229,6 +229,7 @@ pub(crate) fn status() -> Status {
         divergent: Vec::new(),
         acknowledged: Vec::new(),
         agreed_time_ahead_ms: None,
+        lanes: Vec::new(),
         layer2: None,
         log: None,
         instance: None,

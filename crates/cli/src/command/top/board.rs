@@ -2,7 +2,7 @@
 
 use crate::{command::status::charge, failure::Failure};
 use quorate_client::Endpoint;
-use quorate_gateway::{LastHead, Layer2Status, Status};
+use quorate_gateway::{Lane, LastHead, Layer2Status, Status};
 use quorate_types::{Committee, FaultModel};
 use serde::Serialize;
 use std::{
@@ -92,6 +92,9 @@ pub(super) struct Picture {
     pub(super) divergent: Vec<Accused>,
     /// Sizes at which two replicas show different certified roots. More than f lie.
     pub(super) forks: Vec<Fork>,
+    /// How the lanes are, by the word of the replica that is furthest.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) lanes: Vec<Lane>,
     /// How layer 2 is, by the word of the replica that knows it furthest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layer2: Option<Layer2Status>,
@@ -277,6 +280,7 @@ impl Board {
             replicas: rows,
             divergent: accused(&said),
             forks: forks(&said),
+            lanes: ahead.map_or_else(Vec::new, |status| status.lanes.clone()),
             layer2: said
                 .values()
                 .filter_map(|status| status.layer2.as_ref())

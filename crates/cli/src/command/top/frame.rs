@@ -1,7 +1,7 @@
 //! A picture as lines of text.
 
 use super::board::{Picture, Row, Said};
-use crate::command::status::{heights_text, leader_text};
+use crate::command::status::{heights_text, lanes_text, leader_text};
 use std::fmt::Write as _;
 
 /// How a line looks.
@@ -51,6 +51,9 @@ pub(super) fn frame(picture: &Picture, width: usize, height: usize) -> Vec<Line>
             picture.height,
         ),
     );
+    if let Some(lanes) = lanes_text(&picture.lanes) {
+        line(Tone::Plain, format!("lanes: {lanes}"));
+    }
     if let Some(layer2) = &picture.layer2 {
         let tone = if layer2.leader.is_some() { Tone::Plain } else { Tone::Alarm };
         line(tone, format!("layer 2: {}   {}", leader_text(layer2), heights_text(layer2)));
