@@ -24,7 +24,7 @@ const HELP: &str = "\
 cargo xtask slow [CARGO TEST OPTIONS]   run every test that is ignored as slow
 cargo xtask model                       check the model of PBFT, and that it finds bugs
 cargo xtask campaign --hours H [--seeds N] [--engine E]
-        [--mix swarm,small,twins,disks,copies,counters,kill,fuzz,model]
+        [--mix swarm,small,twins,disks,copies,counters,leaders,kill,fuzz,model]
                                         run seeds, kills and fuzzing, and write them down
 cargo xtask bugs [--only NAME | --write]
                                         make bugs on purpose, and see which check finds them
@@ -35,7 +35,7 @@ cargo xtask instructions [--write]      count those of the hot stages, beside wh
 cargo xtask dist [--target T]            make the archive that people install from
 cargo xtask musl                        build the static binary; ends with 2 where that cannot be
 
-By default of the whole workspace; `cargo xtask slow --package quorate-node` of one crate_name.";
+By default of the whole workspace; `cargo xtask slow --package quorate-node` of one crate.";
 
 /// Does the chore that the process's arguments name.
 #[must_use]
