@@ -244,16 +244,13 @@ impl Client {
         fetch_from(&self.transport, endpoint, &path, self.patience(0, Duration::MAX, 1)).await
     }
 
-    /// How long one of so many gateways may take. One that answers drop by drop leaves the others
-    /// half of the time.
+    /// How long one of so many gateways may take. One that is silent about a large request, or
+    /// answers drop by drop, leaves the others half of the time.
     fn patience(&self, request_bytes: usize, left: Duration, gateways: usize) -> Patience {
         let (least, per_mebibyte) = (self.options.attempt, self.per_mebibyte);
-        let least = Patience { least, per_mebibyte, most: left }.with(request_bytes);
-        Patience {
-            least,
-            per_mebibyte,
-            most: if gateways > 1 { least.max(left / 2) } else { left },
-        }
+        let most = if gateways > 1 { least.max(left / 2).min(left) } else { left };
+        let usual = Patience { least, per_mebibyte, most };
+        Patience { least: usual.with(request_bytes), ..usual }
     }
 
     async fn attempt(

@@ -20,6 +20,7 @@ fn a_large_request_has_more_time_but_not_past_the_deadline() {
     assert_eq!(patient.patience(MEBIBYTE - 1, left, 1).with(0), seconds(15));
     assert_eq!(patient.patience(32 * MEBIBYTE, left, 1).with(0), seconds(79));
     assert_eq!(patient.patience(32 * MEBIBYTE, seconds(20), 1).with(MEBIBYTE), seconds(20));
+    assert_eq!(patient.patience(32 * MEBIBYTE, seconds(40), 2).with(0), seconds(20));
     let dripping = |gateways| patient.patience(0, seconds(60), gateways).with(32 * MEBIBYTE);
     assert_eq!((dripping(1), dripping(2)), (seconds(60), seconds(30)));
 }
