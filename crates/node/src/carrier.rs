@@ -197,12 +197,17 @@ impl<M: Wire + Send + 'static> Carrier<M> {
             if gateway == me {
                 self.keep(body.clone());
             }
-            let others = committee.replicas().filter(|peer| *peer != me);
-            others.for_each(|peer| self.tell(peer, &Message::Offer(body.name())));
+            self.offer(body.name());
             if timeout(OFFER_EVERY, holders.wait_for(|it| it.is_quorum())).await.is_ok() {
                 return;
             }
         }
+    }
+
+    /// Tells all peers that a body will be needed, and is here.
+    pub(crate) fn offer(&self, name: Name) {
+        let others = self.parts.committee.replicas().filter(|peer| *peer != self.parts.me);
+        others.for_each(|peer| self.tell(peer, &Message::Offer(name)));
     }
 
     fn now(&self) -> Time {

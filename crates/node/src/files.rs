@@ -26,8 +26,9 @@ pub(crate) fn write_new(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".unfinished");
     let mut file = File::create(&unfinished)?;
-    file.write_all(content.as_ref())?;
-    file.sync_all()?;
+    // What is half written must not keep a full disk full.
+    let written = file.write_all(content.as_ref()).and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
     fs::rename(&unfinished, path)?;
     sync_parent(path)
 }

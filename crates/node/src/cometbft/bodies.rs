@@ -10,7 +10,9 @@
 //!    outline of bodies that nobody has leaves the pools like any other junk.
 //! 2. A validator votes for a block only when all vouched bodies are on its disk. So f + 1 correct
 //!    replicas can give them to who missed the vote.
-//! 3. Bodies go when the log on this disk is certified past their block. Who needs them later takes
+//! 3. After a proposal with bodies has failed, the next one for that block has none. So bodies that
+//!    a Byzantine replica gives to few cost a round, and stop nothing.
+//! 4. Bodies go when the log on this disk is certified past their block. Who needs them later takes
 //!    the log by state transfer, and passes over the block.
 
 use super::{
@@ -19,7 +21,9 @@ use super::{
 };
 use crate::{carrier::Carrier, outlet::LogWriter, run::Exchanged};
 use bytes::Bytes;
-use quorate_replica::bodies::{Body, Encoded, MESSAGE_BYTES_MAX, Name, Outline, Whole};
+use quorate_replica::bodies::{
+    BODY_BYTES_MAX, Body, Encoded, MESSAGE_BYTES_MAX, Name, Outline, Whole,
+};
 use quorate_types::Batch;
 use std::{
     io,
@@ -39,6 +43,9 @@ use tracing::warn;
 /// How long a vote waits for a body. A Byzantine proposer can make each of its turns last so long.
 const VOTE_PATIENCE: Duration = Duration::from_secs(1);
 
+/// With so much on the shelf, no further body is voted for. Junk fills no slot, and so would stay.
+const SHELF_BYTES_MAX: u64 = 1 << 30;
+
 /// How often it is looked what may go.
 const SWEEP_EVERY: Duration = Duration::from_secs(2);
 
@@ -49,12 +56,15 @@ pub(super) struct BlockBodies {
     /// The last block that passed over an outline. CometBFT takes the same bytes once, so this
     /// number makes a second try differ.
     passed_over: AtomicU64,
+    /// The last block for which bodies were proposed.
+    tried: AtomicU64,
 }
 
 impl BlockBodies {
     /// Serves peers from the shelf, too.
     pub(super) fn new(carrier: Arc<Carrier<Exchanged>>, shelf: Shelf) -> Arc<Self> {
-        let bodies = Arc::new(Self { carrier, shelf, passed_over: AtomicU64::new(0) });
+        let (passed_over, tried) = Default::default();
+        let bodies = Arc::new(Self { carrier, shelf, passed_over, tried });
         let (weak, reading) = (Arc::downgrade(&bodies), Arc::new(Semaphore::new(1)));
         bodies.carrier.on_missing(Box::new(move |name| {
             let bodies = weak.upgrade().filter(|bodies| bodies.shelf.has(&name));
@@ -76,14 +86,18 @@ impl BlockBodies {
         }
     }
 
-    /// Rule 1: what a proposer makes of its pool. What has no room waits for the next block.
-    pub(super) fn vouch(&self, pool: Vec<Bytes>) -> Vec<Bytes> {
+    /// Rules 1 and 3: what a proposer makes of its pool. What has no room waits for the next block.
+    pub(super) fn vouch(&self, height: u64, pool: Vec<Bytes>) -> Vec<Bytes> {
+        if self.tried.load(Relaxed) == height {
+            return pool;
+        }
         let (mut txs, mut room) = (Vec::new(), MESSAGE_BYTES_MAX);
+        let is_here = |name| self.carrier.find(&name).is_some_and(|body| can_be_fetched(&body));
         for tx in pool {
-            let is_here = |it: &Outline| it.names().all(|name| self.carrier.find(&name).is_some());
-            if let Some(outline) = Transaction::offered(&tx).filter(is_here) {
+            if let Some(outline) = Transaction::offered(&tx).filter(|it| it.names().all(is_here)) {
                 let Some(left) = room.checked_sub(weight(&outline)) else { continue };
                 room = left;
+                outline.names().for_each(|name| self.carrier.offer(name));
                 txs.push(Transaction::Vouched(outline).to_bytes().into());
             }
             txs.push(tx);
@@ -94,14 +108,17 @@ impl BlockBodies {
     /// Rule 2: whether this replica may vote for a block.
     pub(super) async fn secure(self: &Arc<Self>, height: u64, txs: &[Bytes]) -> bool {
         let vouched: Vec<Outline> = txs.iter().filter_map(|it| Transaction::vouched(it)).collect();
-        if vouched.iter().map(weight).sum::<usize>() > MESSAGE_BYTES_MAX {
+        if vouched.is_empty() {
+            return true;
+        }
+        self.tried.store(height, Relaxed);
+        let is_full = self.shelf.bytes() >= SHELF_BYTES_MAX;
+        if is_full || vouched.iter().map(weight).sum::<usize>() > MESSAGE_BYTES_MAX {
             return false;
         }
         let names = vouched.iter().flat_map(Outline::names).collect();
-        match timeout(VOTE_PATIENCE, self.gather(names)).await {
-            Ok(bodies) => self.shelve(height, bodies).await.is_ok(),
-            Err(_) => false,
-        }
+        let Ok(all) = timeout(VOTE_PATIENCE, self.gather(names)).await else { return false };
+        all.iter().all(can_be_fetched) && self.shelve(height, all).await.is_ok()
     }
 
     /// The batch of a decided block. Waits until somebody gives its bodies.
@@ -121,7 +138,7 @@ impl BlockBodies {
         }
     }
 
-    /// Rule 3, for as long as the process lives. `certified` is the block of the newest certificate
+    /// Rule 4, for as long as the process lives. `certified` is the block of the newest certificate
     /// that was written to the log; a restart begins with that very block.
     pub(super) async fn sweep(
         self: Arc<Self>,
@@ -153,13 +170,15 @@ impl BlockBodies {
     }
 
     async fn shelve(self: &Arc<Self>, height: u64, all: Vec<Body>) -> io::Result<()> {
-        if all.is_empty() {
-            return Ok(());
-        }
         let bodies = Arc::clone(self);
         let put = move || all.iter().try_for_each(|body| bodies.shelf.put(height, body));
         spawn_blocking(put).await?.inspect_err(|error| {
             warn!(%error, code = "cometbft-folder", "a large body was not written");
         })
     }
+}
+
+/// A longer one can come inside a message, and nobody could get it by its name.
+fn can_be_fetched(body: &Body) -> bool {
+    body.bytes().len() <= BODY_BYTES_MAX
 }

@@ -49,6 +49,7 @@ use home::{ABCI_SOCKET, Home, RPC_SOCKET};
 use keeper::Keeper;
 use quorate_crypto::ReplicaKeys;
 use quorate_protocol::{cometbft::Place, orderer::ToOrderer};
+use quorate_replica::bodies::LARGE_BYTES;
 use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
 use server::Server;
@@ -60,6 +61,7 @@ use std::{
 use tokio::{
     net::UnixListener,
     sync::{mpsc, watch},
+    task::block_in_place,
 };
 use tracing::warn;
 
@@ -189,7 +191,12 @@ impl CometBft {
 async fn hand_over(mut rpc: Rpc, bodies: Arc<BlockBodies>, mut waiting: mpsc::Receiver<Batch>) {
     let mut failed = false;
     while let Some(batch) = waiting.recv().await {
-        let handed_over = rpc.order(&bodies.transaction(batch).to_bytes()).await;
+        let written = match batch.bytes() > LARGE_BYTES {
+            // A large body is compared, or even hashed.
+            true => block_in_place(|| bodies.transaction(batch)),
+            false => bodies.transaction(batch),
+        };
+        let handed_over = rpc.order(&written.to_bytes()).await;
         if let (Err(reason), false) = (&handed_over, failed) {
             let code = "cometbft-refuses";
             warn!(reason, code, "CometBFT did not take a batch; it is handed over again");

@@ -99,13 +99,11 @@ impl Server {
     }
 
     async fn answer(&self, mut ask: Option<Ask>, last: &mut u64) -> io::Result<Answer> {
+        let next = || self.home.height().saturating_add(1);
         match &mut ask {
-            Some(Ask::PrepareProposal(it)) => it.txs = self.bodies.vouch(take(&mut it.txs)),
-            Some(Ask::ProcessProposal(it)) => {
-                let height = self.home.height().saturating_add(1);
-                if !self.bodies.secure(height, &it.txs).await {
-                    return Ok(Answer::ProcessProposal(Judged::REJECT));
-                }
+            Some(Ask::PrepareProposal(it)) => it.txs = self.bodies.vouch(next(), take(&mut it.txs)),
+            Some(Ask::ProcessProposal(it)) if !self.bodies.secure(next(), &it.txs).await => {
+                return Ok(Answer::ProcessProposal(Judged::REJECT));
             }
             Some(Ask::FinalizeBlock(it)) => self.bodies.decided(it.height.unsigned_abs(), &it.txs),
             _ => {}
@@ -122,12 +120,18 @@ impl Server {
                 *last = block.number;
                 self.home.note_height(block.number)?;
                 for (place, outline) in outlines {
-                    block.batches[place] = tokio::select! {
+                    tokio::select! {
                         biased;
                         // The log has got past it, and perhaps nobody keeps its bodies.
-                        passed = self.wait_for(block.number) => passed.map(|_| None)?,
-                        batch = self.bodies.batch(block.number, outline) => batch,
-                    };
+                        passed = self.wait_for(block.number) => {
+                            passed?;
+                            block.batches.retain(Option::is_some);
+                            break;
+                        }
+                        batch = self.bodies.batch(block.number, outline) => {
+                            block.batches[place] = batch;
+                        }
+                    }
                 }
                 (self.notices)(super::Notice::Decided(block));
                 answer

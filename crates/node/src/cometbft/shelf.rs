@@ -1,7 +1,8 @@
-//! Large bodies on disk: a file each, named `BLOCK-DIGEST` after the last block that needs it.
+//! Large bodies on disk: a file each, named `BLOCK-NAME` after the last block that needs it.
 
 use crate::files;
 use quorate_replica::bodies::{Body, Name};
+use quorate_types::Wire as _;
 use std::{
     collections::BTreeMap,
     fs, io,
@@ -12,80 +13,98 @@ use std::{
 /// See the module.
 pub(super) struct Shelf {
     folder: PathBuf,
-    /// The block of each digest.
-    blocks: Mutex<BTreeMap<String, u64>>,
+    /// By name, in hex.
+    files: Mutex<BTreeMap<String, File>>,
     /// Held while files change. Who only looks does not wait for the disk.
     writing: Mutex<()>,
+}
+
+#[derive(Clone, Copy)]
+struct File {
+    block: u64,
+    bytes: u64,
 }
 
 impl Shelf {
     /// Opens the folder, and removes what a crash left half written.
     pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
         files::make_folder(&folder)?;
-        let mut blocks = BTreeMap::new();
+        let mut files = BTreeMap::new();
         for entry in fs::read_dir(&folder)? {
             let path = entry?.path();
             let parts = path.file_name().and_then(|name| name.to_str()?.split_once('-'));
             if path.extension().is_some_and(|it| it == "unfinished") {
                 fs::remove_file(&path)?;
-            } else if let Some((Ok(block), digest)) = parts.map(|it| (it.0.parse(), it.1)) {
-                blocks.insert(digest.to_owned(), block);
+            } else if let Some((Ok(block), name)) = parts.map(|it| (it.0.parse(), it.1)) {
+                files.insert(name.to_owned(), File { block, bytes: path.metadata()?.len() });
             }
         }
-        Ok(Self { folder, blocks: Mutex::new(blocks), writing: Mutex::new(()) })
+        Ok(Self { folder, files: Mutex::new(files), writing: Mutex::new(()) })
     }
 
     pub(super) fn has(&self, name: &Name) -> bool {
-        locked(&self.blocks).contains_key(&hex(name))
+        self.block_of(&hex(name)).is_some()
     }
 
     pub(super) fn has_before(&self, block: u64) -> bool {
-        locked(&self.blocks).values().any(|known| *known < block)
+        locked(&self.files).values().any(|file| file.block < block)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        locked(&self.files).values().map(|file| file.bytes).sum()
     }
 
     /// Makes a body durable, at least until this block is passed.
     pub(super) fn put(&self, block: u64, body: &Body) -> io::Result<()> {
-        let (_one, digest) = (locked(&self.writing), hex(&body.name()));
-        let (known, path) = (locked(&self.blocks).get(&digest).copied(), self.path(block, &digest));
-        match known {
+        let (_one, name) = (locked(&self.writing), hex(&body.name()));
+        let path = self.path(block, &name);
+        match self.block_of(&name) {
             Some(known) if known >= block => return Ok(()),
-            Some(known) => fs::rename(self.path(known, &digest), &path)?,
+            Some(known) => fs::rename(self.path(known, &name), &path)?,
             None => files::write_new(&path, body.bytes())?,
         }
-        locked(&self.blocks).insert(digest, block);
+        locked(&self.files).insert(name, File { block, bytes: body.bytes().len() as u64 });
         files::sync_parent(&path)
     }
 
-    /// A body; a file that holds another is removed, so that it is written anew.
+    /// A body. A file that holds another is removed, so that it is written anew; one that cannot be
+    /// read just now stays.
     pub(super) fn read(&self, name: &Name) -> Option<Body> {
-        let (_one, digest) = (locked(&self.writing), hex(name));
-        let path = self.path(*locked(&self.blocks).get(&digest)?, &digest);
-        let body = fs::read(&path).ok().map(|bytes| Body::new(bytes.into()));
-        if body.as_ref().is_none_or(|body| body.name().digest() != name.digest()) {
-            locked(&self.blocks).remove(&digest);
-            let _ = fs::remove_file(path);
+        let (_one, key) = (locked(&self.writing), hex(name));
+        let path = self.path(self.block_of(&key)?, &key);
+        match fs::read(&path).map(|bytes| Body::new(bytes.into())) {
+            Ok(body) if body.name().digest() == name.digest() => return Some(body),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return None,
+            Ok(_) | Err(_) => {}
         }
-        body.filter(|body| body.name() == *name)
+        locked(&self.files).remove(&key);
+        let _ = fs::remove_file(path);
+        None
     }
 
     /// Removes what only earlier blocks need. A file that stays is found at the next start.
     pub(super) fn drop_before(&self, block: u64) {
         let _one = locked(&self.writing);
-        let all = std::mem::take(&mut *locked(&self.blocks));
-        let (old, kept): (BTreeMap<_, _>, _) = all.into_iter().partition(|it| it.1 < block);
-        *locked(&self.blocks) = kept;
-        for (digest, block) in old {
-            let _ = fs::remove_file(self.path(block, &digest));
+        let mut old = locked(&self.files).clone();
+        old.retain(|_, file| file.block < block);
+        locked(&self.files).retain(|_, file| file.block >= block);
+        for (name, file) in old {
+            let _ = fs::remove_file(self.path(file.block, &name));
         }
     }
 
-    fn path(&self, block: u64, digest: &str) -> PathBuf {
-        self.folder.join(format!("{block}-{digest}"))
+    fn block_of(&self, name: &str) -> Option<u64> {
+        locked(&self.files).get(name).map(|file| file.block)
+    }
+
+    fn path(&self, block: u64, name: &str) -> PathBuf {
+        self.folder.join(format!("{block}-{name}"))
     }
 }
 
+/// The digest and the length.
 fn hex(name: &Name) -> String {
-    name.digest().0.iter().map(|byte| format!("{byte:02x}")).collect()
+    name.to_wire().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 // Nothing that holds a lock can panic half-way through a change.
@@ -108,6 +127,7 @@ mod tests {
         fs::write(folder.path().join("6-ab.unfinished"), "half").unwrap();
         let shelf = open();
         assert_eq!(shelf.read(&once.name()).unwrap().bytes(), "once");
+        assert_eq!(shelf.bytes(), 9);
         shelf.drop_before(5);
         assert!(!shelf.has(&once.name()) && !shelf.has_before(5));
         assert_eq!(open().read(&twice.name()).unwrap().bytes(), "twice");

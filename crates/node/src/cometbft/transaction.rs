@@ -13,8 +13,11 @@ const TIME: u8 = 2;
 const OFFERED: u8 = 3;
 const VOUCHED: u8 = 4;
 
-/// The longest batch that is read, without its large bodies.
+/// The longest batch that is read.
 pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
+
+/// The longest outline: a block has room for it twice, as it waited and as it counts.
+const OUTLINE_BYTES_MAX: usize = 9 << 20;
 
 /// How many bytes of a block a transaction takes beside its own.
 pub(super) const OVERHEAD: usize = 6;
@@ -59,11 +62,11 @@ impl Transaction {
             }
             (&OFFERED, content) => {
                 let (attempt, outline) =
-                    <(u64, Outline)>::from_wire(content, BATCH_BYTES_MAX).ok()?;
+                    <(u64, Outline)>::from_wire(content, OUTLINE_BYTES_MAX).ok()?;
                 outline.is_bounded().then_some(Self::Offered(attempt, outline))
             }
             (&VOUCHED, content) => {
-                let outline = Outline::from_wire(content, BATCH_BYTES_MAX).ok();
+                let outline = Outline::from_wire(content, OUTLINE_BYTES_MAX).ok();
                 outline.filter(Outline::is_bounded).map(Self::Vouched)
             }
             _ => None,

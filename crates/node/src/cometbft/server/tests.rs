@@ -3,6 +3,7 @@ use super::{
         Notice,
         abci::{FinalizeBlock, Nothing, PrepareProposal, Proposal},
         shelf::Shelf,
+        transaction::Transaction,
     },
     *,
 };
@@ -14,6 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use quorate_crypto::ReplicaKeys;
+use quorate_replica::bodies::{BODY_BYTES_MAX, Encoded};
 use quorate_types::{Asked, Batch, Index, Item, ReplicaId, Salt, UnixMillis};
 use std::{sync::Mutex, time::Duration};
 use tempfile::TempDir;
@@ -159,7 +161,7 @@ async fn a_block_names_a_large_body_which_is_on_disk_before_the_vote() {
     // Who missed it waits, until state transfer brings it past the block.
     assert!(timeout(Duration::from_millis(200), other.decide(&block)).await.is_err());
     other.passed.send_replace(Some(1));
-    assert_eq!(other.decide(&block).await, [None]);
+    assert_eq!(other.decide(&block).await, []);
 }
 
 #[tokio::test]
@@ -196,6 +198,37 @@ async fn an_outline_of_bodies_that_the_proposer_lacks_leaves_the_pool_and_is_off
     assert!(block.contains(&tx) && other.votes_for(&block).await);
     assert_eq!(first.decide(&block).await, []);
     assert_ne!(large(&first).1, tx);
+}
+
+#[tokio::test]
+async fn after_a_proposal_with_bodies_has_failed_the_next_one_has_none() {
+    let (_folder, configs) = cluster();
+    let (first, other) = (Rig::new(&configs[0]), Rig::new(&configs[1]));
+    let pool = [large(&first).1];
+    let failed = first.propose(&pool).await;
+    assert!(first.votes_for(&failed).await && !other.votes_for(&failed).await);
+    let next = first.propose(&pool).await;
+    assert!(next.contains(&pool[0]) && other.votes_for(&next).await);
+}
+
+#[tokio::test]
+async fn no_block_names_what_others_could_not_fetch_or_what_would_stay_in_the_pool() {
+    let (_folder, configs) = cluster();
+    let rig = Rig::new(&configs[0]);
+    let outline = |parts: Vec<Vec<u8>>| {
+        let parts: Vec<Bytes> = parts.into_iter().map(Bytes::from).collect();
+        let Encoded::Outline(outline) = rig.carrier.outline(&parts) else { panic!("it is large") };
+        outline
+    };
+    let too_long = outline(vec![vec![7; BODY_BYTES_MAX + 1]]);
+    let mut block =
+        rig.propose(&[Transaction::Offered(0, too_long.clone()).to_bytes().into()]).await;
+    assert_eq!(block.len(), 2, "it is not vouched for");
+    block.push(Transaction::Vouched(too_long).to_bytes().into());
+    assert!(!rig.votes_for(&block).await);
+
+    let half_a_block = outline([vec![vec![7; 1 << 20]; 11], vec![vec![7; 2 << 20]]].concat());
+    assert_eq!(Transaction::read(&Transaction::Offered(0, half_a_block).to_bytes()), None);
 }
 
 #[tokio::test]
