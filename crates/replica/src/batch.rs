@@ -15,6 +15,11 @@
 //! a batch is decided, the more it costs, and the longer others are worth waiting for. That moment
 //! is bounded by [`Limits::gather_max`]. Where votes travel for long, batches follow each other
 //! without waiting for them.
+//!
+//! Instances of a service take one slot at a time, and a round of reports for each, however small.
+//! So while they execute a slot and another is to follow, only a full batch is proposed. The rest
+//! has its turn when they begin the last slot that was decided before it: it could not be executed
+//! sooner. Slots that are decided later do not put its turn off.
 
 use crate::{admit::Admitted, config::Limits, port::Ticket, replay::ReplayKey};
 use quorate_types::{
@@ -51,7 +56,17 @@ pub(crate) struct Waiting {
     pub(crate) spread: bool,
     /// Whether it was ordered, and waits for the instances of the service.
     pub(crate) ordered: bool,
+    /// Until the instances have executed this slot, nobody is blamed that it is not ordered.
+    pub(crate) excused: Option<Slot>,
     peer: Option<ReplicaId>,
+}
+
+/// The decided slots with requests that the instances of the service have not answered yet.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Backlog {
+    /// The one that they execute.
+    pub(crate) first: Slot,
+    pub(crate) last: Slot,
 }
 
 /// How many bytes of answers a batch should lead to, at most: some less than a slot takes.
@@ -77,6 +92,17 @@ enum Pause {
     Linger,
 }
 
+/// Where the requests in line stand among the slots that the instances have before them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Turn {
+    /// No decided slot has waited before them yet.
+    Open,
+    /// They are proposed when the instances begin this slot.
+    After(Slot),
+    /// They did not fit into the batch that had its turn.
+    Had,
+}
+
 /// How much waits.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
@@ -88,6 +114,14 @@ impl Waiting {
     /// The request as it is forwarded and ordered.
     pub(crate) fn asked(&self) -> Asked {
         Asked { request: self.admitted.request().clone(), since: self.asked }
+    }
+
+    /// Whether it may be waiting for its turn. Once it is `late`, the backlog of that moment
+    /// excuses it, and no later one: else a primary could ignore it behind slots of its own.
+    pub(crate) fn is_excused(&mut self, backlog: Option<Backlog>, late: bool) -> bool {
+        let Some(Backlog { first, last }) = backlog else { return false };
+        self.excused = self.excused.or(late.then_some(last));
+        self.excused.is_some_and(|through| first <= through)
     }
 }
 
@@ -122,8 +156,8 @@ pub(crate) struct Batcher {
     outcome: Option<Outcome>,
     room: u32,
     in_flight: usize,
-    /// Whether the instances of the service execute a batch, so that no other is executed yet.
-    executing: bool,
+    backlog: Option<Backlog>,
+    turn: Turn,
     /// How many items and bytes the last batch had.
     last: usize,
     last_bytes: usize,
@@ -154,7 +188,8 @@ impl Batcher {
             outcome: None,
             room: 0,
             in_flight: 0,
-            executing: false,
+            backlog: None,
+            turn: Turn::Open,
             last: 0,
             last_bytes: 0,
             proposed: Time::default(),
@@ -208,8 +243,9 @@ impl Batcher {
         self.held.add(weight);
         self.running.entry(key).or_insert(salt);
         self.tickets.extend(ticket.map(|ticket| (ticket, salt)));
+        let (spread, ordered, excused) = (false, false, None);
         let waiting =
-            Waiting { admitted, ticket, asked, since: now, spread: false, ordered: false, peer };
+            Waiting { admitted, ticket, asked, since: now, spread, ordered, excused, peer };
         self.waiting.insert(salt, waiting);
         Ok(())
     }
@@ -365,9 +401,24 @@ impl Batcher {
         }
     }
 
-    /// Whether the instances of the service execute a batch.
-    pub(crate) fn set_executing(&mut self, executing: bool) {
-        self.executing = executing;
+    /// What the instances of the service have before them; `None` where they execute nothing.
+    pub(crate) fn set_backlog(&mut self, backlog: Option<Backlog>) {
+        self.backlog = backlog;
+        self.turn = match (self.turn, backlog) {
+            _ if self.queue.is_empty() => Turn::Open,
+            (Turn::Open, Some(Backlog { first, last })) if first < last => Turn::After(last),
+            (turn, _) => turn,
+        };
+    }
+
+    /// Whether the instances have another slot to execute before what is in line.
+    fn waits_for_turn(&self) -> bool {
+        let is_behind = |backlog: Backlog| match self.turn {
+            Turn::Open => self.in_flight > 0,
+            Turn::After(slot) => backlog.first < slot,
+            Turn::Had => false,
+        };
+        self.rejoins.is_empty() && self.backlog.is_some_and(is_behind)
     }
 
     /// How many more batches the engine takes.
@@ -402,7 +453,8 @@ impl Batcher {
     fn pause(&self) -> Option<Pause> {
         match self.in_flight {
             _ if self.queue.is_empty() && self.rejoins.is_empty() => None,
-            0 if !self.executing => Some(Pause::Gather),
+            _ if self.waits_for_turn() => None,
+            0 if self.backlog.is_none() => Some(Pause::Gather),
             some => (some < self.limits.pipeline).then_some(Pause::Linger),
         }
     }
@@ -443,8 +495,9 @@ impl Batcher {
     /// Whether what is in line should not wait for more.
     fn is_ripe(&self) -> bool {
         let waiting = self.queue.len() + self.rejoins.len();
-        let enough = self.in_flight == 0 && !self.executing && waiting >= self.last;
-        let waited = self.over.is_some() && self.over == self.pause();
+        let enough = self.in_flight == 0 && self.backlog.is_none() && waiting >= self.last;
+        let has_turn = matches!(self.turn, Turn::After(_)) && !self.waits_for_turn();
+        let waited = has_turn || self.over.is_some() && self.over == self.pause();
         let undecided = self.in_flight.saturating_mul(self.last_bytes);
         let is_usual =
             self.in_flight < self.limits.pipeline && self.last_bytes <= self.limits.batch_bytes_max;
@@ -488,6 +541,9 @@ impl Batcher {
                 self.over = None;
             }
             return None;
+        }
+        if may_fill {
+            self.turn = if self.queue.is_empty() { Turn::Open } else { Turn::Had };
         }
         self.in_flight = self.in_flight.saturating_add(1);
         self.room = self.room.saturating_sub(1);

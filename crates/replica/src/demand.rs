@@ -138,7 +138,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     pub(crate) fn propose(&mut self, at: Moment, out: &mut Effects<P>) {
         self.batcher.keep_outcome(self.instances.awaited());
-        self.batcher.set_executing(self.instances.is_awaiting());
+        self.batcher.set_backlog(self.backlog());
         while self.leads()
             && let Some(batch) = self.batcher.next(at, !self.config.lanes && self.is_crowded())
         {
@@ -180,9 +180,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let waited = |since: Time| at.now.since(since.max(entered));
         let (mut to_all, mut to_primary) = (Vec::new(), Vec::new());
         let mut ignored = false;
-        let backlogged = self.is_backlogged();
+        let (backlog, backlogged) = (self.backlog(), self.is_backlogged());
         for waiting in self.batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
-            if backlogged {
+            if backlogged || waiting.is_excused(backlog, waited(waiting.since) >= patience / 2) {
                 waiting.since = at.now;
             }
             let waited = waited(waiting.since);
@@ -309,7 +309,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     /// A view is entered: its primary has all the patience for what waits.
     pub(crate) fn expect_anew(&mut self, now: Time) {
-        self.batcher.waiting_mut().for_each(|waiting| waiting.spread = false);
+        for waiting in self.batcher.waiting_mut() {
+            (waiting.spread, waiting.excused) = (false, None);
+        }
         for offer in self.offers.values_mut() {
             (offer.since, offer.passed_on) = (now, false);
         }

@@ -17,6 +17,8 @@
 //! an outcome is the first of the window, one free slot is always enough.
 
 use crate::{
+    batch::Backlog,
+    order::Ordered,
     outcome,
     replica::{Effects, Replica},
 };
@@ -129,6 +131,17 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         {
             self.drive(at, protocol::Input::Fill { through }, out);
         }
+    }
+
+    /// What the instances have before them; `None` where they execute nothing.
+    pub(crate) fn backlog(&self) -> Option<Backlog> {
+        let first = self.instances.awaited()?;
+        let has_requests = |ordered: &&Ordered| {
+            let items = ordered.batch().map_or(&[][..], |batch| &batch.items);
+            items.iter().any(|item| matches!(item, Item::Request(_)))
+        };
+        let last = self.decided.values().rev().find(has_requests).map(Ordered::slot);
+        Some(Backlog { first, last: last.map_or(first, |last| last.max(first)) })
     }
 
     /// Whether requests wait because the instances do, which is not the primary's fault.

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     admit::Proposal,
-    batch::{Batcher, Source, Unplaced},
+    batch::{Backlog, Batcher, Source, Unplaced},
     port::Ticket,
 };
 use quorate_types::{Index, Moment, Outcome, Slot, Time};
@@ -148,13 +148,60 @@ fn what_comes_while_instances_execute_is_proposed_together_afterwards() {
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));
     batcher.decided(DECIDED);
-    batcher.set_executing(true);
+    batcher.set_backlog(backlog(1, 1));
     enqueue(&mut batcher, 2);
     assert_eq!(next(&mut batcher), None);
     assert_eq!(batcher.pause_timer(), Some(Some(linger)), "some requests take long");
     enqueue(&mut batcher, 3);
-    batcher.set_executing(false);
+    batcher.set_backlog(None);
     assert_eq!(next(&mut batcher), Some(2));
+}
+
+fn backlog(first: u64, last: u64) -> Option<Backlog> {
+    Some(Backlog { first: Slot(first), last: Slot(last) })
+}
+
+/// What is proposed with this backlog, when any pause is over.
+fn behind(batcher: &mut Batcher, first: u64, last: u64) -> Option<usize> {
+    batcher.set_backlog(backlog(first, last));
+    batcher.pause_timer();
+    batcher.end_pause();
+    next(batcher)
+}
+
+#[test]
+fn requests_gather_until_the_instances_begin_the_last_slot_that_was_decided_before_them() {
+    let mut batcher = batcher_of(Limits { pipeline: 8, ..limits() });
+    enqueue(&mut batcher, 1);
+    assert_eq!(behind(&mut batcher, 1, 3), None);
+    enqueue(&mut batcher, 2);
+    assert_eq!(behind(&mut batcher, 2, 5), None);
+    assert_eq!(behind(&mut batcher, 3, 9), Some(2), "others' slots do not put its turn off");
+    enqueue(&mut batcher, 3);
+    assert_eq!(behind(&mut batcher, 9, 9), None, "its own batch is to follow");
+    batcher.decided(DECIDED);
+    assert_eq!(behind(&mut batcher, 9, 10), None);
+    assert_eq!(behind(&mut batcher, 10, 10), Some(1));
+}
+
+#[test]
+fn a_full_batch_and_what_did_not_fit_into_it_wait_for_no_turn() {
+    let mut batcher = batcher_of(Limits { pipeline: 8, ..limits() });
+    (1..=4).for_each(|number| enqueue(&mut batcher, number));
+    assert_eq!(behind(&mut batcher, 1, 3), Some(3));
+    assert_eq!(behind(&mut batcher, 1, 3), Some(1));
+}
+
+#[test]
+fn a_late_request_is_excused_by_one_backlog_only() {
+    let mut batcher = batcher();
+    enqueue(&mut batcher, 1);
+    let waiting = batcher.waiting_mut().next().unwrap();
+    assert!(!waiting.is_excused(backlog(1, 2), false));
+    assert!(!waiting.is_excused(None, true));
+    assert!(waiting.is_excused(backlog(3, 5), true));
+    assert!(waiting.is_excused(backlog(5, 8), false));
+    assert!(!waiting.is_excused(backlog(6, 9), true));
 }
 
 #[test]

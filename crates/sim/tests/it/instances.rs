@@ -1,15 +1,17 @@
 //! A service that runs outside, an instance beside each replica.
 
+use quorate_protocol::EngineKind;
 use quorate_sim::{
     Behaviour, Outcome,
     instance::{Habit, Instances},
     model::{Leeway, Void},
+    network::Network,
     record,
     scenario::Scenario,
     swarm::{Event, Mix, Options, swarm},
 };
 use quorate_types::{ReplicaId, Response};
-use std::ops::ControlFlow;
+use std::{ops::ControlFlow, time::Duration};
 
 /// Runs seeds of the mix, and gives the sum of what they met; names every one that fails.
 fn seeds(first: u64, seeds: u64) -> Outcome {
@@ -76,6 +78,23 @@ fn copies_that_never_answer_make_every_answer_void() {
     let answers = trace.history.iter().filter_map(|operation| operation.returned.as_ref());
     let voids: Vec<_> = answers.map(|answer| Void::of(&answer.response)).collect();
     assert!(voids.iter().all(|void| *void == Some(Void::Silent)) && !voids.is_empty(), "{voids:?}");
+}
+
+/// With a silent instance each slot needs an ordered outcome, which takes half a second here.
+#[test]
+fn many_requests_share_a_slot_where_its_round_takes_long_and_no_leader_is_blamed() {
+    for engine in [EngineKind::Pbft, EngineKind::DqPbft, EngineKind::Hybster, EngineKind::Destiny] {
+        let mut plan = Scenario::named("copies").unwrap().plan(1, None);
+        plan.instances = Some(Instances { habits: [(ReplicaId(3), Habit::Silent)].into() });
+        plan.network = Network::even(Duration::from_millis(100), Duration::from_millis(25));
+        (plan.clients, plan.requests, plan.checks_blame) = (24, 10, true);
+        (plan.tuning.window, plan.tuning.batch_items_max) = (128, 512);
+        plan.end = plan.healed.plus(Duration::from_secs(600));
+        let (outcome, trace) = record(plan.under(engine));
+        assert_eq!(outcome.failures, [], "{engine:?}");
+        let (requests, slots) = (trace.history.len(), outcome.checked["slots-agreed-on"] / 4);
+        assert!(requests as u64 >= 2 * slots, "{engine:?}: {requests} requests in {slots} slots");
+    }
 }
 
 #[test]
