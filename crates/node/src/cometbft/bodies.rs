@@ -121,12 +121,17 @@ impl BlockBodies {
         all.iter().all(can_be_fetched) && self.shelve(height, all).await.is_ok()
     }
 
-    /// The batch of a decided block. Waits until somebody gives its bodies.
-    pub(super) async fn batch(self: &Arc<Self>, height: u64, outline: Outline) -> Option<Batch> {
+    /// The batch of a decided block. Waits until somebody gives its bodies. `None` is junk, at
+    /// every replica alike; a failure of this one alone is an error.
+    pub(super) async fn batch(
+        self: &Arc<Self>,
+        height: u64,
+        outline: Outline,
+    ) -> io::Result<Option<Batch>> {
         let bodies = self.gather(outline.names().collect()).await;
         // Those who voted have them, so a full disk here need not hold up the block.
         let _ = self.shelve(height, bodies.clone()).await;
-        spawn_blocking(|| Whole::new(outline, bodies).decode().ok()).await.ok()?
+        Ok(spawn_blocking(|| Whole::new(outline, bodies).decode().ok()).await?)
     }
 
     /// Notes what a decided block leaves unexecuted.

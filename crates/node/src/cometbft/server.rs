@@ -129,7 +129,7 @@ impl Server {
                             break;
                         }
                         batch = self.bodies.batch(block.number, outline) => {
-                            block.batches[place] = batch;
+                            block.batches[place] = batch?;
                         }
                     }
                 }

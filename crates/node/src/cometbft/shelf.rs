@@ -1,14 +1,9 @@
 //! Large bodies on disk: a file each, named `BLOCK-NAME` after the last block that needs it.
 
-use crate::files;
+use crate::{carrier::locked, files};
 use quorate_replica::bodies::{Body, Name};
 use quorate_types::Wire as _;
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Mutex};
 
 /// See the module.
 pub(super) struct Shelf {
@@ -105,11 +100,6 @@ impl Shelf {
 /// The digest and the length.
 fn hex(name: &Name) -> String {
     name.to_wire().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-// Nothing that holds a lock can panic half-way through a change.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
