@@ -7,7 +7,7 @@
 //! | [`victims`] | the processes |
 //! | [`load`] | eight clients and a probe |
 //! | [`cart`] | clients of the shopping cart |
-//! | [`copies`] | instances of a service that runs outside, which are killed too |
+//! | [`instances`] | instances of a service that runs outside, which are killed too |
 //! | [`habits`] | what such instances do wrong meanwhile, and that it was noticed |
 //! | [`history`] | what they saw, judged for linearizability by a checker from elsewhere |
 //! | [`checks`] | the log, the heads, retries, gaps |

@@ -110,6 +110,12 @@ impl KeyHistory {
         self.actions.push((id, Action::Response(Operation { ask, seen: Some(seen) })));
     }
 
+    /// Notes that it was not executed, and never will be.
+    fn withdraw(&mut self, id: usize) {
+        self.open.remove(&id);
+        self.actions.retain(|(of, _)| *of != id);
+    }
+
     /// Whether there is an order that explains it all; `None` if it takes too long to tell.
     ///
     /// An operation without an answer may have been executed at any time after its call, or never:
@@ -157,6 +163,11 @@ impl Histories {
         self.with(|keys| keys.entry(key.to_owned()).or_default().answered(id, seen));
     }
 
+    /// Notes that it was not executed, and never will be.
+    pub(crate) fn withdraw(&self, key: &str, id: usize) {
+        self.with(|keys| keys.entry(key.to_owned()).or_default().withdraw(id));
+    }
+
     /// Judges every key; fails with the history that nothing explains.
     pub(crate) fn judge(&self) -> Result<Judged, String> {
         let keys = self.with(|keys| keys.clone());
@@ -173,7 +184,8 @@ impl Histories {
                 }
             }
             judged.keys += 1;
-            judged.operations += history.calls;
+            let is_call = |(_, action): &&(usize, _)| matches!(action, Action::Call(_));
+            judged.operations += history.actions.iter().filter(is_call).count();
             judged.unanswered += history.open.len();
         }
         Ok(judged)
@@ -295,6 +307,17 @@ mod tests {
         let mut history = with_a_write();
         then(&mut history, Ask::Delete, 404, None);
         assert_eq!(history.is_linearizable(), Some(false));
+    }
+
+    #[test]
+    fn a_write_that_counts_as_not_executed_may_not_be_read() {
+        for (read, linearizable) in [(9_001, true), (9_009, false)] {
+            let mut history = with_a_write();
+            let id = history.call(Ask::Put(9_009));
+            history.withdraw(id);
+            then(&mut history, Ask::Get, 200, Some(read));
+            assert_eq!(history.is_linearizable(), Some(linearizable), "{read}");
+        }
     }
 
     #[test]

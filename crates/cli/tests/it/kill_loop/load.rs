@@ -211,10 +211,12 @@ async fn work(world: Arc<World>, n: u64, mut random: Random) {
         let sent = client.prepare(call(&key, ask)).expect("a request that can be sent");
         let id = world.histories.call(&key, ask);
         let answer = world.insist(&client, &sent).await;
-        // Whether a void request was executed, its answer does not say for sure.
-        let void = answer.as_ref().is_some_and(|answer| answer.status == 502);
-        if void {
+        if let Some(void) = answer.as_ref().filter(|answer| answer.status == 502) {
             world.voids.fetch_add(1, Relaxed);
+            // After any other no-agreement error it stays open: nobody knows its answer.
+            if String::from_utf8_lossy(&void.body).contains("copies-silent") {
+                world.histories.withdraw(&key, id);
+            }
         } else if let Some(answer) = answer {
             let told = Seen { status: answer.status, value: told(ask, &answer) };
             world.histories.answered(&key, id, told);
