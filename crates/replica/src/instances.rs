@@ -21,6 +21,7 @@ use crate::{
     port::{Effect, Heard, Record, Timer},
     replica::{Effects, Replica},
 };
+use quorate_proof::ChainRules;
 use quorate_protocol::{self as protocol, Protocol, To};
 use quorate_types::{
     Batch, Call, Committee, Digest, Item, Moment, Outcome, QueueUsage, ReplicaId, Report, Response,
@@ -279,7 +280,7 @@ impl Instances {
     }
 
     /// Sees whether what became of the awaited calls is known by now.
-    fn agree(&mut self) {
+    fn agree(&mut self, rules: ChainRules) {
         let Some(awaiting) = self.awaiting.as_mut().filter(|it| it.agreed.is_none()) else {
             return;
         };
@@ -290,7 +291,7 @@ impl Instances {
                 for report in &outcome.reports {
                     known.reports.entry(report.reporter).or_insert_with(|| report.clone());
                 }
-                Some(outcome::results(outcome, self.committee))
+                Some(outcome::results(outcome, self.committee, rules))
             }
             None => self
                 .known
@@ -411,7 +412,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             self.call(slot, Arc::new(calls), out);
         }
-        self.instances.agree();
+        self.instances.agree(self.config.rules);
         let rules = Rules::from(&self.config);
         let Some(answers) = self.instances.complete(&rules) else {
             self.ask_for_answers(false, out);
@@ -622,7 +623,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let reports = known.reports.values().filter(|_| !is_ordered).cloned().collect();
         // Answers of several instances may not fit into a record. Who gave them has written them.
         let bytes: usize = answers.iter().flatten().map(|answer| answer.body.len()).sum();
-        if self.votes && bytes <= answers::slot_bytes_max(quorate_proof::ChainRules::NEWEST) {
+        if self.votes && bytes <= answers::slot_bytes_max(ChainRules::NEWEST) {
             let record = Record::Settled { slot, answers, reports };
             out.push(Effect::Note { slot: about, record });
         }

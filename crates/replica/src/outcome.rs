@@ -9,6 +9,7 @@
 //! make the reports unanimous for some, and spoil the outcome for others. So each is ordered.
 
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner, report_statement};
+use quorate_proof::ChainRules;
 use quorate_protocol::Accusation;
 use quorate_types::{
     Committee, Digest, Outcome, ReplicaId, Report, Slot, Tally, Wire,
@@ -60,9 +61,20 @@ pub(crate) fn is_sound(outcome: &Outcome, committee: Committee, calls_max: usize
 }
 
 /// What the reports of a sound outcome say of each call.
-pub(crate) fn results(outcome: &Outcome, committee: Committee) -> Vec<Agreed> {
+///
+/// An instance that answered a call which counts as not executed gave its later answers from a
+/// state that the log does not lead to. They count as none, except under the first rules.
+pub(crate) fn results(outcome: &Outcome, committee: Committee, rules: ChainRules) -> Vec<Agreed> {
     let calls = outcome.reports.first().map_or(0, |report| report.answers.len());
-    (0..calls).map(|call| result(&outcome.reports, call, committee)).collect()
+    let mut reports: Vec<&Report> = outcome.reports.iter().collect();
+    let result_of = |call| {
+        let agreed = result(&reports, call, committee);
+        if agreed == Agreed::Silent && rules > ChainRules::V1 {
+            reports.retain(|report| report.answers.get(call) == Some(&None));
+        }
+        agreed
+    };
+    (0..calls).map(result_of).collect()
 }
 
 /// Whether f replicas alone cannot have kept an answer from being agreed on: for each call f + 1
@@ -79,7 +91,7 @@ pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
         || (0..reports.first().map_or(0, |it| it.answers.len())).all(is_settled)
 }
 
-fn result(reports: &[Report], call: usize, committee: Committee) -> Agreed {
+fn result(reports: &[&Report], call: usize, committee: Committee) -> Agreed {
     let mut answered = Tally::new(committee);
     let mut alike: BTreeMap<Digest, Tally> = BTreeMap::new();
     for report in reports {
@@ -175,7 +187,7 @@ mod tests {
     #[test]
     fn equal_reports_of_all_settle_nothing_where_a_second_report_could_spoil_the_outcome() {
         let [three, four] = [3, 4].map(|n| Committee::new(n, FaultModel::Hybrid).unwrap());
-        assert_eq!(results(&outcome(&[1, 2]), three), [Agreed::Disagree]);
+        assert_eq!(results(&outcome(&[1, 2]), three, ChainRules::NEWEST), [Agreed::Disagree]);
         assert!(unanimous(outcome(&[1; 3]).reports.iter(), three).is_none());
         assert!(unanimous(outcome(&[1; 4]).reports.iter(), four).is_some());
     }

@@ -9,7 +9,7 @@ use crate::{
     port::Record,
 };
 use quorate_crypto::{Claim, Claims, VoteSigner};
-use quorate_proof::exchange;
+use quorate_proof::{ChainRules, exchange};
 use quorate_types::{Call, Exchange, Outcome, Report, Response, Slot, Wire};
 
 /// A report whose answers are digests of these bytes.
@@ -24,7 +24,7 @@ fn agreed(answers: &[(u16, Option<u8>)]) -> Agreed {
     let reports = answers.iter().map(|(reporter, answer)| unsigned(*reporter, &[*answer]));
     let outcome = Outcome { slot: Slot(3), reports: reports.collect() };
     assert!(outcome::is_sound(&outcome, committee(), 8));
-    outcome::results(&outcome, committee())[0]
+    outcome::results(&outcome, committee(), ChainRules::NEWEST)[0]
 }
 
 fn sound(slot: u64, reports: Vec<Report>) -> bool {
@@ -44,6 +44,23 @@ fn what_one_correct_replica_must_have_reported_is_agreed_on() {
 }
 
 #[test]
+fn no_answer_is_agreed_on_that_rests_on_a_call_which_counts_as_not_executed() {
+    let results = |answers: &[[Option<u8>; 2]], committee, rules| {
+        let reports = (0..).zip(answers).map(|(reporter, answers)| unsigned(reporter, answers));
+        outcome::results(&Outcome { slot: Slot(3), reports: reports.collect() }, committee, rules)
+    };
+    let (both, second, none) = ([Some(1), Some(2)], [None, Some(2)], [None, None]);
+    let (silent, answered) = ([Agreed::Silent; 2], [Agreed::Silent, Agreed::Answer(digest(2))]);
+    // A Byzantine replica hides its first answer, and confirms the second.
+    let three = Committee::new(3, FaultModel::Hybrid).unwrap();
+    assert_eq!(results(&[both, second], three, ChainRules::NEWEST), silent);
+    assert_eq!(results(&[both, second, none], committee(), ChainRules::NEWEST), silent);
+    assert_eq!(results(&[both, second, none], committee(), ChainRules::V1), answered);
+    // Instances that went on without the first call are heard.
+    assert_eq!(results(&[both, second, second], committee(), ChainRules::NEWEST), answered);
+}
+
+#[test]
 fn of_two_answers_that_enough_reported_everybody_takes_the_same() {
     let pairs = [(0, Some(2)), (1, Some(2)), (2, Some(1)), (3, Some(1))];
     assert_eq!(agreed(&pairs), Agreed::Answer(digest(1)));
@@ -56,7 +73,7 @@ fn what_all_report_alike_is_what_any_quorum_of_reports_comes_to() {
     for left_out in 0..4 {
         let rest = reports.iter().filter(|report| report.reporter.0 != left_out).cloned();
         let outcome = Outcome { slot: Slot(3), reports: rest.collect() };
-        assert_eq!(outcome::results(&outcome, committee()), unanimous);
+        assert_eq!(outcome::results(&outcome, committee(), ChainRules::NEWEST), unanimous);
     }
 }
 
@@ -216,7 +233,7 @@ fn an_answer_that_no_proof_can_cover_is_agreed_on_as_a_problem_of_its_own() {
 
 #[test]
 fn answers_to_one_slot_are_bounded_together() {
-    let version = quorate_proof::ChainRules::V1;
+    let version = ChainRules::V1;
     let rules = Rules { body_max: 3 << 20, version, ..Rules::from(&config()) };
     let large = || Some(Response::new(200).with_body("text/plain", vec![b'a'; 3 << 20]));
     let calls = [call(1), call(2), call(3)];
