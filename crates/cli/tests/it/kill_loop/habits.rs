@@ -18,7 +18,7 @@ use std::{
 };
 
 /// How long a habit may take to show, on a machine that also compiles.
-const SHOWS_MAX: Duration = Duration::from_secs(60);
+const SHOWS_MAX: Duration = Duration::from_secs(180);
 
 /// What an instance may do wrong; in which ways, its program says.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -137,6 +137,8 @@ impl Done {
 pub(crate) struct Spell {
     habit: Habit,
     instance: usize,
+    /// The habit and its seed, as the instance is told them.
+    told: String,
     since: Instant,
     /// How much its replica and the others had logged before.
     logged: Vec<usize>,
@@ -155,15 +157,19 @@ impl Spell {
         let logged = victims.logs().iter().map(String::len).collect();
         let done = instances.deeds(instance).len();
         victims.note(habit.kind());
-        instances.take_up(instance, &format!("{} {seed}", habit.word()));
-        Self { habit, instance, since: Instant::now(), logged, done }
+        let told = format!("{} {seed}", habit.word());
+        instances.take_up(instance, &told);
+        Self { habit, instance, told, since: Instant::now(), logged, done }
     }
 
-    /// Waits until the other replicas heard of it, where they can.
+    /// Waits until the other replicas heard of it, where they can. An instance that is restored
+    /// before that, say for a slow call of the last spell, does right until it is in step again.
     pub(crate) fn wait_named(&self, instances: &mut Instances, victims: &mut Victims) {
         if self.habit.lies() {
-            self.wait(instances, victims, |spell, _, victims| {
+            self.wait(instances, victims, |spell, instances, victims| {
                 let unnamed = spell.names(victims) == 0;
+                let pauses = unnamed && is_restored(&victims.logs()[spell.instance]);
+                instances.take_up(spell.instance, if pauses { "" } else { &spell.told });
                 unnamed.then(|| "a replica that names it".to_owned()).into_iter().collect()
             });
         }
