@@ -1,11 +1,16 @@
 // For tests: a page in a headless Chromium, over its debugging pipe.
 
 import { spawn, spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync } from "node:fs";
+import { rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 
 const NAMES = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
+
+/** How long a page may take to show something, and the browser to end. */
+const WAIT_MS_MAX = 30_000;
 
 /** The browser: $QUORATE_CHROMIUM, or one that is installed; undefined where there is none. */
 export function findBrowser() {
@@ -19,8 +24,9 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
   const child = spawn(browser, [
     "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
     "--hide-scrollbars", `--user-data-dir=${folder}`, "--remote-debugging-pipe", "about:blank",
-  ], { stdio: ["ignore", "ignore", "ignore", "pipe", "pipe"] });
-  const { ask, close } = connection(child, folder);
+  ], { stdio: ["ignore", "ignore", "pipe", "pipe", "pipe"] });
+  const ask = connection(child);
+  const close = closer(child, ask, folder);
   const { targetInfos } = await ask("Target.getTargets");
   const { targetId } = targetInfos.find(({ type }) => type === "page");
   const { sessionId } = await ask("Target.attachToTarget", { targetId, flatten: true });
@@ -43,12 +49,12 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
   };
   /** Waits until an expression holds. */
   const until = async (expression) => {
-    for (let tries = 0; tries < 150; tries += 1) {
+    for (let waited = 0; waited < WAIT_MS_MAX; waited += 100) {
       const value = await run(expression).catch(() => undefined);
       if (value) return value;
-      await new Promise((wake) => setTimeout(wake, 100));
+      await sleep(100);
     }
-    throw new Error(`not within 15 s: ${expression}`);
+    throw new Error(`not within ${WAIT_MS_MAX / 1000} s: ${expression}`);
   };
   const dark = (isDark) => tell("Emulation.setEmulatedMedia", {
     features: [{ name: "prefers-color-scheme", value: isDark ? "dark" : "light" }],
@@ -63,7 +69,7 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
 }
 
 /** Requests and answers as JSON between NULs, on file descriptors 3 and 4 of the browser. */
-function connection(child, folder) {
+function connection(child) {
   const [, , , input, output] = child.stdio;
   const waiting = new Map();
   let [number, rest] = [0, ""];
@@ -78,19 +84,29 @@ function connection(child, folder) {
       else resolve?.(result);
     }
   });
-  const ended = new Promise((resolve) => child.once("exit", resolve));
-  ended.then(() => waiting.forEach(({ reject }) => reject(new Error("the browser ended"))));
+  child.once("exit", () => waiting.forEach(({ reject }) => reject(new Error("the browser ended"))));
   input.on("error", () => {});
-  const ask = (method, params = {}, sessionId = undefined) =>
+  output.on("error", () => {});
+  return (method, params = {}, sessionId = undefined) =>
     new Promise((resolve, reject) => {
       number += 1;
       waiting.set(number, { resolve, reject });
       input.write(`${JSON.stringify({ id: number, method, params, sessionId })}\0`);
     });
-  const close = async () => {
+}
+
+/** A function that ends the browser and removes its folder. */
+function closer(child, ask, folder) {
+  // The browser's other processes outlive it and write to the folder. They share its standard
+  // error, so "close" comes when the last of them has ended.
+  const ended = new Promise((resolve) => child.once("close", resolve));
+  child.stderr.resume();
+  return async () => {
+    ask("Browser.close").catch(() => {});
+    await Promise.race([ended, sleep(WAIT_MS_MAX, undefined, { ref: false })]);
     child.kill("SIGKILL");
-    await ended;
-    rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
+    child.stdio.forEach((pipe) => pipe?.destroy());
+    // Unlike `rmSync`, this lists the folder anew for each retry.
+    await rm(folder, { recursive: true, force: true, maxRetries: 10 });
   };
-  return { ask, close };
 }
