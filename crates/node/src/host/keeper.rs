@@ -488,9 +488,12 @@ impl<D: Disk> Keeper<D> {
         while !self.look()? && self.next < self.past.end() {
             let item = self.past.item(self.next)?;
             if let Some((call, recorded)) = self.past.call(self.next, &item)? {
-                let answer = self.repeat(&call).await?;
-                let differs = |it| departure(&self.past.rules, it, &recorded).is_some();
-                if answer.is_none_or(differs) {
+                let differs = match self.repeat(&call, from_snapshot).await? {
+                    Some(answer) => departure(&self.past.rules, answer, &recorded).is_some(),
+                    // The instance holds the same with and without a read.
+                    None => !only_reads(&call.request),
+                };
+                if differs {
                     differing += 1;
                     if from_snapshot {
                         return Err(self.distrust(call.index));
@@ -528,7 +531,7 @@ impl<D: Disk> Keeper<D> {
 
     /// Has the instance execute a request of the log. `None` for one that is left out, since the
     /// instance does not survive it or has no time for it: else it would never get past it.
-    async fn repeat(&mut self, call: &Call) -> Result<Option<Response>, Lost> {
+    async fn repeat(&mut self, call: &Call, from_snapshot: bool) -> Result<Option<Response>, Lost> {
         if self.stumbles.leaves_out(call.index) {
             return Ok(None);
         }
@@ -538,7 +541,9 @@ impl<D: Disk> Keeper<D> {
             Err(lost) => {
                 // No batch can be left out: all later ones build on it.
                 if lost.is_requests_doing() && self.layer2.is_none() {
-                    self.stumbles.count(call.index, only_reads(&call.request));
+                    // A read that fails each time may be the only sign of a bad snapshot.
+                    let can_skip = only_reads(&call.request) && !from_snapshot;
+                    self.stumbles.count(call.index, can_skip);
                 }
                 Err(lost)
             }

@@ -6,7 +6,7 @@
 use quorate_types::Index;
 use std::collections::BTreeSet;
 
-/// How often an instance may fail at a request that changes something, before that is left out.
+/// How often an instance may fail at a request that is needed, before that is left out.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// How many requests are left out, at most.
@@ -20,12 +20,11 @@ pub(super) struct Stumbles {
 }
 
 impl Stumbles {
-    /// Counts a failure at a request. One that only reads is left out at once: nothing is missing
-    /// without it.
-    pub(super) fn count(&mut self, index: Index, only_reads: bool) {
+    /// Counts a failure at a request. It is left out at once if nothing is missing without it.
+    pub(super) fn count(&mut self, index: Index, can_skip: bool) {
         let before = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
         self.last = Some((index, before + 1));
-        if (only_reads || before + 1 >= ATTEMPTS_MAX) && self.left_out.len() < LEFT_OUT_MAX {
+        if (can_skip || before + 1 >= ATTEMPTS_MAX) && self.left_out.len() < LEFT_OUT_MAX {
             self.left_out.insert(index);
         }
     }

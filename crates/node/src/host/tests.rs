@@ -47,9 +47,10 @@ fn replica_rules() -> quorate_replica::Rules {
     }
 }
 
+/// A POST, or a GET for `/read`.
 fn request(path: &str) -> Arc<Request> {
     Arc::new(Request {
-        method: "POST".to_owned(),
+        method: if path == "/read" { "GET" } else { "POST" }.to_owned(),
         path: path.to_owned(),
         query: "?".to_owned(),
         fields: Vec::new(),
@@ -234,24 +235,26 @@ async fn a_copy_without_a_way_back_is_fenced_by_a_call_without_an_answer() {
 
 #[tokio::test]
 async fn a_request_that_only_reads_may_take_too_long() {
-    let slow = |request: &str| request.starts_with("GET /slow ");
+    let slow = |request: &str| request.starts_with("GET /read ");
     let fake = Fake::start(move |request, _| match slow(request) {
         true => Deed::Hang,
         false => Deed::Say(ok("x")),
     })
     .await;
     let mut scene = Scene::new(&fake.address, None, true, &[]);
-    let mut late = call(1, "/slow");
-    "GET".clone_into(&mut Arc::make_mut(&mut late.request).method);
-    scene.host.call(Slot(1), Arc::new(vec![late, call(2, "/a")]));
+    scene.host.call(Slot(1), Arc::new(vec![call(1, "/read"), call(2, "/a")]));
     let (_, answers) = scene.answers.recv().await.unwrap();
     assert_eq!(answers.iter().map(Option::is_some).collect::<Vec<_>>(), [false, true]);
     assert_eq!(scene.standing(), InstanceState::InStep { next: Index(3) });
     // Others had an answer in time.
-    scene.record("/slow", said("y"));
+    scene.record("/read", said("y"));
     scene.record("/a", said("x"));
     scene.host.agreed(Slot(1), false);
     assert_eq!(scene.call(2, &[(3, "/b")]).await, some(&["x"]));
+    // The same holds for one that the instance missed, and executes from the log.
+    scene.record("/b", said("x"));
+    scene.record("/read", said("y"));
+    assert_eq!(scene.call(4, &[(5, "/c")]).await, some(&["x"]));
 }
 
 #[test]

@@ -66,8 +66,18 @@ impl Shelf {
 
 /// A program that counts, and gives its count away and takes one back, which it answers so.
 async fn keeper_of_its_count(taken: u16) -> Fake {
+    keeper_that_fails_reads(taken, Vec::new()).await
+}
+
+/// The same program, which does these things with its first reads.
+async fn keeper_that_fails_reads(taken: u16, failures: Vec<Deed>) -> Fake {
     let count = AtomicU32::new(0);
+    let failures = Mutex::new(failures.into_iter());
     Fake::start(move |request, _| {
+        if request.starts_with("GET /read ") {
+            let failure = failures.lock().unwrap().next();
+            return failure.unwrap_or_else(|| Deed::Say(ok(&count.load(SeqCst).to_string())));
+        }
         let content = request.rsplit("\r\n\r\n").next().unwrap_or_default();
         Deed::Say(if request.starts_with("GET /save ") {
             ok(&count.load(SeqCst).to_string())
@@ -167,6 +177,36 @@ async fn a_snapshot_that_leads_to_other_answers_is_thrown_away() {
             assert_eq!(shelf.disk.list().unwrap(), []);
         }
     }
+}
+
+/// A restart without a reset, on a log with a read after the snapshot.
+async fn restart_before_a_read(failures: Vec<Deed>) -> (Shelf, Scene) {
+    let shelf = Shelf::of(keeper_that_fails_reads(204, failures).await);
+    shelf.fill().await;
+    let scene = shelf.scene(false, false, &[&past()[..], &[("/read", said("3"))]].concat());
+    (shelf, scene)
+}
+
+#[tokio::test]
+async fn a_snapshot_is_kept_when_the_instance_dies_once_in_a_read() {
+    let (shelf, scene) = restart_before_a_read(vec![Deed::SayAndClose(Vec::new())]).await;
+    scene.comes_to(InstanceState::InStep { next: Index(5) }).await;
+    shelf.heard_from(5, &["PUT /load", "POST /c", "GET /read"].repeat(2)).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_is_kept_when_a_read_takes_too_long() {
+    let (shelf, scene) = restart_before_a_read(vec![Deed::Hang]).await;
+    scene.comes_to(InstanceState::InStep { next: Index(5) }).await;
+    shelf.heard_from(5, &["PUT /load", "POST /c", "GET /read"]).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_with_which_a_read_ends_the_instance_each_time_is_thrown_away() {
+    let (shelf, scene) = restart_before_a_read(vec![Deed::SayAndClose(Vec::new()); 9]).await;
+    scene.comes_to(InstanceState::Fenced).await;
+    shelf.heard_from(5, &["PUT /load", "POST /c", "GET /read"].repeat(3)).await;
+    assert_eq!(shelf.disk.list().unwrap(), []);
 }
 
 #[tokio::test]
