@@ -47,6 +47,10 @@ const ALL: [usize; 4] = [0, 1, 2, 3];
 /// How long a cluster works undisturbed between two rounds.
 const CALM: Duration = Duration::from_millis(700);
 
+/// How long a round with instances has the full load. Each entry makes a replay longer, so on a
+/// busy machine an instance might never catch up.
+const FULL_LOAD_MAX: Duration = Duration::from_secs(15);
+
 /// How long a slow loop goes on: a minute, or as long as a campaign says.
 fn lasting() -> Duration {
     let seconds = std::env::var("QUORATE_KILL_SECONDS").ok().and_then(|text| text.parse().ok());
@@ -144,16 +148,24 @@ impl Loop {
         Self { runtime, victims, instances, habits, world, load, random, start }
     }
 
+    /// Goes back to the full load, and returns the time.
+    fn begin_round(&self) -> Instant {
+        if self.instances.is_some() {
+            self.world.keep_full_load(FULL_LOAD_MAX);
+        }
+        Instant::now()
+    }
+
     /// One round, from calm to calm.
     fn round(&mut self, round: Round) {
-        let began = Instant::now();
+        let began = self.begin_round();
         self.strike(round);
         self.settle(began, &format!("{round:?}"));
     }
 
     /// A round in which one instance does wrong, along with what is killed.
     fn round_with(&mut self, habit: Habit, round: Option<Round>) {
-        let began = Instant::now();
+        let began = self.begin_round();
         let instances = self.instances.as_mut().expect("the service runs outside");
         let instance = (self.random.one_of(&ALL), self.random.below(1 << 32));
         let spell = Spell::begin(habit, instance, instances, &mut self.victims);
@@ -295,7 +307,7 @@ impl Loop {
         let kept = self.kept();
         self.round(Round::All);
         self.runtime.block_on(retries_give_the_first_answer(&self.world, &kept));
-        let back = Instant::now();
+        let back = self.begin_round();
         wait_for("enough answers to judge, on a slow machine too", || {
             let probed = self.world.probes.lock().unwrap().iter().any(|probe| probe.sent >= back);
             probed && self.world.answered() >= 250

@@ -30,6 +30,9 @@ const PROBE_EVERY: Duration = Duration::from_millis(20);
 /// How many of its writes are open at most: more would keep a slow machine from ever catching up.
 const PROBES_MAX: usize = 40;
 
+/// What each client and the probe wait between two requests while the load is light.
+const LIGHT_LOAD_PAUSE: Duration = Duration::from_millis(400);
+
 /// How long a client insists before it counts a request as never answered.
 const INSIST: Duration = Duration::from_secs(90);
 
@@ -94,6 +97,7 @@ pub(crate) struct World {
     pub(crate) wrong: Mutex<Vec<String>>,
     calls: [AtomicU64; SLOTS],
     values: AtomicU32,
+    light_load_from: Mutex<Option<Instant>>,
     stop: AtomicBool,
 }
 
@@ -111,7 +115,21 @@ impl World {
             wrong: Mutex::default(),
             calls: Default::default(),
             values: AtomicU32::new(1),
+            light_load_from: Mutex::default(),
             stop: AtomicBool::new(false),
+        }
+    }
+
+    /// Has the full load go on for so long, and a light one after that.
+    pub(crate) fn keep_full_load(&self, time: Duration) {
+        *self.light_load_from.lock().unwrap() = Some(Instant::now() + time);
+    }
+
+    /// Waits a moment if the load is light.
+    async fn ease_off(&self) {
+        let from = *self.light_load_from.lock().unwrap();
+        if from.is_some_and(|from| from < Instant::now()) {
+            tokio::time::sleep(LIGHT_LOAD_PAUSE).await;
         }
     }
 
@@ -227,6 +245,7 @@ async fn work(world: Arc<World>, n: u64, mut random: Random) {
             }
         }
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
+        world.ease_off().await;
     }
 }
 
@@ -238,6 +257,7 @@ async fn probe(world: Arc<World>) {
     let mut writes: Vec<JoinHandle<()>> = Vec::new();
     for n in 0.. {
         every.tick().await;
+        world.ease_off().await;
         if world.stop.load(Relaxed) {
             break;
         }
