@@ -14,6 +14,7 @@
 //! | file | holds |
 //! |---|---|
 //! | this | a start, and the wait for its port |
+//! | `port` | its port, which no other program is given |
 //! | `environment` | the variables that a program gets |
 //! | `files` | its folder, made anew for each start |
 //! | `versions` | its versions, and what the instance held where one followed another |
@@ -30,12 +31,14 @@ mod files;
 mod guard;
 mod output;
 mod packed;
+mod port;
 pub(crate) mod states;
 pub(crate) mod versions;
 mod written;
 
 pub use files::{FilesError, copy_files};
 pub use guard::run_program;
+pub use port::Port;
 pub use versions::Inheritance;
 
 pub(crate) use confinement::is_possible as can_confine;
@@ -50,7 +53,6 @@ use quorate_types::UnixMillis;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     io,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::Stdio,
     time::{Duration, SystemTime},
@@ -219,6 +221,7 @@ struct Running {
     /// The guard ends the program when this is closed.
     leash: Option<ChildStdin>,
     output: Output,
+    _port: Port,
     /// The times of its files; `None` where the system does not say what is written.
     written: Option<Written>,
 }
@@ -239,10 +242,11 @@ impl Program {
         let plan = self.plan.clone();
         let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
         let prepared = prepared.map_err(|error| self.cannot_start(&error))??;
-        let port = free_port().map_err(|error| self.cannot_start(&error))?;
+        let port = Port::claim().map_err(|error| self.cannot_start(&error))?;
+        let number = port.number();
         let running = self.spawn(&prepared, port).map_err(|error| self.cannot_start(&error))?;
         self.running = Some(running);
-        let at = self.wait(port).await?;
+        let at = self.wait(number).await?;
         info!(%at, "the service's program runs");
         Ok(at)
     }
@@ -286,8 +290,8 @@ impl Program {
         ProgramError::Start { line: self.plan.line.clone(), reason: reason.to_string() }
     }
 
-    fn spawn(&self, prepared: &Prepared, port: u16) -> io::Result<Running> {
-        let plan = &self.plan;
+    fn spawn(&self, prepared: &Prepared, claimed: Port) -> io::Result<Running> {
+        let (plan, port) = (&self.plan, claimed.number());
         let work = files::work(&plan.home);
         let confinement = can_confine().then(|| Confinement {
             own: plan.home.clone(),
@@ -320,7 +324,7 @@ impl Program {
         let group = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let output = Output::follow(reader, files::log(&plan.home))?;
         let line = plan.fill(&plan.line, port);
-        Ok(Running { line, guard, group, leash, output, written })
+        Ok(Running { line, guard, group, leash, output, _port: claimed, written })
     }
 
     /// Waits until somebody listens at the port.
@@ -361,11 +365,6 @@ impl Running {
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
-}
-
-/// A port of the loopback that nobody uses now.
-fn free_port() -> io::Result<u16> {
-    Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
 }
 
 /// A path as a word of the shell; as it is where that is the same, since it may stand in quotes.

@@ -15,7 +15,7 @@ use quorate_node::{
     host::{
         Rules, ServiceInstance,
         agreed::Agreed,
-        program::{Program as Own, ProgramPlan},
+        program::{Port, Program as Own, ProgramPlan},
     },
     init::{PROGRAM_CALL_TIMEOUT_MS, ProgramChoice},
 };
@@ -24,7 +24,6 @@ use quorate_types::{Call, Digest, Index, Request, UnixMillis};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     fs::{self, File},
-    net::TcpListener,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::Stdio,
@@ -161,9 +160,8 @@ impl Surroundings {
                 (url.endpoint, None)
             }
             Service::Program(line) => {
-                let port = free_port()?;
-                let program = self.start(&line.replace("{port}", &port.to_string()), number)?;
-                let endpoint = Endpoint::parse(&format!("127.0.0.1:{port}"))
+                let program = self.start(line, number)?;
+                let endpoint = Endpoint::parse(&format!("127.0.0.1:{}", program.port.number()))
                     .map_err(|error| Failure::failed(error.code(), &error))?;
                 (endpoint, Some(program))
             }
@@ -202,6 +200,10 @@ impl Surroundings {
     /// Starts a program in a group of processes of its own, which ends as a whole.
     fn start(&self, line: &str, number: usize) -> Result<Program, Failure> {
         let name = NAMES[number];
+        let port = Port::claim().map_err(|error| {
+            Failure::failed("doctor-start", format!("no port is free: {error}"))
+        })?;
+        let line = line.replace("{port}", &port.number().to_string());
         let here =
             std::env::current_dir().map_err(|error| Failure::file(Path::new("."), &error))?;
         // Another name of the same folder: files that the command line names are still found.
@@ -214,7 +216,7 @@ impl Surroundings {
         let err = out.try_clone().map_err(failed)?;
         let child = Command::new("sh")
             .arg("-c")
-            .arg(line)
+            .arg(&line)
             .current_dir(&there)
             .env("PWD", &there)
             .env("TMPDIR", &temporary)
@@ -226,7 +228,7 @@ impl Surroundings {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| Failure::failed("doctor-start", format!("`{line}`: {error}")))?;
-        Ok(Program { child, log, line: line.to_owned() })
+        Ok(Program { child, log, line, port })
     }
 }
 
@@ -296,6 +298,7 @@ struct Program {
     child: Child,
     log: PathBuf,
     line: String,
+    port: Port,
 }
 
 impl Program {
@@ -340,11 +343,4 @@ fn seed(index: u64) -> Digest {
     let mut bytes = [0x5e; 32];
     bytes[24..].copy_from_slice(&index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
     Digest(bytes)
-}
-
-fn free_port() -> Result<u16, Failure> {
-    TcpListener::bind(("127.0.0.1", 0))
-        .and_then(|listener| listener.local_addr())
-        .map(|address| address.port())
-        .map_err(|error| Failure::failed("doctor-start", format!("no port is free: {error}")))
 }
