@@ -123,8 +123,8 @@ fn what_is_no_plain_file_is_refused_without_waiting_for_it() {
     std::fs::create_dir(&path).unwrap();
     assert_eq!(SecretKey::read(&path, Role::Vote).unwrap_err().code(), "key-malformed");
     let fifo = folder.path().join("fifo.key");
-    let made = std::process::Command::new("mkfifo").arg("-m600").arg(&fifo).status().unwrap();
-    assert!(made.success());
+    // Not by `mkfifo`: until a child process runs its program, it holds the locks of other tests.
+    rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, 0o600.into()).unwrap();
     assert_eq!(SecretKey::read(&fifo, Role::Vote).unwrap_err().code(), "key-malformed");
 }
 

@@ -32,17 +32,18 @@ def environment(folder, start="the first"):
     }
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+def free_ports(count):
+    """Taken at the same time, so that none comes twice."""
+    with contextlib.ExitStack() as ends:
+        probes = [ends.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [probe.getsockname()[1] for probe in probes]
 
 
 @contextlib.contextmanager
 def running(command, count=3, start="the first"):
     """The ports of instances. `{port}` in a word of the command stands for that of each."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as ends:
-        ports = [free_port() for _ in range(count)]
+        ports = free_ports(count)
         for port in ports:
             words = [word.replace("{port}", str(port)) for word in command]
             process = subprocess.Popen(words, cwd=HERE, env=environment(folder, start))

@@ -257,18 +257,19 @@ fn validator(key: &SecretKey) -> Value {
 mod tests {
     use super::*;
 
-    fn home(folder: &Path) -> (Home, Config) {
+    /// The keys are loaded once: another test's child process may hold their lock for a moment.
+    fn home(folder: &Path) -> (Home, Config, ReplicaKeys) {
         let plan = crate::Plan::example(folder);
         let made = crate::init(&plan).unwrap();
         let config = Config::load(&made.configs[1]).unwrap();
         let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
-        (Home::make(&config, &keys).unwrap(), config)
+        (Home::make(&config, &keys).unwrap(), config, keys)
     }
 
     #[test]
     fn all_members_are_validators_and_each_knows_the_others() {
         let folder = tempfile::tempdir().unwrap();
-        let (home, config) = home(folder.path());
+        let (home, config, _) = home(folder.path());
         let read = |name: &str| fs::read_to_string(home.path.join("config").join(name)).unwrap();
         let genesis: Value = serde_json::from_str(&read("genesis.json")).unwrap();
         let own: Value = serde_json::from_str(&read("priv_validator_key.json")).unwrap();
@@ -287,13 +288,12 @@ mod tests {
     fn secrets_are_this_users_alone_and_votes_are_never_forgotten() {
         use std::os::unix::fs::PermissionsExt as _;
         let folder = tempfile::tempdir().unwrap();
-        let (first, config) = home(folder.path());
+        let (first, config, keys) = home(folder.path());
         let mode =
             |path: &str| fs::metadata(first.path.join(path)).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(""), mode("config/priv_validator_key.json")), (0o700, 0o600));
         let voted = first.path.join("data/priv_validator_state.json");
         fs::write(&voted, "voted").unwrap();
-        let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
         Home::make(&config, &keys).unwrap();
         assert_eq!(fs::read_to_string(voted).unwrap(), "voted");
     }
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn the_height_is_kept_and_nothing_for_one_that_cannot_be_read() {
         let folder = tempfile::tempdir().unwrap();
-        let (home, _) = home(folder.path());
+        let (home, ..) = home(folder.path());
         assert_eq!(home.height(), 0);
         home.note_height(12_345).unwrap();
         home.note_height(7).unwrap();

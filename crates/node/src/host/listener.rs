@@ -134,7 +134,8 @@ mod tests {
         let endpoint = Endpoint::parse(&address.to_string()).unwrap();
         let before = listeners(&endpoint).unwrap();
         assert_eq!(listeners(&endpoint), Some(before.clone()));
-        drop(first);
+        // Unlike a drop, this also ends the copy that another test's child process may hold.
+        rustix::net::shutdown(&first, rustix::net::Shutdown::Read).unwrap();
         assert_eq!(listeners(&endpoint), None);
         let _second = TcpListener::bind(address).unwrap();
         assert_ne!(listeners(&endpoint).unwrap(), before);

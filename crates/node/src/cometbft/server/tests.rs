@@ -66,10 +66,21 @@ struct Rig {
     passed: watch::Sender<Option<u64>>,
 }
 
+/// After an earlier rig, another test's child process may hold their lock for a moment.
+fn keys(config: &Config) -> ReplicaKeys {
+    let load = || ReplicaKeys::load(&config.keys()).map(|(keys, _lock)| keys);
+    for _ in 0..100 {
+        match load() {
+            Ok(keys) => return keys,
+            Err(_) => std::thread::sleep(std::time::Duration::from_millis(50)),
+        }
+    }
+    load().unwrap()
+}
+
 impl Rig {
     fn new(config: &Config) -> Self {
-        let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
-        let home = Arc::new(Home::make(config, &keys).unwrap());
+        let home = Arc::new(Home::make(config, &keys(config)).unwrap());
         let carrier = Carrier::new(carrier::Parts {
             me: config.me(),
             committee: config.committee(),
