@@ -13,8 +13,14 @@ use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, Backend, DeploymentStatus, NewVersion, TakenVersion};
 use quorate_replica::{Deployments, deploy};
 use quorate_types::{Acceptance, Digest, Refusal, Salt, Signature};
-use std::path::Path;
-use tokio::time::timeout;
+use std::{path::Path, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// How long the replica's status may lag behind an answer that it gave.
+const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
+
+/// How often the status is looked at meanwhile.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Signs what an operator gives to the own replica, whose keys lie in this folder.
 ///
@@ -90,6 +96,8 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         })??;
         match response.proven.response.status {
             200..=299 => Ok(()),
+            // The others were a quorum without this replica, for the same version.
+            _ if inner.version_from(deployment).await == Some(version) => Ok(()),
             _ => {
                 let detail = "another deployment was decided meanwhile; ask again";
                 Err(Refusal::new(409, "deploy-outdated", detail))
@@ -102,6 +110,17 @@ impl<M> Inner<M> {
     /// Which versions the replicated state speaks of.
     pub(crate) fn deployments(&self) -> Deployments {
         self.standing.now().sight.map(|sight| sight.deployments).unwrap_or_default()
+    }
+
+    /// The newest version, once this deployment is decided; `None` if it stays open.
+    async fn version_from(&self, deployment: u64) -> Option<Digest> {
+        let decided = async {
+            while self.deployments().count < deployment {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(STATUS_LAG_MAX, decided).await.ok()?;
+        self.deployments().version
     }
 
     /// Whether the operator may have the replica run this; gives the program that it runs.

@@ -170,3 +170,25 @@ fn a_version_that_does_not_start_says_so_and_the_old_one_comes_back() {
     assert_eq!(scene.count(2).exits(0).stdout, "2");
     scene.settles(2);
 }
+
+#[test]
+fn an_operator_who_accepts_a_version_just_after_the_quorum_is_told_that_it_runs() {
+    let Some((scene, _dev)) = Scene::start() else { return };
+    for count in 1..=3 {
+        scene.person.write("app/form", format!("{{}} by version {count}"));
+        let accept = |i: usize| {
+            let config = format!("cluster/r{i}/quorate.toml");
+            let run = ["deploy", "--config", &config, "--run", &scene.line, "--files", "app"];
+            scene.person.run(&run)
+        };
+        // All at once, so that the last acceptance is on its way while the third one decides.
+        let runs = thread::scope(|scope| {
+            [0, 1, 2, 3].map(|i| scope.spawn(move || accept(i))).map(|it| it.join().unwrap())
+        });
+        for run in runs {
+            run.exits(0);
+        }
+        assert_eq!(scene.count(0).exits(0).stdout, format!("{count} by version {count}"));
+        scene.settles(count);
+    }
+}
