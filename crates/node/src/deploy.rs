@@ -96,7 +96,7 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         })??;
         match response.proven.response.status {
             200..=299 => Ok(()),
-            // The others were a quorum without this replica, for the same version.
+            // Too late to count, but the others have decided on the same version.
             _ if inner.version_from(deployment).await == Some(version) => Ok(()),
             _ => {
                 let detail = "another deployment was decided meanwhile; ask again";

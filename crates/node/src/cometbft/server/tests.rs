@@ -66,7 +66,7 @@ struct Rig {
     passed: watch::Sender<Option<u64>>,
 }
 
-/// After an earlier rig, another test's child process may hold their lock for a moment.
+/// Loads the keys, with retries: another test's child process may hold their lock for a moment.
 fn keys(config: &Config) -> ReplicaKeys {
     let load = || ReplicaKeys::load(&config.keys()).map(|(keys, _lock)| keys);
     for _ in 0..100 {

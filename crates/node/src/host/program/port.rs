@@ -25,8 +25,8 @@ pub struct Port {
 }
 
 impl Port {
-    /// Claims a port that nobody uses now. The system chooses it, since confined programs are kept
-    /// from the ports that it chooses from.
+    /// Claims a port that nobody uses now. It must be an ephemeral port: confined programs cannot
+    /// connect to those, which keeps instances apart.
     ///
     /// # Errors
     /// When there is none.
