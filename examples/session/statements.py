@@ -9,7 +9,6 @@ import sys
 import time
 import uuid
 from select import select
-from typing import List
 
 from psycopg import pq
 
@@ -24,7 +23,7 @@ def check(result: pq.abc.PGresult) -> None:
         sys.exit(result.error_message.decode())
 
 
-def sample(connections: List[pq.abc.PGconn], name: str) -> float:
+def sample(connections: list[pq.abc.PGconn], name: str) -> float:
     """Milliseconds until most of the connections have the answer to a prepared statement."""
     request = f"SET quorate.session TO '{uuid.uuid4()}'".encode()
     for connection in connections:

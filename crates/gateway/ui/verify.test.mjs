@@ -440,7 +440,7 @@ test("S must be below L, and R an encoding of a point that is not of small order
   assert.equal(await outcome((r, s) => [r, little(number(s) + L)]), "signature-wrong");
   for (const r of WEAK) {
     assert.equal(await outcome((_, s) => [r, s]), "signature-wrong");
-    assert.equal(await outcome((_, s) => [r, Buffer.alloc(32)]), "signature-wrong");
+    assert.equal(await outcome(() => [r, Buffer.alloc(32)]), "signature-wrong");
   }
 });
 

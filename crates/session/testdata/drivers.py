@@ -22,7 +22,7 @@ SEEN = {}
 def bind(session: str) -> None:
     """Begins a request as a web server would. The modules that `--run` loads tell the gate."""
     lease = request.Lease(0)
-    setattr(lease, "request", f"{DRIVER}-{session}")
+    lease.request = f"{DRIVER}-{session}"
     request.current.set(request.Stream(0, b"", lease))
 
 
@@ -79,7 +79,6 @@ def psycopg3():
 
 
 def psycopg2():
-    import psycopg2
     from psycopg2 import errors
     from psycopg2.pool import ThreadedConnectionPool
 

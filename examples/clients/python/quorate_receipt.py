@@ -19,9 +19,27 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 
 from quorate_verify import (
-    Policy, Proof, Request, Response, Verdict, byte_sequence, coverage, digest, exchange, is_signed,
-    is_sound, need, number, request_lines, required, response_lines, root_of, sha256, signers_of,
-    single, unbase64,
+    Policy,
+    Proof,
+    Request,
+    Response,
+    Verdict,
+    byte_sequence,
+    coverage,
+    digest,
+    exchange,
+    is_signed,
+    is_sound,
+    need,
+    number,
+    request_lines,
+    required,
+    response_lines,
+    root_of,
+    sha256,
+    signers_of,
+    single,
+    unbase64,
 )
 
 MARK = b"# quorate-layer2/"

@@ -7,9 +7,15 @@ import re
 import unittest
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
 from quorate_verify import (
-    L, NotVerified, Policy, Request, Response, parse_request, parse_response, verify,
+    L,
+    NotVerified,
+    Policy,
+    Request,
+    Response,
+    parse_request,
+    parse_response,
+    verify,
 )
 
 EXAMPLE = pathlib.Path(__file__).parents[3] / "crates/proof/testdata/example"
@@ -56,7 +62,7 @@ def changes(file):
 
 def meaning(file):
     """A message without what nothing covers: free fields, Host, case of names, outer blanks."""
-    head, separator, body = file.partition(b"\r\n\r\n")
+    head, _, body = file.partition(b"\r\n\r\n")
     start, *lines = head.split(b"\r\n")
     start = re.sub(rb"^(HTTP/1\.1 201 ).*", rb"\1", start)
     pairs = (line.partition(b":")[::2] for line in lines)

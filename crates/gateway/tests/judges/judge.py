@@ -7,7 +7,7 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[4] / "examples/clients/python"))
 
-from quorate_verify import NotVerified, Policy, parse_request, parse_response, verify  # noqa: E402
+from quorate_verify import NotVerified, Policy, parse_request, parse_response, verify
 
 for line in sys.stdin:
     case = {name: base64.b64decode(text) for name, text in json.loads(line).items()}

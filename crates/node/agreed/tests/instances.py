@@ -85,4 +85,4 @@ def ask(port, path, number=None):
 def ask_all(ports, path, numbers):
     """Each instance's answers to the same requests, which are sent eight at a time."""
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
-        return [list(pool.map(lambda n: ask(port, path, n), numbers)) for port in ports]
+        return [list(pool.map(lambda n, at=port: ask(at, path, n), numbers)) for port in ports]

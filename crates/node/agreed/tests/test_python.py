@@ -25,9 +25,11 @@ SERVERS = {
     "gevent": ["frameworks.py gevent {port}"],
     "uvicorn": ["-m uvicorn --port {port} --log-level error program:asgi"],
     "werkzeug": [
-        "-c import logging,program,werkzeug.serving;"
-        "logging.getLogger('werkzeug').setLevel('ERROR');"
-        "werkzeug.serving.run_simple('127.0.0.1',{port},program.wsgi,threaded=True)"
+        (
+            "-c import logging,program,werkzeug.serving;"
+            "logging.getLogger('werkzeug').setLevel('ERROR');"
+            "werkzeug.serving.run_simple('127.0.0.1',{port},program.wsgi,threaded=True)"
+        )
     ],
 }
 
@@ -37,7 +39,9 @@ def run(code, **more):
     with tempfile.TemporaryDirectory() as folder:
         variables = {**environment(folder), **more}
         command = [sys.executable, "-c", code]
-        done = subprocess.run(command, env=variables, cwd=HERE, capture_output=True, text=True)
+        done = subprocess.run(
+            command, env=variables, cwd=HERE, capture_output=True, text=True, check=False
+        )
         return done.stdout or done.stderr
 
 

@@ -15,9 +15,11 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 TOKEN = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
-REQUEST = """content-type accept accept-language authorization cookie if-match if-none-match
-    idempotency-key""".split()
-RESPONSE = "content-type etag location cache-control set-cookie quorate-covers".split()
+REQUEST = [
+    "content-type", "accept", "accept-language", "authorization", "cookie", "if-match",
+    "if-none-match", "idempotency-key",
+]
+RESPONSE = ["content-type", "etag", "location", "cache-control", "set-cookie", "quorate-covers"]
 P = 2**255 - 19
 D = -121665 * pow(121666, -1, P) % P
 
@@ -220,7 +222,7 @@ def digest(content):
 def exchange(authority, request, response):
     match = re.fullmatch(rb"(\S+) (/[!-~]*) HTTP/1\.1", request.start)
     need(match and TOKEN.fullmatch(match[1]) and b"#" not in match[2], "request line")
-    path, question, query = match[2].partition(b"?")
+    path, _, query = match[2].partition(b"?")
     status = re.fullmatch(rb"HTTP/1\.1 ([2-5][0-9][0-9]) .*", response.start, re.DOTALL)
     need(status, "status line")
     need(request.one("host") is not None, "host")

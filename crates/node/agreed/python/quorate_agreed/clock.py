@@ -7,7 +7,6 @@ from typing import Any, Callable, Optional
 from .replace import Function, replace, when_imported
 from .request import agreed
 
-
 TICKS_PER_S = 1 << 20
 """How finely `time.perf_counter` goes. Sums of powers of two are exact, so that its differences are
 the same in all instances, whatever it began with."""

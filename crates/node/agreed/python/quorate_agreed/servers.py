@@ -10,7 +10,6 @@ from typing import Any, Callable, Iterable, Set
 from .replace import Function, wrap_when_imported
 from .request import NONE, Stream, current, of_fields
 
-
 OTHERS_MAX_S = 1.0
 """How long a request waits for earlier ones whose answers are there."""
 

@@ -1,0 +1,12 @@
+// ESLint's recommended rules, for every script of the repository.
+import js from "@eslint/js";
+import globals from "globals";
+
+export default [
+  js.configs.recommended,
+  {
+    languageOptions: { globals: { ...globals.node, ...globals.browser } },
+    // The verifier names control characters in order to refuse them.
+    rules: { "no-control-regex": "off" },
+  },
+];
