@@ -182,7 +182,7 @@ impl<C: Command> Pbft<C> {
     }
 
     /// Whether a proposal that this replica knows of is not committed.
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         let above = self.window.committed().next();
         let mut slots = self.slots.range(above..);
         self.implied.range(above..).next().is_some()

@@ -119,6 +119,11 @@ impl<C: Command> Pbft<C> {
     pub(super) fn quit(&mut self, to: View, out: &mut Out<C>) {
         out.push(Effect::Leave { to, proposer: None });
         self.return_unsent(out);
+        // A view that began and left nothing undecided has not failed. Otherwise a faulty replica
+        // that has idle views changed again and again would drive their timeout to its maximum.
+        if self.active && !self.is_open() {
+            self.patience.worked();
+        }
         self.patience.left();
         self.joined(to);
         self.suspects_until = None;

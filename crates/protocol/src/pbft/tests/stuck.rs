@@ -53,6 +53,21 @@ fn a_view_has_its_time_although_its_replicas_waited_in_vain_before() {
 }
 
 #[test]
+fn idle_views_that_began_do_not_lengthen_the_timeout_and_views_that_did_not_begin_do() {
+    let mut rig = Rig::new(4, 0);
+    let base = rig.engine.patience.timeout();
+    for view in 1..=8 {
+        rig.tell(Input::Change { to: View(view) });
+        assert_eq!(rig.engine.patience.timeout(), base, "view {view}");
+        rig.opened(0);
+    }
+    for view in 9..=11 {
+        rig.tell(Input::Change { to: View(view) });
+    }
+    assert_eq!(rig.engine.patience.timeout(), base * 4);
+}
+
+#[test]
 fn a_laggard_and_a_liar_change_no_view_while_others_hold_what_the_laggard_waits_for() {
     let mut rig = Rig::new(4, 0);
     rig.hear(1, Body::Stable(Arc::new(certificate(Slot(100)))));
