@@ -51,6 +51,8 @@ pub(crate) struct Parts<P: Protocol<Command = Batch>, O, E> {
     pub(crate) edge: E,
     /// How the engine's lanes are.
     pub(crate) lanes: fn(&P) -> Vec<LaneStatus>,
+    /// Whose trusted counters have new keys that do not count yet.
+    pub(crate) restarted_counters: fn(&P) -> Vec<ReplicaId>,
 }
 
 /// See the module.
@@ -90,8 +92,9 @@ where
         self.feed(Input::Start(Box::new(recovered)));
         let mut round = Round::default();
         loop {
-            let Parts { replica, standing, lanes, .. } = &self.parts;
+            let Parts { replica, standing, lanes, restarted_counters, .. } = &self.parts;
             standing.update(replica.sight(), lanes(replica.engine()));
+            standing.reach.counters_restarted(restarted_counters(replica.engine()));
             let deadline = self.timers.values().min().map(|due| self.instant(*due));
             self.parts.inbox.take(deadline, &mut round);
             self.fire_timers();

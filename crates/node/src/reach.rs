@@ -2,6 +2,9 @@
 //!
 //! Without a quorum nothing is ordered, and whoever waits would learn no reason. So requests are
 //! refused then, and told who is missing; but not because a link breaks for a moment.
+//!
+//! A replica whose trusted counter restarted is no part of a quorum until all replicas have agreed
+//! to the counter's new key, which they cannot while one is missing.
 
 use quorate_gateway::codes;
 use quorate_types::{Committee, Refusal, ReplicaId};
@@ -17,7 +20,7 @@ const HICCUP_MAX: Duration = Duration::from_millis(800);
 /// The same right after the start, when the others may be starting, too.
 const START_MAX: Duration = Duration::from_secs(4);
 
-/// See the module.
+/// Tracks the links that are up, and since when they make no quorum.
 #[derive(Debug)]
 pub(crate) struct Reach {
     me: ReplicaId,
@@ -28,6 +31,8 @@ pub(crate) struct Reach {
 #[derive(Debug)]
 struct LinksUp {
     up: BTreeSet<ReplicaId>,
+    /// The replicas whose counters' new keys do not count yet.
+    restarted: Vec<ReplicaId>,
     /// From when on the lack of a quorum counts as an outage; `None` while there is one.
     outage_at: Option<Instant>,
 }
@@ -36,7 +41,7 @@ impl Reach {
     /// No link is up yet.
     pub(crate) fn new(me: ReplicaId, committee: Committee) -> Self {
         let outage_at = (committee.quorum() > 1).then(|| Instant::now() + START_MAX);
-        let links = LinksUp { up: BTreeSet::new(), outage_at };
+        let links = LinksUp { up: BTreeSet::new(), restarted: Vec::new(), outage_at };
         Self { me, committee, links: watch::Sender::new(links) }
     }
 
@@ -47,11 +52,36 @@ impl Reach {
                 true => links.up.insert(peer),
                 false => links.up.remove(&peer),
             };
-            links.outage_at = match links.up.len() + 1 >= self.committee.quorum() {
-                true => None,
-                false => links.outage_at.or_else(|| Some(Instant::now() + HICCUP_MAX)),
-            };
+            self.count(links);
         });
+    }
+
+    /// Takes the engine's list of the replicas whose counters' new keys do not count yet.
+    pub(crate) fn counters_restarted(&self, restarted: Vec<ReplicaId>) {
+        self.links.send_if_modified(|links| {
+            let changed = links.restarted != restarted;
+            if changed {
+                links.restarted = restarted;
+                self.count(links);
+            }
+            changed
+        });
+    }
+
+    /// Notes whether the replicas that are reached can order anything.
+    fn count(&self, links: &mut LinksUp) {
+        let reached = links.up.len() + 1;
+        let voters = reached - self.without_vote(links).len();
+        links.outage_at = match voters >= self.committee.quorum() || reached == self.committee.n() {
+            true => None,
+            false => links.outage_at.or_else(|| Some(Instant::now() + HICCUP_MAX)),
+        };
+    }
+
+    /// The replicas that are reached, and whose counters' keys do not count.
+    fn without_vote(&self, links: &LinksUp) -> Vec<ReplicaId> {
+        let is_reached = |id: &ReplicaId| *id == self.me || links.up.contains(id);
+        links.restarted.iter().copied().filter(is_reached).collect()
     }
 
     /// Whether the replicas that are reached now make no quorum with this one.
@@ -76,6 +106,16 @@ impl Reach {
         let missing = self.committee.replicas().filter(|id| *id != self.me);
         let missing: Vec<_> = missing.filter(|id| !links.up.contains(id)).collect();
         let (there, quorum, n) = (links.up.len() + 1, self.committee.quorum(), self.committee.n());
+        let without_vote = self.without_vote(&links);
+        if there >= quorum && !without_vote.is_empty() {
+            return codes::NO_QUORUM.refusal(format!(
+                "there is no quorum: the trusted counter of {} restarted, and its new key counts \
+                 only when all {n} replicas have agreed to it; r{} does not reach {}",
+                names(&without_vote),
+                self.me.0,
+                names(&missing),
+            ));
+        }
         codes::NO_QUORUM.refusal(format!(
             "r{} does not reach {}, so there is no quorum: it takes {quorum} of {n} replicas, and \
              {there} {} here",
@@ -147,6 +187,21 @@ mod tests {
         reach.link(ReplicaId(2), true);
         reach.outage_ends().await;
         assert!(reach.outage().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restarted_counter_beside_a_missing_replica_is_an_outage_until_all_are_there() {
+        let reach = Reach::new(ReplicaId(1), Committee::new(3, FaultModel::Hybrid).unwrap());
+        reach.link(ReplicaId(0), true);
+        reach.counters_restarted(vec![ReplicaId(2)]);
+        assert!(!reach.lacks_quorum(), "r0 and r1 vote");
+        reach.counters_restarted(vec![ReplicaId(0)]);
+        reach.outage_begins().await;
+        let detail = reach.outage().unwrap().detail;
+        assert!(detail.contains("counter of r0 restarted"), "{detail}");
+        assert!(detail.ends_with("r1 does not reach r2"), "{detail}");
+        reach.link(ReplicaId(2), true);
+        assert!(!reach.lacks_quorum(), "all three can agree to the key");
     }
 
     #[tokio::test(start_paused = true)]

@@ -314,6 +314,7 @@ impl Assembled {
             standing: Arc::clone(&standing),
             edge: edge(config, keys, Arc::clone(&faults)),
             lanes: Engine::lanes,
+            restarted_counters: Engine::restarted_counters,
         });
         let driver = spawn_driver(driver, recovered, fatal)?;
         let node = Node::new(backend::Parts {

@@ -206,6 +206,16 @@ impl Engine {
         each!(self, _it => one: Vec::new(), lanes: _it.lanes(), program: Vec::new())
     }
 
+    /// The replicas whose trusted counters have new keys that do not count yet.
+    #[must_use]
+    pub fn restarted_counters(&self) -> Vec<ReplicaId> {
+        each!(self, _it =>
+            one: _it.restarted_counters(),
+            lanes: _it.order().restarted_counters(),
+            program: Vec::new()
+        )
+    }
+
     /// How much is kept, with its bounds.
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
