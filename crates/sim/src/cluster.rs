@@ -81,6 +81,9 @@ impl Tuning {
     /// Fit for anything from a room to a continent.
     pub const VIEW_TIMEOUT_LEAST: Duration = Duration::from_millis(600);
 
+    /// More entries than any run has.
+    const REPLAY_WINDOW_LARGE: u64 = 10_000;
+
     /// Draws bounds; `small` ones are such that requests are forgotten, and states transferred,
     /// again and again.
     #[must_use]
@@ -90,15 +93,24 @@ impl Tuning {
             rng.range(low, high)
         };
         let size = |number: u64| usize::try_from(number).unwrap_or(1);
+        let large = Self::REPLAY_WINDOW_LARGE;
         Self {
             window: if small { rng.range(4, 8) } else { 16 },
-            replay_window: pick(rng, [(10_000, 10_000), (4, 60)]),
+            replay_window: pick(rng, [(large, large), (4, 60)]),
             replay_signed_max: size(pick(rng, [(10_000, 10_000), (4, 60)])),
             snapshot_bytes: pick(rng, [(8_000, 16_000), (2_000, 6_000)]),
             snapshot_lag: pick(rng, [(20, 60), (3, 20)]),
             kept: None,
             batch_items_max: size(rng.range(1, 16)),
             view_timeout: Self::VIEW_TIMEOUT_LEAST,
+        }
+    }
+
+    /// Has half of the runs with a small replay table prune their logs. As in production, a log
+    /// keeps every exchange that the table can still name.
+    pub fn draw_pruning(&mut self, rng: &mut Rng) {
+        if self.replay_window < Self::REPLAY_WINDOW_LARGE && rng.permille(500) {
+            self.kept = Some(self.replay_window + rng.range(0, 10));
         }
     }
 }

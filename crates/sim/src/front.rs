@@ -120,8 +120,15 @@ impl World {
             Err(_) if lies => return,
             // It cannot be read, or the certificate was put off for want of room.
             Err(_) if self.disk_failed(at) => return self.outcome.check("answers-unread"),
-            // Another replica may keep it.
-            Err(_) if self.cluster.kept.is_some() => return self.outcome.check("answers-pruned"),
+            // Production keeps a signed request's answer for as long as its signature is
+            // remembered. A short run prunes sooner, so the client gives up.
+            Err(_) if self.cluster.kept.is_some() => {
+                let operation = &mut self.history[operation];
+                if operation.request.signature.is_some() {
+                    operation.manner = Manner::Once;
+                }
+                return self.outcome.check("answers-pruned");
+            }
             Err(reason) => {
                 let reason = format!("{who} cannot prove its answer: {reason}");
                 return self.fail(Check::Proofs.broken(reason));

@@ -179,6 +179,7 @@ impl Plan {
         if engine.has_lanes() {
             let least = u64::from(self.n).saturating_mul(REMEMBERED_EACH);
             self.tuning.replay_window = self.tuning.replay_window.max(least);
+            self.tuning.kept = self.tuning.kept.map(|kept| kept.max(least));
             let requests = u32::try_from(self.requests).unwrap_or(u32::MAX);
             // A lane and the order may change their views one after the other, which takes long
             // where a third of all messages is lost.
@@ -192,10 +193,13 @@ impl Plan {
     /// and the Byzantine replicas wait for it.
     #[must_use]
     pub fn draw(seed: u64, size: impl Into<Size>) -> Self {
-        match Rng::new(!seed).permille(330) {
+        let mut rng = Rng::new(!seed);
+        let mut plan = match rng.permille(330) {
             true => Self::draw_with(seed, size, &Behaviour::TO_LAGGARDS, true),
             false => Self::draw_with(seed, size, &Behaviour::ALL, false),
-        }
+        };
+        plan.tuning.draw_pruning(&mut rng);
+        plan
     }
 
     /// Draws a plan in which Byzantine replicas do some of these behaviours, and in which, perhaps,

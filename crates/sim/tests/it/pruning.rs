@@ -1,16 +1,12 @@
 //! Logs that are pruned while replicas crash, lose their disks and lie.
 
-use quorate_sim::{Check, Outcome, Plan, run, scenario::Scenario};
+use quorate_sim::{Outcome, Plan, run, scenario::Scenario};
 
 /// Runs plans that must end well, and in which replicas were sent entries without exchanges.
 fn fetched(plans: impl Iterator<Item = (u64, Plan)>, least: u64) {
     let mut sum = Outcome::default();
     for (seed, plan) in plans {
-        let mut outcome = run(plan);
-        // Signed requests are remembered for ten minutes, and production keeps as much. Here a
-        // client may ask in vain for the first answer to an older one.
-        let in_vain = outcome.checked.contains_key("answers-pruned");
-        outcome.failures.retain(|it| !(in_vain && it.violation.check == Check::Progress));
+        let outcome = run(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
         sum.absorb(outcome);
     }
@@ -34,4 +30,10 @@ fn whoever_fetches_a_pruned_log_under_any_faults_comes_to_the_same_state() {
         (seed, plan)
     };
     fetched((0..50).map(plan), 1);
+}
+
+#[test]
+fn a_swarm_draws_pruned_logs() {
+    let pruned = (0..100).filter(|seed| Plan::draw(*seed, 4).tuning.kept.is_some());
+    assert!((15..50).contains(&pruned.count()));
 }
