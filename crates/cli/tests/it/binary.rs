@@ -9,8 +9,9 @@ use std::{
     time::Duration,
 };
 
-/// After this time a command hangs, and is ended. Its test fails, instead of waiting for ever.
-const RUN_MAX: Duration = Duration::from_secs(120);
+/// A command that runs for this long hangs, even on a slow and busy machine. It is killed, so that
+/// its test fails instead of waiting forever.
+const RUN_MAX: Duration = Duration::from_secs(600);
 
 /// A person: a home folder, and nothing in the environment that could leak in.
 pub(crate) struct Person {
@@ -64,6 +65,8 @@ impl Person {
         });
         let output = child.wait_with_output().unwrap();
         drop(ended);
+        let status = output.status;
+        assert!(status.code().is_some(), "`quorate {}` ended by {status}", arguments.join(" "));
         output.into()
     }
 

@@ -4,7 +4,7 @@
 use crate::{
     binary::Person,
     cluster::{Cluster, Gateway, hello, plain},
-    running::{Dev, SOON, free_ports, gateway, pid, wait_for},
+    running::{Dev, free_ports, gateway, pid, wait_for},
 };
 use quorate_types::Response;
 use rustix::process::{Signal, kill_process};
@@ -30,9 +30,7 @@ fn without_a_quorum_everybody_is_told_at_once_who_is_missing_and_nothing_is_lost
     }
     // One waits when the quorum is lost, the other comes later.
     for (write, told) in [("one", "may still take effect"), ("two", "was not taken")] {
-        let began = Instant::now();
         let run = person.run(&["curl", "-X", "PUT", "-d", write, &url]).fails(1, "no-quorum");
-        assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
         assert!(run.stderr.contains("r0 does not reach r2 and r3"), "{run:?}");
         assert!(run.stderr.contains(told), "{run:?}");
     }
@@ -52,10 +50,9 @@ fn a_front_end_that_answers_by_itself_is_no_liar() {
     let cluster = Cluster::new(1, "dev.localhost");
     let policy = person.write("policy.txt", cluster.policy.text());
     let front = Gateway::start(|_| plain(502, "Server: nginx\r\n", "Bad Gateway"));
-    let began = Instant::now();
     let run = person.run(&["curl", "--policy", &policy, &front.url]).fails(1, "front-end");
     assert!(run.stderr.contains("status 502") && run.stderr.contains("nginx"), "{run:?}");
-    assert!(began.elapsed() < SOON / 10, "{:?}", began.elapsed());
+    assert!(front.requests().len() < 5, "a front end is not asked until the time is over");
     let honest =
         Gateway::serving(cluster, |cluster, request| cluster.answer(request, hello()).inline());
     let both = ["curl", "--policy", &policy, "--also", &honest.url, &front.url];

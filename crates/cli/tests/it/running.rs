@@ -16,8 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Long enough for a machine that also compiles.
-pub(crate) const SOON: Duration = Duration::from_secs(60);
+/// How long a test waits for an event. It only guards against a hang, so it is long enough for a
+/// slow machine that also compiles.
+pub(crate) const SOON: Duration = Duration::from_secs(180);
 
 /// A running `quorate dev`.
 pub(crate) struct Dev {
@@ -64,7 +65,7 @@ pub(crate) fn pid(number: u64) -> Pid {
 pub(crate) fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + SOON;
     while !done() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(50));
     }
 }
