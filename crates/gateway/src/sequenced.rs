@@ -2,7 +2,7 @@
 //!
 //! It takes requests as a [`Gateway`](crate::Gateway) does, by the same code and the same codes.
 //! What a client gets is covered by a soft receipt, or, where it waits for that
-//! (`Prefer: wait=final`), by a final one.
+//! (`Prefer: proof=final`), by a final one.
 
 use crate::{
     admission::Passing,
@@ -162,11 +162,34 @@ impl<S: Sequencer> Inner<S> {
     }
 }
 
-/// Whether a client prefers to wait for the quorum (`Prefer: wait=final`).
+/// Whether a client prefers to wait for the quorum: `Prefer: proof=final`, or `wait=final`. A front
+/// end may drop the second, because `wait` takes seconds in RFC 7240.
 fn waits_for_final(head: &Parts) -> bool {
     let values = head.headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|preference| {
+        let preference = preference.split(';').next().unwrap_or_default();
         let (name, value) = preference.split_once('=').unwrap_or((preference, ""));
-        name.trim().eq_ignore_ascii_case("wait") && value.trim().trim_matches('"') == "final"
+        let is_named = ["proof", "wait"].iter().any(|it| name.trim().eq_ignore_ascii_case(it));
+        is_named && value.trim().trim_matches('"') == "final"
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_asks_for_the_final_receipt_by_proof_or_by_wait() {
+        for (value, waits) in [
+            ("proof=final", true),
+            ("wait=final", true),
+            ("wait=5, Proof = \"final\"; a=b", true),
+            ("proof=inline, wait=5", false),
+            ("return=final", false),
+            ("final", false),
+        ] {
+            let (head, ()) = Request::get("/").header(PREFER, value).body(()).unwrap().into_parts();
+            assert_eq!(waits_for_final(&head), waits, "{value}");
+        }
+    }
 }
