@@ -1,6 +1,7 @@
 //! What was answered, for retries and for receipts; bounded, the oldest go first.
 
-use crate::{accusation::Computed, record::RequestId};
+use crate::{accusation::Computed, record::RequestId, thresholds::Thresholds};
+use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::{
     Frontier,
     receipt::{BatchProof, FinalReceipt, Seal},
@@ -11,13 +12,15 @@ use std::{
     sync::Arc,
 };
 
-/// The most answers, and the most bytes of them, that are kept for retries.
-const ANSWERS_MAX: usize = 65_536;
+/// The most bytes of answers that are kept for retries.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// The most batches and places whose final receipts are kept.
-const BATCHES_MAX: usize = 8_192;
+/// The most positions whose final receipts are kept.
 const PLACES_MAX: u64 = 1 << 20;
+
+/// The most batches and positions whose final receipts a checkpoint holds.
+const SAVED_BATCHES_MAX: usize = 1_024;
+const SAVED_PLACES_MAX: u64 = 65_536;
 
 /// Records that were sealed together.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -60,7 +63,7 @@ pub struct Answered {
 }
 
 /// A batch that the quorum executed.
-#[derive(Clone, Debug)]
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug)]
 pub struct Settled {
     first: u64,
     leaves: Vec<Digest>,
@@ -71,6 +74,7 @@ pub struct Settled {
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Answers {
+    thresholds: Thresholds,
     answered: BTreeMap<u64, Answered>,
     bytes: usize,
     settled: VecDeque<Settled>,
@@ -80,6 +84,22 @@ pub struct Answers {
 }
 
 impl Answers {
+    /// A store within these thresholds that begins with the batches of a checkpoint.
+    #[must_use]
+    pub fn new(thresholds: Thresholds, saved: Vec<Settled>) -> Self {
+        let places = saved.iter().map(|batch| batch.leaves.len() as u64).sum();
+        Self { thresholds, settled: saved.into(), places, ..Self::default() }
+    }
+
+    /// The newest batches that begin before a checkpoint. Their clients may not have asked for
+    /// their final receipts yet.
+    #[must_use]
+    pub fn to_save(&self, next: u64) -> Vec<Settled> {
+        let end = self.settled.partition_point(|batch| batch.first < next);
+        let recent = self.settled.range(end.saturating_sub(SAVED_BATCHES_MAX)..end);
+        recent.filter(|batch| next - batch.first <= SAVED_PLACES_MAX).cloned().collect()
+    }
+
     /// The answer at a place.
     #[must_use]
     pub fn at(&self, place: u64) -> Option<&Answered> {
@@ -90,7 +110,9 @@ impl Answers {
     pub fn keep(&mut self, place: u64, answered: Answered) {
         self.bytes += answered.response.body.len() + 1024;
         self.answered.insert(place, answered);
-        while self.answered.len() > ANSWERS_MAX || self.bytes > ANSWER_BYTES_MAX {
+        while self.answered.len() as u64 > self.thresholds.answers_kept
+            || self.bytes > ANSWER_BYTES_MAX
+        {
             let Some((_, oldest)) = self.answered.pop_first() else { break };
             self.bytes -= oldest.response.body.len() + 1024;
         }
@@ -124,7 +146,7 @@ impl Answers {
         }
         self.places += leaves.len() as u64;
         self.settled.push_back(Settled { first, leaves, facts, proof });
-        while self.settled.len() > BATCHES_MAX || self.places > PLACES_MAX {
+        while self.settled.len() as u64 > self.thresholds.batches_kept || self.places > PLACES_MAX {
             let Some(oldest) = self.settled.pop_front() else { break };
             self.places -= oldest.leaves.len() as u64;
         }

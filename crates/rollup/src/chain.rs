@@ -8,6 +8,7 @@ use crate::{
     execute::{At, Executor},
     keys::Keys,
     record::{Asked, Claimed, Record, RequestId, chained},
+    thresholds::Thresholds,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -15,10 +16,6 @@ use quorate_proof::receipt::Outcome;
 use quorate_service::State;
 use quorate_types::{Call, Digest, Index, Request, Response, Salt, UnixMillis};
 use std::collections::VecDeque;
-
-/// Bytes and records after which the checkpoint moves on.
-const CHECKPOINT_BYTES: usize = 32 << 20;
-const CHECKPOINT_RECORDS: u64 = 65_536;
 
 /// How far an order goes.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -156,6 +153,19 @@ impl Chain {
         self.links_from(next).next().map_or(0, |first| self.offset() - first.offset)
     }
 
+    /// How many bytes the records have from one position to before another.
+    #[must_use]
+    pub fn bytes_between(&self, first: u64, next: u64) -> u64 {
+        self.bytes_from(first).saturating_sub(self.bytes_from(next))
+    }
+
+    /// Where the piece ends that begins at `first`, at `until` at the latest.
+    #[must_use]
+    pub fn piece_end(&self, first: u64, until: u64, thresholds: &Thresholds) -> u64 {
+        let fits = |next: &u64| thresholds.is_piece(next - first, self.bytes_between(first, *next));
+        (first + 1..=until).take_while(fits).last().unwrap_or(first)
+    }
+
     fn offset(&self) -> u64 {
         self.links.back().map_or(0, |last| last.offset + last.bytes.len() as u64)
     }
@@ -263,7 +273,7 @@ impl Chain {
     }
 
     /// Moves the checkpoint on, as far as records are final. Whether it moved.
-    pub fn settle(&mut self, settled: u64) -> bool {
+    pub fn settle(&mut self, settled: u64, thresholds: &Thresholds) -> bool {
         if self.executor.is_outside() {
             return false;
         }
@@ -284,7 +294,9 @@ impl Chain {
             return true;
         }
         let records = self.tip.next - self.start.0.next;
-        if self.bytes >= CHECKPOINT_BYTES || records >= CHECKPOINT_RECORDS {
+        if self.bytes as u64 >= thresholds.checkpoint_bytes
+            || records >= thresholds.checkpoint_records
+        {
             self.later = Some((self.tip, self.state.clone()));
         }
         false

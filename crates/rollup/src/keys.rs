@@ -1,17 +1,61 @@
-//! At most once: which requests layer 2 has executed, for the last [`REACH`] places.
+//! At most once: which requests layer 2 has executed, within a [`Window`] of positions.
 //!
 //! Base layer, sequencer and standby have the same table, since all of them decide by it.
 
 use crate::record::RequestId;
 use bytes::Bytes;
+use quorate_proof::Policy;
 use std::collections::{HashMap, VecDeque};
 
-/// For how many places a request is remembered at least: much more than fit into the time in which
-/// a soft answer becomes final or void.
-pub const REACH: u64 = 1 << 18;
+/// The line by which the policy of a development cluster makes its tables of keys smaller.
+const MARK: &str = "# quorate-replay-table/1 ";
 
-/// Places of one stored block.
-pub const BLOCK: u64 = 256;
+/// How many requests a chain remembers.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Window {
+    /// For how many positions a request is remembered at least.
+    reach: u64,
+    /// The most signed requests that are remembered until their signatures expire.
+    signed_max: usize,
+}
+
+impl Window {
+    /// That of a chain whose policy names none.
+    pub const MAX: Self = Self { reach: 1 << 18, signed_max: 1 << 21 };
+
+    /// A window of at most these sizes.
+    #[must_use]
+    pub fn new(reach: u64, signed_max: usize) -> Self {
+        let Self { reach: reach_max, signed_max: most } = Self::MAX;
+        Self { reach: reach.clamp(1, reach_max), signed_max: signed_max.clamp(1, most) }
+    }
+
+    /// That of the chain with this policy.
+    #[must_use]
+    pub fn of(policy: &Policy) -> Self {
+        let line = policy.text().lines().find_map(|line| line.strip_prefix(MARK));
+        let parse = |(reach, signed_max): (&str, &str)| {
+            Some(Self::new(reach.parse().ok()?, signed_max.parse().ok()?))
+        };
+        line.and_then(|line| line.split_once(' ')).and_then(parse).unwrap_or(Self::MAX)
+    }
+
+    /// Positions of one stored block. The table forgets whole blocks.
+    pub(crate) fn block(self) -> u64 {
+        (self.reach / 4).clamp(1, 256)
+    }
+
+    /// The first position that is remembered when so many are filled.
+    pub(crate) fn first_at(self, next: u64) -> u64 {
+        next.saturating_sub(self.reach) / self.block() * self.block()
+    }
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self::MAX
+    }
+}
 
 /// Bytes of one place in a block.
 const SEEN_BYTES: usize = 32;
@@ -28,6 +72,7 @@ pub struct Seen {
 /// The table, in order of places.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
+    window: Window,
     /// The place of the first.
     first: u64,
     seen: VecDeque<Seen>,
@@ -37,16 +82,22 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// An empty table in front of a place, which begins a block.
+    /// An empty table in front of a block.
     #[must_use]
-    pub fn starting_at(first: u64) -> Self {
-        Self { first, ..Self::default() }
+    pub fn starting_at(window: Window, block: u64) -> Self {
+        Self { window, first: block * window.block(), ..Self::default() }
+    }
+
+    /// How many requests it remembers.
+    #[must_use]
+    pub fn window(&self) -> Window {
+        self.window
     }
 
     /// From now on it can be taken back as far as this place, and no further.
     pub fn keep_for(&mut self, next: u64) {
-        let needed =
-            usize::try_from(self.first.saturating_sub(first_at(next))).unwrap_or(usize::MAX);
+        let needed = self.first.saturating_sub(self.window.first_at(next));
+        let needed = usize::try_from(needed).unwrap_or(usize::MAX);
         let forgotten = self.forgotten.get_or_insert_default();
         forgotten.drain(..forgotten.len().saturating_sub(needed));
     }
@@ -85,8 +136,8 @@ impl Keys {
             self.places.insert(seen.id, self.next());
         }
         self.seen.push_back(seen);
-        if self.next() - self.first >= REACH + BLOCK {
-            for _ in 0..BLOCK {
+        if self.next() - self.first >= self.window.reach + self.window.block() {
+            for _ in 0..self.window.block() {
                 let place = self.first;
                 self.first += 1;
                 if let Some(old) = self.seen.pop_front() {
@@ -101,7 +152,7 @@ impl Keys {
 
     /// Takes back everything from a place on.
     pub fn rewind(&mut self, next: u64) {
-        while self.first > first_at(next)
+        while self.first > self.window.first_at(next)
             && let Some(old) = self.forgotten.as_mut().and_then(VecDeque::pop_back)
         {
             self.first -= 1;
@@ -121,14 +172,15 @@ impl Keys {
     /// The first block that is remembered.
     #[must_use]
     pub fn first_block(&self) -> u64 {
-        self.oldest() / BLOCK
+        self.oldest() / self.window.block()
     }
 
     /// A block, as it is stored.
     #[must_use]
     pub fn block(&self, number: u64) -> Bytes {
         let mut bytes = Vec::with_capacity(SEEN_BYTES * 256);
-        for seen in (number * BLOCK..(number + 1) * BLOCK).map_while(|place| self.at(place)) {
+        let size = self.window.block();
+        for seen in (number * size..(number + 1) * size).map_while(|place| self.at(place)) {
             bytes.extend_from_slice(&seen.id.0);
             bytes.extend_from_slice(&seen.asked.0);
         }
@@ -144,14 +196,12 @@ impl Keys {
     }
 }
 
-/// The first place that is remembered when so many are filled.
-pub(crate) fn first_at(next: u64) -> u64 {
-    next.saturating_sub(REACH) / BLOCK * BLOCK
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const REACH: u64 = 1 << 18;
+    const BLOCK: u64 = 256;
 
     fn seen(number: u64) -> Seen {
         let mut id = RequestId::default();
@@ -186,7 +236,7 @@ mod tests {
     fn blocks_make_the_same_table_again() {
         let mut keys = Keys::default();
         (0..BLOCK + 7).for_each(|number| keys.push(seen(number)));
-        let mut again = Keys::starting_at(0);
+        let mut again = Keys::starting_at(Window::MAX, 0);
         (0..2).for_each(|number| again.load(&keys.block(number)));
         assert_eq!((again.next(), &again.seen), (keys.next(), &keys.seen));
         assert_eq!(again.lookup(&seen(260).id), keys.lookup(&seen(260).id));

@@ -13,7 +13,7 @@ pub use hosted::{Begun, Hosted};
 use crate::{
     accusation::Accusation,
     execute::{At, Executor},
-    keys::Keys,
+    keys::{Keys, Window},
     layer::{AHEAD_MS_MAX, Layer, Skip, Step},
     message::{
         Answer, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Batch, Evidence, OVERDUE, Overdue, PREFIX,
@@ -245,7 +245,8 @@ impl Layered {
             .keys
             .take()
             .filter(|(chain, keys)| *chain == layer.chain && keys.next() == layer.next);
-        let keys = known.map_or_else(|| stored::keys(state, layer.next), |(_, keys)| keys);
+        let load = || stored::keys(state, Window::of(&self.policy), &layer);
+        let keys = known.map_or_else(load, |(_, keys)| keys);
         let before = layer.next;
         layer.advance(now);
         let mut turn = Turn { layer, keys, state, now, entry, left };

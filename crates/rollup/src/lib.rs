@@ -8,6 +8,7 @@
 //! | [`layer`] | who may lead, and which batches count |
 //! | [`message`] | what members send to the base layer, and what it answers |
 //! | [`layered`] | the base layer's side: a service around the user's |
+//! | [`thresholds`] | the sizes at which a sequencer changes what it does |
 //! | [`chain`] | the records that a member has, and the state that they lead to |
 //! | [`answers`] | what was answered, for retries and receipts |
 //! | [`accusation`] | evidence that a client makes of its soft receipt |
@@ -29,5 +30,6 @@ pub mod message;
 pub mod port;
 pub mod record;
 pub mod run;
+pub mod thresholds;
 
 pub use layered::Layered;

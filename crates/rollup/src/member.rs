@@ -31,6 +31,7 @@ use crate::{
     layer::{Layer, Step},
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
+    thresholds::Thresholds,
 };
 use instance::Source;
 use order::Group;
@@ -71,6 +72,8 @@ pub struct Settings {
     pub key: SecretKey,
     /// Whether answers wait until both disks are synced, or only until both members have them.
     pub synced: bool,
+    /// The sizes at which it changes what it does.
+    pub thresholds: Thresholds,
 }
 
 /// What a member does at present.

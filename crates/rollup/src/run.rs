@@ -5,9 +5,11 @@
 //! | this | the loop around [`Member::handle`], and the handle for those who ask |
 //! | [`base`] | the base layer: posts, and what it executed |
 //! | [`disk`] | writes in order, one sync for all that wait, checkpoints |
+//! | `checkpoint` | the file of a checkpoint |
 //! | [`link`] | the connection to the other member |
 
 pub mod base;
+mod checkpoint;
 pub mod disk;
 pub mod link;
 

@@ -27,6 +27,7 @@ use quorate_rollup::{
     execute::Executor,
     member::Settings,
     run::{InstanceJob, Parts, base::Base, start},
+    thresholds::{BODY_BYTES_MAX, Thresholds},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -83,14 +84,20 @@ pub(crate) struct SequencerFile {
     /// Whether answers wait until both members have synced their disks. Else both have written
     /// them: that outlives their processes, and not a power failure at both.
     pub(crate) synced: bool,
+    /// Smaller sizes than the defaults.
+    #[serde(default, skip_serializing_if = "Thresholds::is_default")]
+    pub(crate) thresholds: Thresholds,
 }
 
 impl SequencerFile {
-    fn load(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
         let text = std::fs::read_to_string(path).map_err(|error| Failure::file(path, &error))?;
         let mut file: Self = toml::from_str(&text).map_err(|error| {
             let message = format!("{}: {}", path.display(), error.to_string().trim_end());
             Failure::usage("sequencer-config", message)
+        })?;
+        file.thresholds.check().map_err(|error| {
+            Failure::usage("sequencer-config", format!("{}: {error}", path.display()))
         })?;
         let folder = path.parent().unwrap_or(Path::new("."));
         for path in [&mut file.policy, &mut file.key, &mut file.data]
@@ -228,7 +235,14 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
         let message = format!("{} members of layer 2; this build runs two", members.len());
         return Err(Failure::usage("sequencer-config", message));
     }
-    Ok(Settings { me: file.member, members, policy: Arc::clone(policy), key, synced: file.synced })
+    if !file.data.is_dir() {
+        let message =
+            format!("the folder {} that `data` names does not exist", file.data.display());
+        return Err(Failure::usage("sequencer-config", message)
+            .hint("correct `data`; if the sequencer has lost its disk, create the folder empty"));
+    }
+    let SequencerFile { member: me, synced, thresholds, .. } = *file;
+    Ok(Settings { me, members, policy: Arc::clone(policy), key, synced, thresholds })
 }
 
 fn gateway_config(file: &SequencerFile, policy: &Policy, coverage: Coverage) -> GatewayConfig {
@@ -236,7 +250,11 @@ fn gateway_config(file: &SequencerFile, policy: &Policy, coverage: Coverage) -> 
     let port = file.gateway.port();
     let aliases = [file.gateway.to_string(), format!("localhost:{port}"), format!("{name}:{port}")];
     let limits = Limits::default();
-    let limits = Limits { in_flight_per_client_max: limits.in_flight_max, ..limits };
+    let limits = Limits {
+        in_flight_per_client_max: limits.in_flight_max,
+        body_bytes_max: BODY_BYTES_MAX,
+        ..limits
+    };
     GatewayConfig {
         aliases: aliases.to_vec(),
         chain: ChainRules::of_policy(policy.text()).unwrap_or_default(),

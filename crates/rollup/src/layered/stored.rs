@@ -1,7 +1,7 @@
 //! Where layer 2 lies in the replicated map.
 
 use crate::{
-    keys::{BLOCK, Keys, first_at},
+    keys::{Keys, Window},
     layer::Layer,
 };
 use quorate_service::State;
@@ -36,15 +36,15 @@ pub(super) fn layer(state: &State) -> Layer {
 }
 
 /// The first block that is still stored when so many places are filled.
-fn first_block(next: u64) -> u64 {
-    first_at(next) / BLOCK
+fn first_block(window: Window, next: u64) -> u64 {
+    window.first_at(next) / window.block()
 }
 
 /// The table of keys, read from the map.
-pub(super) fn keys(state: &State, next: u64) -> Keys {
-    let first = first_block(next);
-    let mut keys = Keys::starting_at(first * BLOCK);
-    for number in first..next.div_ceil(BLOCK) {
+pub(super) fn keys(state: &State, window: Window, layer: &Layer) -> Keys {
+    let first = first_block(window, layer.next);
+    let mut keys = Keys::starting_at(window, first);
+    for number in first..layer.next.div_ceil(window.block()) {
         if let Some(block) = state.get(block_name(number)) {
             keys.load(block);
         }
@@ -58,10 +58,12 @@ pub(super) fn save(state: &mut State, layer: &Layer, (before, keys): (u64, &Keys
     if layer.next == before {
         return;
     }
-    for number in before / BLOCK..layer.next.div_ceil(BLOCK) {
+    let window = keys.window();
+    let first = keys.first_block().max(before / window.block());
+    for number in first..layer.next.div_ceil(window.block()) {
         state.put(block_name(number), keys.block(number));
     }
-    for number in first_block(before)..first_block(layer.next) {
+    for number in first_block(window, before)..first_block(window, layer.next) {
         state.delete(block_name(number));
     }
 }

@@ -15,9 +15,6 @@ use quorate_proof::{
 use quorate_types::{Digest, Signature};
 use std::sync::Arc;
 
-/// The most bytes of records that are sent in one piece to a standby that lags.
-const PIECE_BYTES_MAX: usize = 1 << 20;
-
 /// How many requests are offered to the leader in one message.
 const OFFERS_MAX: usize = 8;
 
@@ -87,13 +84,9 @@ impl Member {
     fn piece(&self, from: u64, until: u64) -> Option<Copied> {
         let before = self.chain.point(from)?;
         let (mut records, mut forced, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut after, mut bytes, mut end) = (before, 0, u64::MAX);
-        let links = self.chain.links_from(from);
-        for link in links.take(usize::try_from(until - from).unwrap_or(usize::MAX)) {
-            if bytes > PIECE_BYTES_MAX {
-                break;
-            }
-            bytes += link.bytes.len();
+        let (mut after, mut end) = (before, u64::MAX);
+        let next = self.chain.piece_end(from, until, &self.settings.thresholds);
+        for link in self.chain.links_from(from).take_while(|link| link.after.next <= next) {
             records.push(link.bytes.clone());
             forced.extend(link.forced.clone());
             leaves.push(link.leaf);

@@ -2,12 +2,13 @@
 
 use super::{Member, Peer, Role, Settings, instance::Instance};
 use crate::{
-    answers::{Answers, Sealed},
+    answers::{Answers, Sealed, Settled},
     chain::{Chain, Point},
     execute::Executor,
-    keys::{BLOCK, Keys},
+    keys::{Keys, Window},
     layer::Layer,
     port::{Copied, Effect},
+    record::chained,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -48,6 +49,8 @@ pub struct Checkpoint {
     pub keys: (u64, Vec<Bytes>),
     /// The first entry of the base layer that was not read, at the latest.
     pub cursor: Index,
+    /// The newest batches before it, for final receipts.
+    pub batches: Vec<Settled>,
 }
 
 impl Checkpoint {
@@ -55,7 +58,7 @@ impl Checkpoint {
     #[must_use]
     pub fn start() -> Self {
         let (at, state) = (Point::START, State::new());
-        Self { at, state, keys: (0, Vec::new()), cursor: Index(1) }
+        Self { at, state, keys: (0, Vec::new()), cursor: Index(1), batches: Vec::new() }
     }
 }
 
@@ -68,17 +71,17 @@ impl Member {
         checkpoint: Checkpoint,
         kept: impl IntoIterator<Item = Kept>,
     ) -> Self {
-        let Checkpoint { at, state, keys: (first, blocks), cursor } = checkpoint;
-        let mut keys = Keys::starting_at(first * BLOCK);
+        let Checkpoint { at, state, keys: (first, blocks), cursor, batches } = checkpoint;
+        let mut keys = Keys::starting_at(Window::of(&settings.policy), first);
         keys.keep_for(at.next);
         blocks.iter().for_each(|block| keys.load(block));
         keys.rewind(at.next);
         let mut member = Self {
+            answers: Answers::new(settings.thresholds, batches),
             settings,
             role: Role::Looking(0),
             now: 0,
             chain: Chain::new(executor, at, state, keys),
-            answers: Answers::default(),
             instance: Instance::default(),
             layer: Layer::default(),
             learned: 0,
@@ -181,7 +184,11 @@ impl Member {
         if held >= copied.records.len() {
             return None;
         }
-        copied.records.drain(..held);
+        let reached = copied.records.drain(..held).fold(copied.before, |at, it| chained(&at, &it));
+        if reached != start.chain {
+            // The group was taken back before the checkpoint was made.
+            return None;
+        }
         (copied.first, copied.before) = (start.next, start.chain);
         Some(copied)
     }

@@ -10,6 +10,7 @@ use crate::{
     layer::{FORCED_MS, WINDOW_MS},
     port::{Copied, Effect, PeerMessage, SoftAnswer, Ticket},
     record::{Asked, Record, RequestId},
+    thresholds::{BODY_BYTES_MAX, Thresholds},
 };
 use quorate_proof::{
     Frontier,
@@ -21,21 +22,11 @@ use std::sync::Arc;
 /// How old the oldest record that is not final may be when another is ordered.
 const AGE_MS_MAX: u64 = 6_000;
 
-/// How many records may wait to become final.
-const TAIL_MAX: u64 = 100_000;
-
-/// How many bytes they may have.
-const TAIL_BYTES_MAX: u64 = 256 << 20;
-
 /// How long ago the base layer may have answered last when a time is promised.
 const LEARNED_MS_MAX: u64 = 8_000;
 
-/// The largest content: a batch must fit into a request of the base layer.
-const BODY_BYTES_MAX: usize = 4 << 20;
-
-/// How many groups wait for the standby, and the most bytes of one.
+/// How many groups wait for the standby.
 const GROUPS_MAX: usize = 16;
-const GROUP_BYTES_MAX: usize = 1 << 20;
 
 /// Records on their way to the disks.
 #[derive(Debug)]
@@ -109,7 +100,8 @@ impl Member {
         }
         let waiting = self.chain.tip().next.saturating_sub(self.settled);
         let unheard = self.now.saturating_sub(self.learned.max(self.unchanged));
-        let has_room = waiting < TAIL_MAX && self.chain.bytes_from(self.settled) < TAIL_BYTES_MAX;
+        let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
+        let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
         if self.age_ms() < AGE_MS_MAX && has_room && unheard < LEARNED_MS_MAX {
             return None;
         }
@@ -201,6 +193,8 @@ impl Member {
         if self.role != Role::Leading {
             return;
         }
+        // The other sequencer may have posted records that are in no group here.
+        self.open = self.open.min(self.chain.tip().next - self.settled);
         // What comes while the disk is busy shares the next group, and so one sync and one seal.
         while self.open > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
             self.cut_group(out);
@@ -222,13 +216,9 @@ impl Member {
         let first = self.chain.tip().next - self.open;
         let Some(before) = self.chain.point(first) else { return };
         let (mut records, mut forced) = (Vec::new(), Vec::new());
-        let (mut leaves, mut bytes, mut after) = (Vec::new(), 0, before);
-        let mut end = u64::MAX;
-        for link in self.chain.links_from(first) {
-            if bytes > GROUP_BYTES_MAX {
-                break;
-            }
-            bytes += link.bytes.len();
+        let (mut leaves, mut after, mut end) = (Vec::new(), before, u64::MAX);
+        let next = self.chain.piece_end(first, self.chain.tip().next, &self.settings.thresholds);
+        for link in self.chain.links_from(first).take_while(|link| link.after.next <= next) {
             records.push(link.bytes.clone());
             forced.extend(link.forced.clone());
             leaves.push(link.leaf);

@@ -14,9 +14,6 @@ use quorate_proof::receipt::BatchProof;
 use quorate_types::{Digest, Signature, Wire as _};
 use std::sync::Arc;
 
-/// The most bytes of records in a batch, beyond one group.
-const BATCH_BYTES_MAX: usize = 2 << 20;
-
 /// How often an idle leader looks whether the base layer's log has grown.
 const LOOK_EVERY_MS: u64 = 3_000;
 
@@ -197,8 +194,8 @@ impl Member {
     fn reach(&self, first: u64) -> u64 {
         let (mut bytes, mut next) = (0, first);
         for link in self.chain.links_from(first).take(crate::message::BATCH_RECORDS_MAX) {
-            bytes += link.bytes.len();
-            if bytes > BATCH_BYTES_MAX {
+            bytes += link.bytes.len() as u64;
+            if bytes > self.settings.thresholds.batch_bytes {
                 break;
             }
             next = link.after.next;

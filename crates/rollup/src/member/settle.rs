@@ -38,6 +38,11 @@ impl Member {
         if next <= self.settled || next > self.chain.tip().next {
             return;
         }
+        if first < self.chain.start().0.next {
+            // The checkpoint lies inside this batch, so its first outcomes are gone. They were
+            // compared with the quorum's before the checkpoint was written.
+            return self.settled_through(next, out);
+        }
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let unconfirmed =
             Answer::parse(&proof.answer).and_then(|it| it.unconfirmed).unwrap_or_default();
@@ -77,7 +82,7 @@ impl Member {
         while self.ages.front().is_some_and(|(place, _)| *place <= settled) {
             self.ages.pop_front();
         }
-        if self.chain.settle(settled) {
+        if self.chain.settle(settled, &self.settings.thresholds) {
             out.push(Effect::Checkpoint(Box::new(self.checkpoint())));
         }
         out.push(Effect::Final(settled));
@@ -88,9 +93,9 @@ impl Member {
     pub fn checkpoint(&self) -> Checkpoint {
         let (at, state) = self.chain.start().clone();
         let keys = self.chain.keys();
-        let blocks = keys.first_block()..at.next.div_ceil(crate::keys::BLOCK);
+        let blocks = keys.first_block()..at.next.div_ceil(keys.window().block());
         let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
-        Checkpoint { at, state, keys, cursor: self.cursor }
+        Checkpoint { at, state, keys, cursor: self.cursor, batches: self.answers.to_save(at.next) }
     }
 
     /// Takes over what the base layer executed, and gives up what it never will.

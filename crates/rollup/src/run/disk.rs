@@ -1,17 +1,13 @@
 //! A member's disk: writes in order, one sync for all that wait, and checkpoints.
 
-use super::{Event, warn_of};
+use super::{Event, checkpoint, warn_of};
 use crate::{
-    chain::Point,
     member::{Checkpoint, Kept, Settings},
     port::Input,
 };
-use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_ledger::{Disk as _, DiskError, FileDisk, Owner, Wal, WalError};
-use quorate_proof::sha256;
-use quorate_service::State;
-use quorate_types::{Index, ReplicaId, Slot, Wire as _};
+use quorate_types::{ReplicaId, Slot, Wire as _};
 use std::{
     collections::BTreeSet,
     path::Path,
@@ -20,13 +16,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::mpsc;
-
-/// The file of the checkpoint, and its name while it is written.
-const CHECKPOINT: &str = "checkpoint";
-const UNFINISHED: &str = "checkpoint.new";
-
-/// What begins a checkpoint.
-const FORMAT: &[u8; 24] = b"quorate-layer2-state/1\n\0";
 
 /// The disk refuses, or holds something else than it should.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -162,7 +151,7 @@ impl Disk {
     ) -> Result<Opened, DiskFailure> {
         let later = (!synced).then(Arc::default);
         let folder = Folder { files: FileDisk::open(path)?, later };
-        let checkpoint = load(&folder.files)?;
+        let checkpoint = checkpoint::load(&folder.files)?;
         let recovered = Wal::open(folder.clone(), owner)?;
         let kept = recovered.records.iter().map(|record| {
             Kept::from_wire(&record.bytes, usize::MAX).map_err(|error| DiskFailure {
@@ -251,7 +240,22 @@ impl Writer {
                 Job::Save(checkpoint) => checkpoints.push(checkpoint),
             }
         }
-        if urgent && self.wal.has_unsynced() {
+        if urgent {
+            self.sync()?;
+        }
+        if let Some(checkpoint) = checkpoints.pop() {
+            let below = Slot(checkpoint.at.next);
+            // The checkpoint's cursor lies behind records that only the log has.
+            self.sync()?;
+            self.folder.sync_later()?;
+            checkpoint::save(&self.folder.files, *checkpoint)?;
+            self.wal.rotate(below)?;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), DiskFailure> {
+        if self.wal.has_unsynced() {
             self.wal.sync()?;
             let _ = self.inbox.blocking_send(Event::Input(Input::Persisted(self.last)));
             if let Some(later) = &self.later {
@@ -259,63 +263,6 @@ impl Writer {
                 let _ = later.try_send(());
             }
         }
-        if let Some(checkpoint) = checkpoints.pop() {
-            let below = Slot(checkpoint.at.next);
-            save(&self.folder.files, &checkpoint)?;
-            self.wal.rotate(below)?;
-        }
         Ok(())
     }
-}
-
-/// A checkpoint as it lies on the disk.
-#[derive(BorshDeserialize, BorshSerialize)]
-struct Stored {
-    at: Point,
-    cursor: Index,
-    first_block: u64,
-    blocks: Vec<Bytes>,
-    state: Vec<(Vec<u8>, Bytes)>,
-}
-
-fn save(disk: &FileDisk, checkpoint: &Checkpoint) -> Result<(), DiskFailure> {
-    let (first_block, blocks) = checkpoint.keys.clone();
-    let state = checkpoint.state.iter().map(|(key, value)| (key.to_vec(), value.clone()));
-    let Checkpoint { at, cursor, .. } = *checkpoint;
-    let stored = Stored { at, cursor, first_block, blocks, state: state.collect() }.to_wire();
-    disk.truncate(UNFINISHED, 0).or_else(|error| match error {
-        DiskError::Missing { .. } => Ok(()),
-        error => Err(error),
-    })?;
-    disk.append(UNFINISHED, FORMAT)?;
-    disk.append(UNFINISHED, &sha256(&stored).0)?;
-    disk.append(UNFINISHED, &stored)?;
-    disk.sync(UNFINISHED)?;
-    disk.rename(UNFINISHED, CHECKPOINT)?;
-    Ok(disk.sync(CHECKPOINT)?)
-}
-
-fn load(disk: &FileDisk) -> Result<Checkpoint, DiskFailure> {
-    let files = disk.list()?;
-    let Some((_, length)) = files.iter().find(|(name, _)| name == CHECKPOINT) else {
-        return Ok(Checkpoint::start());
-    };
-    let mut bytes = vec![0; usize::try_from(*length).unwrap_or(0)];
-    let read = disk.read(CHECKPOINT, 0, &mut bytes)?;
-    bytes.truncate(read);
-    let damaged = || DiskFailure {
-        code: "corrupt-log",
-        message: "the checkpoint is damaged; a member with an empty folder and a new key can take \
-                  this one's place"
-            .to_owned(),
-    };
-    let (format, rest) = bytes.split_at_checked(FORMAT.len()).ok_or_else(damaged)?;
-    let (digest, stored) = rest.split_at_checked(32).ok_or_else(damaged)?;
-    if format != FORMAT || sha256(stored).0 != digest {
-        return Err(damaged());
-    }
-    let stored = Stored::from_wire(stored, usize::MAX).map_err(|_| damaged())?;
-    let state: State = stored.state.into_iter().collect();
-    let keys = (stored.first_block, stored.blocks);
-    Ok(Checkpoint { at: stored.at, state, keys, cursor: stored.cursor })
 }

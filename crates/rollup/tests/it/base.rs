@@ -50,8 +50,15 @@ pub(crate) fn members() -> Vec<LayerMember> {
     (0..2).map(member).collect()
 }
 
+/// The key window of [`Base::with_small_window`].
+pub(crate) const SMALL_WINDOW: u64 = 24;
+
 /// The policy of four replicas and two members.
 pub(crate) fn policy() -> Policy {
+    policy_with("")
+}
+
+fn policy_with(line: &str) -> Policy {
     let keys: Vec<_> = (0..4)
         .map(|number| {
             let (cosign, log) = (key(Role::Cosign, number), key(Role::Log, number));
@@ -60,7 +67,7 @@ pub(crate) fn policy() -> Policy {
         .collect();
     let text = flat_policy(&Origin::parse(ORIGIN).unwrap(), &keys, 3);
     let comments = ChainRules::NEWEST.policy_line().to_owned() + &layer_lines(&members());
-    Policy::parse(&(comments + &text)).unwrap()
+    Policy::parse(&(comments + line + &text)).unwrap()
 }
 
 /// See the module.
@@ -80,16 +87,29 @@ pub(crate) struct Base {
 impl Base {
     pub(crate) fn new(is_outside: bool) -> Self {
         static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(policy()));
+        Self::of(&POLICY, is_outside)
+    }
+
+    /// A chain that remembers keys for [`SMALL_WINDOW`] positions, and as many signed ones.
+    pub(crate) fn with_small_window(is_outside: bool) -> Self {
+        static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| {
+            let line = format!("# quorate-replay-table/1 {SMALL_WINDOW} {SMALL_WINDOW}\n");
+            Arc::new(policy_with(&line))
+        });
+        Self::of(&POLICY, is_outside)
+    }
+
+    fn of(policy: &Arc<Policy>, is_outside: bool) -> Self {
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Self {
-            service: Layered::new(Box::new(Kv), members(), POLICY.clone()),
+            service: Layered::new(Box::new(Kv), members(), policy.clone()),
             hosted: is_outside.then(|| {
-                (Hosted::new(Coverage::default(), members(), POLICY.clone()), Program::new(2))
+                (Hosted::new(Coverage::default(), members(), policy.clone()), Program::new(2))
             }),
             disputes: false,
             state: State::new(),
-            policy: POLICY.clone(),
+            policy: policy.clone(),
             time: UnixMillis(GENESIS),
             log,
             exchanges: BTreeMap::new(),

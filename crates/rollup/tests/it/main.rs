@@ -7,5 +7,6 @@ mod derivation;
 mod net;
 mod outside;
 mod receipts;
+mod restarts;
 mod rules;
 mod swarm;

@@ -17,6 +17,7 @@ use quorate_rollup::{
     member::{Checkpoint, Fate, Kept, Member, Role as Doing, Settings},
     message::Signed,
     port::{Effect, Input, PeerMessage, SoftAnswer, Ticket},
+    thresholds::Thresholds,
 };
 use quorate_service::{Kv, Rng, drive};
 use quorate_types::{Digest, Refusal, Request, Salt, Wire as _};
@@ -55,6 +56,7 @@ pub(crate) struct Net {
     /// Whether the base layer answers.
     pub(crate) base_up: bool,
     pub(crate) link_up: bool,
+    thresholds: Thresholds,
     /// How long a post may be on its way.
     pub(crate) post_ms_max: u64,
     machines: [Machine; 2],
@@ -80,6 +82,11 @@ impl Net {
 
     /// The same with a service that runs outside, or not.
     pub(crate) fn with(seed: u64, is_outside: bool) -> Self {
+        Self::on(seed, Base::new(is_outside), Thresholds::MAX)
+    }
+
+    /// The same on this base layer, with these thresholds.
+    pub(crate) fn on(seed: u64, base: Base, thresholds: Thresholds) -> Self {
         let mut digest = Digest::ZERO;
         digest.0[..8].copy_from_slice(&seed.to_be_bytes());
         let machine = || Machine {
@@ -91,7 +98,8 @@ impl Net {
         };
         let mut net = Self {
             now: 0,
-            base: Base::new(is_outside),
+            base,
+            thresholds,
             programs: [0, 1].map(Program::new),
             base_up: true,
             link_up: true,
@@ -119,6 +127,11 @@ impl Net {
         self.machines[number].member.is_some()
     }
 
+    /// The position of a sequencer's checkpoint.
+    pub(crate) fn checkpoint(&self, number: usize) -> u64 {
+        self.machines[number].checkpoint.at.next
+    }
+
     /// Starts a member from its disk.
     pub(crate) fn boot(&mut self, number: usize) {
         let settings = Settings {
@@ -127,6 +140,7 @@ impl Net {
             policy: self.base.policy.clone(),
             key: key(Role::Client, u8::try_from(number).unwrap()),
             synced: true,
+            thresholds: self.thresholds,
         };
         let machine = &mut self.machines[number];
         machine.start += 1;
@@ -334,7 +348,11 @@ impl Net {
                     self.convicted += usize::from(answer.skipped.is_none());
                 }
                 Effect::Note(note) => self.notes.push(format!("{} s{number}: {note}", self.now)),
-                Effect::Checkpoint(checkpoint) => self.machines[number].checkpoint = *checkpoint,
+                Effect::Checkpoint(checkpoint) => {
+                    let machine = &mut self.machines[number];
+                    machine.kept.extend(machine.unsynced.drain(..).map(|(_, kept)| kept));
+                    machine.checkpoint = *checkpoint;
+                }
                 Effect::Restart => {
                     self.programs[number] = Program::new(number);
                     let after = self.rng.below(900);

@@ -1,8 +1,13 @@
 //! Seeds that draw faults: members die, their link breaks, the base layer stands still, a standby's
 //! seals get lost, and clients force requests. `QUORATE_LAYER2_SEEDS=FIRST..END` runs others.
 
-use crate::{accusations::accuse, net::Net};
-use quorate_rollup::{member::Fate, port::PeerMessage, record::RequestId};
+use crate::{
+    accusations::accuse,
+    base::{Base, SMALL_WINDOW},
+    net::Net,
+};
+use quorate_rollup::{member::Fate, port::PeerMessage, record::RequestId, thresholds::Thresholds};
+use quorate_service::Rng;
 use std::panic::catch_unwind;
 
 #[test]
@@ -21,10 +26,47 @@ fn a_standby_that_held_on_to_a_record_pairs_again() {
     [10_111, 32_209].into_iter().for_each(run);
 }
 
-fn run(seed: u64) {
-    let mut net = Net::with(seed, seed.is_multiple_of(3));
+/// Half of the seeds draw thresholds that a few requests cross.
+fn draw_thresholds(seed: u64) -> Thresholds {
+    let mut rng = Rng::new(quorate_proof::sha256(&seed.to_be_bytes()));
+    let mut draw = |small: u64, usual: u64| match seed % 4 >= 2 && rng.below(2) == 0 {
+        true => 1 + rng.below(small),
+        false => usual,
+    };
+    let usual = Thresholds::MAX;
+    Thresholds {
+        checkpoint_bytes: draw(600, usual.checkpoint_bytes),
+        checkpoint_records: draw(4, usual.checkpoint_records),
+        piece_bytes: draw(400, usual.piece_bytes),
+        piece_records: draw(2, usual.piece_records),
+        batch_bytes: draw(600, usual.batch_bytes),
+        tail_bytes: draw(1_000, usual.tail_bytes),
+        tail_records: draw(6, usual.tail_records),
+        answers_kept: draw(8, usual.answers_kept),
+        ..usual
+    }
+}
+
+/// A pair. For some seeds its table of keys is small, and about to forget the oldest ones.
+fn start(seed: u64) -> Net {
+    let (is_outside, is_small) = (seed.is_multiple_of(3), seed.is_multiple_of(10));
+    let base = if is_small { Base::with_small_window(is_outside) } else { Base::new(is_outside) };
+    let mut net = Net::on(seed, base, draw_thresholds(seed));
     net.post_ms_max = 250;
     net.until("a pair", Net::is_calm);
+    while is_small && net.member(0).status().soft < SMALL_WINDOW + 4 {
+        for _ in 0..4 {
+            net.put(net.leader().unwrap());
+        }
+        net.until("answers", |net| net.asked.values().all(|it| it.answer.is_some()));
+        net.until("a pair", Net::is_calm);
+        net.asked.clear();
+    }
+    net
+}
+
+fn run(seed: u64) {
+    let mut net = start(seed);
     let mut forced = Vec::new();
     for _ in 0..5 {
         let anybody = usize::from(net.rng.below(2) == 1);

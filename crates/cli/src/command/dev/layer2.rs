@@ -90,6 +90,9 @@ impl Layer2Arguments {
         let gateways: Vec<_> = gateways.collect();
         let member = |(position, name): (u16, &'static str)| {
             let folder = dir.join(name);
+            let config = folder.join("sequencer.toml");
+            // What only an operator sets is kept.
+            let before = SequencerFile::load(&config).ok();
             let file = SequencerFile {
                 member: u8::try_from(position).unwrap_or(0),
                 policy: "../policy.txt".into(),
@@ -102,8 +105,8 @@ impl Layer2Arguments {
                 peer: at(listen.replica, 1 - position),
                 replicas: gateways.clone(),
                 synced: !self.layer2_unsynced,
+                thresholds: before.as_ref().map(|it| it.thresholds).unwrap_or_default(),
             };
-            let config = folder.join("sequencer.toml");
             let text = toml::to_string(&file)
                 .map_err(|error| Failure::failed("sequencer-config", error))?;
             fs::create_dir_all(folder.join("data"))

@@ -1,0 +1,107 @@
+//! The file of a sequencer's checkpoint: a format line, a hash, and what the hash covers.
+//!
+//! Format 1 has [`Stored`]. Format 2 has [`Added`] behind it.
+
+use super::disk::DiskFailure;
+use crate::{answers::Settled, chain::Point, member::Checkpoint};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use quorate_ledger::{Disk as _, DiskError, FileDisk};
+use quorate_proof::sha256;
+use quorate_types::{Index, Wire as _};
+
+/// The file, and its name while it is written.
+const CHECKPOINT: &str = "checkpoint";
+const UNFINISHED: &str = "checkpoint.new";
+
+const FORMAT_1: &[u8; 24] = b"quorate-layer2-state/1\n\0";
+const FORMAT_2: &[u8; 24] = b"quorate-layer2-state/2\n\0";
+
+#[derive(BorshDeserialize, BorshSerialize)]
+struct Stored {
+    at: Point,
+    cursor: Index,
+    first_block: u64,
+    blocks: Vec<Bytes>,
+    state: Vec<(Vec<u8>, Bytes)>,
+}
+
+#[derive(BorshDeserialize, BorshSerialize, Default)]
+struct Added {
+    batches: Vec<Settled>,
+}
+
+/// Replaces the folder's checkpoint, whole or not at all.
+pub(super) fn save(disk: &FileDisk, checkpoint: Checkpoint) -> Result<(), DiskFailure> {
+    let Checkpoint { at, state, keys: (first_block, blocks), cursor, batches } = checkpoint;
+    let state = state.iter().map(|(key, value)| (key.to_vec(), value.clone())).collect();
+    let stored = (Stored { at, cursor, first_block, blocks, state }, Added { batches }).to_wire();
+    disk.truncate(UNFINISHED, 0).or_else(|error| match error {
+        DiskError::Missing { .. } => Ok(()),
+        error => Err(error),
+    })?;
+    disk.append(UNFINISHED, FORMAT_2)?;
+    disk.append(UNFINISHED, &sha256(&stored).0)?;
+    disk.append(UNFINISHED, &stored)?;
+    disk.sync(UNFINISHED)?;
+    disk.rename(UNFINISHED, CHECKPOINT)?;
+    Ok(disk.sync(CHECKPOINT)?)
+}
+
+/// The folder's checkpoint; the beginning where it has none.
+pub(super) fn load(disk: &FileDisk) -> Result<Checkpoint, DiskFailure> {
+    let files = disk.list()?;
+    let Some((_, length)) = files.iter().find(|(name, _)| name == CHECKPOINT) else {
+        return Ok(Checkpoint::start());
+    };
+    let mut bytes = vec![0; usize::try_from(*length).unwrap_or(0)];
+    let read = disk.read(CHECKPOINT, 0, &mut bytes)?;
+    bytes.truncate(read);
+    parse(&bytes).ok_or_else(|| DiskFailure {
+        code: "corrupt-log",
+        message: "the checkpoint is damaged; with an empty `data` folder the sequencer reads all \
+                  records from the replicas again"
+            .to_owned(),
+    })
+}
+
+fn parse(bytes: &[u8]) -> Option<Checkpoint> {
+    let (format, rest) = bytes.split_first_chunk()?;
+    let (digest, stored) = rest.split_first_chunk()?;
+    if sha256(stored).0 != *digest {
+        return None;
+    }
+    let (stored, added) = match format {
+        FORMAT_1 => (Stored::from_wire(stored, usize::MAX).ok()?, Added::default()),
+        FORMAT_2 => <(Stored, Added)>::from_wire(stored, usize::MAX).ok()?,
+        _ => return None,
+    };
+    let (Stored { at, cursor, first_block, blocks, state }, Added { batches }) = (stored, added);
+    let (state, keys) = (state.into_iter().collect(), (first_block, blocks));
+    Some(Checkpoint { at, state, keys, cursor, batches })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_formats_are_read_and_any_damage_is_noticed() {
+        let (at, cursor) = (Point { next: 7, ..Point::START }, Index(3));
+        let (blocks, state) = (vec![Bytes::from(vec![1; 32])], vec![(vec![2], Bytes::new())]);
+        let stored = Stored { at, cursor, first_block: 0, blocks, state }.to_wire();
+        let first = [&FORMAT_1[..], &sha256(&stored).0, &stored].concat();
+        let folder = tempfile::tempdir().unwrap();
+        save(&FileDisk::open(folder.path()).unwrap(), parse(&first).unwrap()).unwrap();
+        let second = std::fs::read(folder.path().join(CHECKPOINT)).unwrap();
+        for bytes in [first, second] {
+            let read = parse(&bytes).unwrap();
+            assert_eq!((read.at, read.cursor, read.state.len()), (at, cursor, 1));
+            for at in 0..bytes.len() {
+                let mut changed = bytes.clone();
+                changed[at] ^= 3;
+                assert!(parse(&changed).is_none() && parse(&bytes[..at]).is_none(), "byte {at}");
+            }
+        }
+    }
+}
