@@ -11,11 +11,13 @@ mod instance;
 mod layer2;
 mod log;
 mod public_urls;
+mod replay_table;
 mod service;
 
 pub use error::ConfigError;
 pub use instance::{InstanceTable, PROGRAM, Restore, is_outside};
 pub use log::LogTable;
+pub use replay_table::chain_limits;
 pub use service::service_named;
 
 pub(crate) use instance::InstancePlan;
@@ -202,6 +204,15 @@ pub struct Ordering {
     /// Milliseconds after which a primary that orders nothing is suspected; doubled at each view
     /// change without progress.
     pub view_timeout_ms: u64,
+    /// For tests, in development clusters: for how many entries an idempotency key is remembered,
+    /// in place of 600,000. It is written into the policy, so set it before the first start, and
+    /// leave `policy` out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_window: Option<u64>,
+    /// For tests, in the same way: how many signed requests the replay table holds, in place of
+    /// 1,048,576.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_table_max: Option<u64>,
 }
 
 impl Default for Ordering {
@@ -213,6 +224,8 @@ impl Default for Ordering {
             pipeline: 8,
             waiting_max: 16_384,
             view_timeout_ms: 800,
+            key_window: None,
+            replay_table_max: None,
         }
     }
 }
@@ -339,7 +352,7 @@ impl Config {
         }
         let none = AnswerRules::default();
         let plain = policy_of(
-            (&self.file.name, self.chain, self.rules),
+            (&self.file, self.chain, self.rules),
             self.committee,
             &self.members,
             (&none, &self.layer2),
@@ -432,7 +445,7 @@ impl Config {
         let answers = file.instance.answers();
         let layer2 = layer2::members(&file)?;
         let shared = (&answers, &layer2[..]);
-        let policy = policy_of((&file.name, chain, rules), committee, &members, shared)?;
+        let policy = policy_of((&file, chain, rules), committee, &members, shared)?;
         Ok(Self {
             counter_identities: counter::identities(&file, engine)?,
             file,
@@ -618,17 +631,18 @@ pub(crate) fn without_port(authority: &str) -> &str {
 
 /// The flat policy of a cluster: a quorum of its members, and what they do to answers.
 pub(crate) fn policy_of(
-    (name, chain, rules): (&str, Chain, ChainRules),
+    (file, chain, rules): (&ConfigFile, Chain, ChainRules),
     committee: Committee,
     members: &[Member],
     (answers, layer2): (&AnswerRules, &[LayerMember]),
 ) -> Result<Policy, ConfigError> {
-    let origin = Origin { name: name.to_owned(), chain, model: committee.model() };
+    let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
     let keys: Vec<_> = members
         .iter()
         .map(|member| (member.name.clone(), member.keys.cosign, member.keys.log))
         .collect();
     let comments = answers.policy_lines() + rules.policy_line() + &layer_lines(layer2);
+    let comments = comments + &replay_table::policy_line(file, rules)?;
     let text = comments + &flat_policy(&origin, &keys, committee.quorum());
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
 }

@@ -496,7 +496,7 @@ const COMETBFT_GATHER: Duration = Duration::from_millis(4);
 
 fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Config {
     let (ordering, snapshots) = (&config.file().ordering, &config.file().snapshots);
-    let usual = quorate_replica::Limits::of(config.rules());
+    let usual = crate::config::chain_limits(config.policy(), config.rules());
     let (gather_max, linger) = match config.engine() {
         EngineKind::CometBft => (COMETBFT_GATHER, COMETBFT_GATHER),
         _ => (usual.gather_max, usual.linger),

@@ -33,7 +33,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
 use quorate_proof::{ChainRules, Coverage, Entry, Policy};
-use quorate_replica::{Limits, Rules};
+use quorate_replica::Rules;
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
 use source::{Exchanges, Source};
@@ -325,7 +325,7 @@ async fn bundle(
 fn rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
     // Rules that are not known were refused when the audit began.
     let version = ChainRules::of_policy(policy.text()).unwrap_or_default();
-    let limits = Limits::of(version);
+    let limits = quorate_node::config::chain_limits(policy, version);
     Rules {
         authority: policy.origin().name.clone(),
         chain: policy.origin().chain,

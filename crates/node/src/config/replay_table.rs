@@ -1,0 +1,112 @@
+//! Smaller bounds of the replay table, so that a test can cross them.
+//!
+//! The bounds decide answers and state roots, so they are written into the policy as a comment:
+//!
+//! ```text
+//! # quorate-replay-table/1 KEY_WINDOW REPLAY_TABLE_MAX
+//! ```
+//!
+//! The policy's hash is entry 0 of the log. So all replicas have the same bounds, an existing chain
+//! keeps its bounds, and an audit knows them. A policy without the line has those of its rules.
+
+use super::{ConfigError, ConfigFile, value};
+use quorate_proof::{ChainRules, Policy};
+use quorate_replica::Limits;
+
+const MARK: &str = "# quorate-replay-table/1 ";
+
+/// The line for the policy; empty where the configuration keeps the bounds of its rules.
+pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String, ConfigError> {
+    let usual = Limits::of(rules);
+    let bounds = [
+        ("ordering.key_window", file.ordering.key_window, usual.replay_window),
+        ("ordering.replay_table_max", file.ordering.replay_table_max, usual.replay_signed_max as _),
+    ];
+    for (field, given, most) in bounds {
+        let Some(given) = given else { continue };
+        if !file.development {
+            return Err(value(field, given.to_string(), "none, outside development clusters"));
+        }
+        if !(1..=most).contains(&given) {
+            return Err(ConfigError::OutOfBounds { field, value: given, bounds: 1..=most });
+        }
+    }
+    if bounds.iter().all(|(_, given, _)| given.is_none()) {
+        return Ok(String::new());
+    }
+    let [window, signed_max] = bounds.map(|(_, given, most)| given.unwrap_or(most));
+    Ok(format!("{MARK}{window} {signed_max}\n"))
+}
+
+/// The limits of the chain that has this policy and these rules.
+#[must_use]
+pub fn chain_limits(policy: &Policy, rules: ChainRules) -> Limits {
+    let usual = Limits::of(rules);
+    match parse(policy.text()) {
+        Some((replay_window, replay_signed_max)) => {
+            Limits { replay_window, replay_signed_max, ..usual }
+        }
+        None => usual,
+    }
+}
+
+fn parse(policy: &str) -> Option<(u64, usize)> {
+    let line = policy.lines().find_map(|line| line.strip_prefix(MARK))?;
+    let (window, signed_max) = line.split_once(' ')?;
+    Some((window.parse().ok()?, signed_max.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+
+    fn made() -> (tempfile::TempDir, Config) {
+        let folder = tempfile::tempdir().unwrap();
+        let made = crate::init(&crate::Plan::example(folder.path())).unwrap();
+        (folder, Config::load(&made.configs[0]).unwrap())
+    }
+
+    fn with(config: &Config, bounds: [Option<u64>; 2]) -> Result<Config, ConfigError> {
+        let mut file = config.file().clone();
+        [file.ordering.key_window, file.ordering.replay_table_max] = bounds;
+        Config::check(file, config.folder.clone())
+    }
+
+    #[test]
+    fn bounds_are_read_back_from_the_policy() {
+        let (_folder, config) = made();
+        let numbers = || (0..20).step_by(4).map(|bits| Some(1 << bits)).chain([None]);
+        for (window, signed_max) in numbers().flat_map(|one| numbers().map(move |two| (one, two))) {
+            let config = with(&config, [window, signed_max]).unwrap();
+            let limits = chain_limits(config.policy(), config.rules());
+            assert_eq!(limits.replay_window, window.unwrap_or(600_000));
+            assert_eq!(limits.replay_signed_max as u64, signed_max.unwrap_or(1 << 20));
+        }
+        for rest in ["", "7", "7 ", " 7", "7 8 9", "-1 2", "99999999999999999999 1", "é 1"] {
+            assert_eq!(parse(&format!("{MARK}{rest}\n")), None, "{rest}");
+        }
+    }
+
+    #[test]
+    fn an_existing_chain_refuses_other_bounds() {
+        let (_folder, config) = made();
+        assert!(!config.policy().text().contains(MARK));
+        let smaller = with(&config, [Some(64), None]).unwrap();
+        assert!(smaller.check_policy().is_err());
+        assert!(smaller.check_genesis(&config.policy().digest()).is_err());
+        assert!(config.check_genesis(&smaller.policy().digest()).is_err());
+    }
+
+    #[test]
+    fn bounds_can_only_shrink_and_only_in_development() {
+        let (_folder, config) = made();
+        for bounds in [[Some(0), None], [Some(600_001), None], [None, Some((1 << 20) + 1)]] {
+            assert!(matches!(with(&config, bounds), Err(ConfigError::OutOfBounds { .. })));
+        }
+        let mut file = config.file().clone();
+        (file.development, file.ordering.key_window) = (false, Some(64));
+        let refused = Config::check(file, config.folder.clone()).unwrap_err();
+        assert!(refused.to_string().contains("ordering.key_window"), "{refused}");
+    }
+}
