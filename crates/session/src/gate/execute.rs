@@ -61,6 +61,10 @@ impl Core {
         let Some((operation, voters)) = agreed else {
             return Err(Trouble::Aborted("nobody asked for it".to_owned()));
         };
+        // No new transaction adds to the lines that wait for a full disk.
+        if place.operation == 0 {
+            self.journal.check().map_err(unlogged)?;
+        }
         self.counters.operations.fetch_add(1, Ordering::Relaxed);
         if operation.effect == Effect::Schema {
             self.schema.fetch_add(1, Ordering::Relaxed);

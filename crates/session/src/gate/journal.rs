@@ -4,6 +4,9 @@
 //! drop a line in the middle unnoticed. Votes are in the file before their operation is executed,
 //! and on disk where it may change something.
 //! After a crash the log says which commits have no outcome yet, and the database knows them.
+//!
+//! Lines that a full disk does not take wait in memory, and nothing is executed until they are in
+//! the file. So the gate goes on by itself once there is room.
 
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
@@ -11,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{File, OpenOptions, TryLockError},
-    io::{self, BufRead as _, BufReader, Write as _},
+    io::{self, BufRead as _, BufReader, Write},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
@@ -22,6 +25,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How many operations may wait for the disk.
 const WAITING_MAX: usize = 10_000;
+
+/// How many bytes may wait for a full disk. Beyond that lines are lost, and the log ends.
+const UNWRITTEN_BYTES_MAX: usize = 256 << 20;
 
 /// How long sessions that ended are remembered from the log.
 const REMEMBERED_MS: u64 = 600_000;
@@ -144,6 +150,8 @@ pub(crate) struct Journal {
     file: Arc<File>,
     /// The hash of the last line, or why there can be no further one.
     head: Mutex<Result<String, String>>,
+    /// The end of the log that the file has not taken yet. It is locked after `head`.
+    unwritten: Mutex<Vec<u8>>,
     syncs: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
 }
 
@@ -164,7 +172,8 @@ impl Journal {
         let synced = Arc::clone(&file);
         let spawned = thread::Builder::new().name("audit-log".into());
         spawned.spawn(move || sync_for(&synced, waiting)).map_err(failed)?;
-        Ok((Self { file, head: Mutex::new(Ok(summary.head.clone())), syncs }, summary))
+        let head = Mutex::new(Ok(summary.head.clone()));
+        Ok((Self { file, head, unwritten: Mutex::default(), syncs }, summary))
     }
 
     pub(super) fn head(&self) -> MutexGuard<'_, Result<String, String>> {
@@ -180,12 +189,19 @@ impl Journal {
         let mut text = Value::Object(line).to_string().into_bytes();
         let next = hash(&text);
         text.push(b'\n');
-        *head = (&*self.file).write_all(&text).map(|()| next).map_err(|error| error.to_string());
+        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        unwritten.append(&mut text);
+        *head = match drain_into(&*self.file, &mut unwritten) {
+            Err(error) if unwritten.len() > UNWRITTEN_BYTES_MAX => Err(error.to_string()),
+            _ => Ok(next),
+        };
     }
 
-    /// Whether all lines are in the file.
+    /// Whether all lines are in the file, after another try with those that waited.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.head().as_ref().map(drop).map_err(String::clone)
+        self.head().as_ref().map_err(String::clone)?;
+        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        drain_into(&*self.file, &mut unwritten).map_err(|error| error.to_string())
     }
 
     /// Waits until everything that was written before is on disk.
@@ -202,6 +218,19 @@ impl Drop for Journal {
         // The thread holds the file a moment longer.
         let _ = self.file.unlock();
     }
+}
+
+/// Writes bytes, and leaves those that the file did not take.
+fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match file.write(bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => drop(bytes.drain(..written)),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// One sync serves all who queued up. After one that failed, no other proves anything.
@@ -254,6 +283,26 @@ mod tests {
         with_lines(&path, &[line("committed")]);
         let summary = Summary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.committed, summary.unsettled.len()), (3, 1, 0));
+    }
+
+    #[test]
+    fn a_log_that_met_a_full_disk_goes_on_whole_when_there_is_room() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(AUDIT_LOG);
+        let (mut journal, _) = Journal::open(&path).unwrap();
+        let full = Arc::new(OpenOptions::new().write(true).open("/dev/full").unwrap());
+        let file = std::mem::replace(&mut journal.file, full);
+        journal.write(json!({"do": "operation"}));
+        journal.write(json!({"do": "committed"}));
+        assert!(journal.check().unwrap_err().contains("No space left"));
+        // The disk takes a part of a line, and later the rest.
+        let mut part = [0; 7];
+        drain_into(&mut part[..], journal.unwritten.get_mut().unwrap()).unwrap_err();
+        (&*file).write_all(&part).unwrap();
+        journal.file = file;
+        journal.check().unwrap();
+        let summary = Summary::read(&path).unwrap();
+        assert_eq!((summary.lines, summary.operations, summary.committed), (2, 1, 1));
     }
 
     #[test]
