@@ -1,5 +1,5 @@
-//! Chores of the repository: `cargo xtask slow`, `model`, `campaign`, `bugs`, `compare`,
-//! `measure`, `profile`, `instructions`, `musl`, `dist`.
+//! Chores of the repository: `cargo xtask slow`, `situations`, `model`, `campaign`, `bugs`,
+//! `compare`, `measure`, `profile`, `instructions`, `musl`, `dist`.
 //!
 //! Its tests (`xtask/tests/it/`) hold the rules that a compiler does not know: which crate may use
 //! which, how long a file may be, what no source may contain.
@@ -13,6 +13,7 @@ mod measure;
 mod model;
 mod musl;
 mod profile;
+mod situations;
 mod slow;
 
 use std::{
@@ -22,6 +23,7 @@ use std::{
 
 const HELP: &str = "\
 cargo xtask slow [CARGO TEST OPTIONS]   run every test that is ignored as slow
+cargo xtask situations [--help]         restart, kill and pause real processes, in every mode
 cargo xtask model                       check the model of PBFT, and that it finds bugs
 cargo xtask campaign --hours H [--seeds N] [--engine E]
         [--mix swarm,small,twins,disks,copies,counters,leaders,kill,fuzz,model]
@@ -44,6 +46,7 @@ pub fn run() -> ExitCode {
     let command = arguments.next();
     match command.as_deref() {
         Some("slow") => slow::run(arguments.collect()),
+        Some("situations") => situations::run(&arguments.collect::<Vec<_>>()),
         Some("model") => model::run(),
         Some("musl") => musl::run(),
         Some("dist") => dist::run(&arguments.collect::<Vec<_>>()),

@@ -1,11 +1,15 @@
 //! `kill -9` of real processes under load: nothing acknowledged is lost, nothing is done twice,
 //! nothing is out of order, and the service is back soon.
 //!
+//! This loop runs on `pbft`, with a steady load and instances that misbehave. [`crate::situations`]
+//! takes its operations and checks through every mode.
+//!
 //! | file | holds |
 //! |---|---|
 //! | this | the plan: who is killed when, and what is checked in the end |
 //! | [`victims`] | the processes |
 //! | [`load`] | eight clients and a probe |
+//! | [`keys`] | the operations that they make |
 //! | [`cart`] | clients of the shopping cart |
 //! | [`instances`] | instances of a service that runs outside, which are killed too |
 //! | [`habits`] | what such instances do wrong meanwhile, and that it was noticed |
@@ -14,12 +18,13 @@
 //! | [`random`] | choices from a seed |
 
 mod cart;
-mod checks;
+pub(crate) mod checks;
 mod habits;
-mod history;
+pub(crate) mod history;
 mod instances;
-mod load;
-mod random;
+pub(crate) mod keys;
+pub(crate) mod load;
+pub(crate) mod random;
 mod victims;
 
 use crate::running::wait_for;
@@ -74,12 +79,6 @@ enum Round {
     Snapshot,
     /// A replica whose disk is lost with it.
     Disk(usize),
-    /// One replica's CometBFT.
-    Orderer,
-    /// A replica with its CometBFT.
-    WithOrderer,
-    /// Two replicas, and the CometBFT of a third.
-    Quorum,
     /// One instance of the service.
     Copy,
     /// A replica, and another's instance of the service.
@@ -107,34 +106,23 @@ struct Loop {
 impl Loop {
     /// Under a built-in service.
     fn start(service: &str, work: Work, seed: u64) -> Self {
-        Self::of(("pbft", service), None, work, seed)
-    }
-
-    /// Where every replica proposes.
-    fn in_lanes(work: Work, seed: u64) -> Self {
-        Self::of(("dqpbft", "kv"), None, work, seed)
+        Self::of(service, None, work, seed)
     }
 
     /// Under a program of which an instance runs beside each replica.
-    fn with_instances(engine: &str, seed: u64) -> Self {
+    fn with_instances(seed: u64) -> Self {
         let instances = Instances::start();
         let service = instances.service.clone();
-        Self::of((engine, &service), Some(instances), Work::Keys, seed)
+        Self::of(&service, Some(instances), Work::Keys, seed)
     }
 
-    fn of(
-        (engine, service): (&str, &str),
-        instances: Option<Instances>,
-        work: Work,
-        seed: u64,
-    ) -> Self {
+    fn of(service: &str, instances: Option<Instances>, work: Work, seed: u64) -> Self {
         println!(
             "seed {seed}; to repeat: QUORATE_SEED={seed} cargo test -p quorate-cli --test it \
              kill_loop -- --include-ignored --nocapture"
         );
         let runtime = Runtime::new().unwrap();
-        let mut victims =
-            Victims::start(runtime.handle().clone(), (engine, service), instances.as_ref());
+        let mut victims = Victims::start(runtime.handle().clone(), service, instances.as_ref());
         let policy = read_policy(&victims.policy).unwrap();
         let world = Arc::new(World::new(work, policy.into(), victims.gateways.clone()));
         victims.ask_through(world.client(0));
@@ -208,21 +196,6 @@ impl Loop {
                 self.kill("one in a snapshot", &[victim]);
             }
             Round::Disk(victim) => self.lose_disk(victim),
-            Round::Orderer => {
-                let victim = self.random.one_of(&ALL);
-                self.victims.kill_orderers("CometBFT", &[victim]);
-            }
-            Round::WithOrderer => {
-                let victim = self.random.one_of(&ALL);
-                self.victims.kill_orderers("CometBFT and replica", &[victim]);
-                self.kill("replica and CometBFT", &[victim]);
-            }
-            Round::Quorum => {
-                let first = self.random.one_of(&ALL);
-                let [second, third] = [1, 2].map(|step| (first + step) % ALL.len());
-                self.victims.kill_orderers("CometBFT in a quorum", &[third]);
-                self.kill("a quorum", &[first, second]);
-            }
             Round::Copy => {
                 let victim = self.random.one_of(&ALL);
                 self.kill_instances("copy", &[victim]);
@@ -277,8 +250,6 @@ impl Loop {
 
     fn lose_disk(&mut self, victim: usize) {
         self.victims.kill("one and its disk", &[victim]);
-        // Else it may still write there.
-        self.victims.kill_orderers("one and its disk", &[victim]);
         // It is started again three seconds later.
         self.victims.empty_disk(victim);
         self.wait_restarted(&[victim]);
@@ -324,7 +295,7 @@ impl Loop {
         assert!(in_log.exchanges > 100);
         match world.work {
             Work::Keys => {
-                let judged = world.histories.judge().unwrap();
+                let judged = world.keys.histories.judge().unwrap();
                 println!("linearizable: {judged:?}");
                 assert!(judged.operations - judged.unanswered > 50);
                 let steps = self.runtime.block_on(counters_count_every_success(world));
@@ -357,7 +328,7 @@ fn copies_are_equal(victims: &Victims, instances: &mut Instances) {
         states.iter().all(|state| *state == states[0])
     });
     let fresh = instances.fresh();
-    victims.audit(Some(&fresh));
+    victims.audit(&fresh);
     let states = instances.states();
     assert!(states.len() == 5 && states.iter().all(|state| *state == states[0]), "{states:?}");
     assert!(states[0].len() > 1000, "{states:?}");
@@ -365,7 +336,7 @@ fn copies_are_equal(victims: &Victims, instances: &mut Instances) {
 
 #[test]
 fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replicas() {
-    let mut run = Loop::with_instances("pbft", seed());
+    let mut run = Loop::with_instances(seed());
     let kills = [Round::Copy, Round::ReplicaAndInstance, Round::Instances];
     let mut kills = kills.into_iter();
     for habit in shuffled(&mut run.random) {
@@ -377,7 +348,7 @@ fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replic
 #[test]
 #[ignore = "slow"]
 fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replicas_for_long_slow() {
-    let mut run = Loop::with_instances("pbft", seed());
+    let mut run = Loop::with_instances(seed());
     let rounds = [
         None,
         Some(Round::Copy),
@@ -399,51 +370,10 @@ fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replic
 }
 
 #[test]
-fn an_outside_programs_copies_are_equal_where_every_replica_proposes() {
-    let mut run = Loop::with_instances("dqpbft", seed());
-    run.round(Round::Primary);
-    run.round(Round::ReplicaAndInstance);
-    run.round(Round::Instances);
-    assert!(run.finish() >= 6);
-}
-
-#[test]
 fn orders_and_stock_add_up_when_processes_are_killed() {
     let mut run = Loop::start("cart", Work::Carts, seed());
     run.round(Round::Follower);
     run.round(Round::Primary);
-    assert!(run.finish() >= 6);
-}
-
-#[test]
-fn nothing_acknowledged_is_lost_where_every_replica_proposes() {
-    let mut run = Loop::in_lanes(Work::Keys, seed());
-    run.round(Round::Follower);
-    run.round(Round::Primary);
-    run.lose_disks(&[1]);
-    assert!(run.finish() >= 6);
-}
-
-#[test]
-fn nothing_acknowledged_is_lost_where_cometbft_orders() {
-    if crate::cometbft::program().is_none() {
-        return;
-    }
-    let mut run = Loop::of(("cometbft", "kv"), None, Work::Keys, seed());
-    for round in [Round::Orderer, Round::Primary, Round::WithOrderer, Round::Quorum] {
-        run.round(round);
-    }
-    run.lose_disks(&[1]);
-    run.victims.audit(None);
-    assert!(run.finish() >= 9);
-}
-
-#[test]
-fn nothing_acknowledged_is_lost_when_processes_are_killed() {
-    let mut run = Loop::start("kv", Work::Keys, seed());
-    run.round(Round::Follower);
-    run.round(Round::Primary);
-    run.lose_disks(&[1]);
     assert!(run.finish() >= 6);
 }
 

@@ -349,12 +349,6 @@ fn a_backup_waits_for_room_on_its_full_disk_and_catches_up() {
 
 #[test]
 #[ignore = "needs mounts"]
-fn a_primary_waits_for_room_on_its_full_disk_and_catches_up() {
-    a_full_disk_is_waited_out(0, "tmpfs", &[0]);
-}
-
-#[test]
-#[ignore = "needs mounts"]
 fn a_replica_whose_disk_was_full_for_thousands_of_requests_catches_up() {
     let mut site = Site::start(3, "tmpfs");
     site.write("before", 6);

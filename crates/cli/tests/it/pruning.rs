@@ -1,9 +1,10 @@
-//! A cluster that keeps requests and answers for a short while: what goes on all the same.
+//! A cluster that keeps requests and answers for a short while: proofs, archives and backups.
+//! [`crate::situations`] has what becomes of its replicas.
 
 use crate::{
-    backup::{Started, end},
     binary::Person,
     running::{Dev, free_ports, gateway, wait_for},
+    situations::write_policy,
 };
 use serde_json::Value;
 use std::{
@@ -19,13 +20,15 @@ const POLICY: &str = "cluster/policy.txt";
 fn frugal_cluster(person: &Person) -> (Dev, Value) {
     person.run(&["init", "--dir", "cluster", "--port", &free_ports().to_string()]).exits(0);
     let frugal = "[snapshots]\nevery_bytes = 65536\ninstall_lag = 100\n\
-                  [log]\nkeep_bytes = 200000\nkeep_entries = 100\narchive = \"archive\"\n";
+                  [log]\nkeep_bytes = 200000\nkeep_entries = 100\narchive = \"archive\"\n\
+                  [ordering]\nkey_window = 400\n";
     for i in 0..4 {
         let path = person.path(&format!("cluster/r{i}/quorate.toml"));
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
         config.extend(frugal.parse::<toml::Table>().unwrap());
         fs::write(&path, config.to_string()).unwrap();
     }
+    write_policy(&person.home.path().join("cluster"), 4);
     let dev = Dev::start(person, &["--no-restart", "--dir", "cluster"]);
     let ready = dev.event("ready");
     (dev, ready)
@@ -51,12 +54,6 @@ fn load(person: &Person, ready: &Value, i: usize, least: u64) {
     });
 }
 
-fn put(person: &Person, ready: &Value, i: usize, value: &str) {
-    let url = format!("{}/kv/after", gateway(ready, i));
-    person.run(&["curl", "-X", "PUT", "-d", value, &url]).exits(0);
-    assert_eq!(person.run(&["curl", &url]).exits(0).stdout, value);
-}
-
 fn get(url: &str, path: &str) -> String {
     let authority = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(authority).unwrap();
@@ -68,11 +65,10 @@ fn get(url: &str, path: &str) -> String {
 }
 
 #[test]
-fn a_cluster_that_prunes_restarts_joins_proves_and_can_be_audited() {
+fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
     let person = Person::new();
-    let (dev, ready) = frugal_cluster(&person);
-    load(&person, &ready, 0, 1500);
-    put(&person, &ready, 1, "proven");
+    let (_dev, ready) = frugal_cluster(&person);
+    load(&person, &ready, 0, 800);
 
     // The disk has its room back, and what is gone has a name.
     wait_for("the disk to have its room back", || {
@@ -84,7 +80,8 @@ fn a_cluster_that_prunes_restarts_joins_proves_and_can_be_audited() {
     let proof = get(&gateway(&ready, 0), "/.well-known/quorate/proof/7");
     assert!(proof.starts_with("HTTP/1.1 200 "), "{proof}");
 
-    // Proofs stand, and the archive has the rest.
+    // Proofs hold, and the archive has the rest. It reaches beyond the key window, which an audit
+    // takes from the policy.
     let audit = ["audit", "--output", "json", "--policy", POLICY];
     for source in [&gateway(&ready, 1), "cluster/r2/data"] {
         let audited = person.run(&[&audit[..], &[source]].concat()).exits(0).json();
@@ -95,27 +92,7 @@ fn a_cluster_that_prunes_restarts_joins_proves_and_can_be_audited() {
     assert_eq!((&audited["from"], &audited["re_executed"]), (&0.into(), &true.into()));
     assert!(audited["size"].as_u64() >= Some(kept_from(&person, &ready, 0)), "{audited}");
 
-    // One is started again, one lags behind what the others keep, one lost its disk.
-    end(&dev, &ready, 1);
-    let _r1 = Started::start(&person, 1);
-    wait_for("r1 to be back", || status(&person, &ready, 1)["ready"] == true);
-    end(&dev, &ready, 2);
-    let size = status(&person, &ready, 0)["last_head"]["size"].as_u64().unwrap();
-    load(&person, &ready, 0, size + 300);
-    let _r2 = Started::start(&person, 2);
-    wait_for("r2 to catch up", || status(&person, &ready, 2)["ready"] == true);
-    put(&person, &ready, 2, "from who lagged");
-    end(&dev, &ready, 3);
-    fs::remove_dir_all(person.path("cluster/r3/data")).unwrap();
-    let _r3 = Started::start(&person, 3);
-    wait_for("r3 to rejoin", || status(&person, &ready, 3)["ready"] == true);
-    put(&person, &ready, 3, "from who lost its disk");
-    wait_for("r3 to say what it keeps", || kept_from(&person, &ready, 3) > size);
-
-    // It votes, and what it holds proves itself.
-    end(&dev, &ready, 0);
-    put(&person, &ready, 3, "without r0");
-    person.run(&[&audit[..], &["cluster/r3/data"]].concat()).exits(0);
+    // A backup holds what is kept, and proves itself.
     let snapshot = ["snapshot", "--config", "cluster/r3/quorate.toml", "backup"];
     person.run(&snapshot).exits(0);
     person.run(&[&audit[..], &["backup"]].concat()).exits(0);

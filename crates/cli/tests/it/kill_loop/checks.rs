@@ -31,11 +31,7 @@ pub(crate) struct InLog {
 /// stand at one.
 pub(crate) async fn nothing_acknowledged_is_lost(world: &Arc<World>) -> InLog {
     let acknowledged = world.acknowledged.lock().unwrap().clone();
-    let mut by_index = BTreeMap::new();
-    for one in &acknowledged {
-        let before = by_index.insert(one.index, key_of(one));
-        assert!(before.is_none_or(|key| key == key_of(one)), "two exchanges at {}", one.index);
-    }
+    no_index_is_given_twice(&acknowledged);
     let mut parts: Vec<Vec<_>> = vec![Vec::new(); FETCHERS];
     for (n, one) in acknowledged.into_iter().enumerate() {
         parts[n % FETCHERS].push(one);
@@ -61,6 +57,15 @@ pub(crate) async fn nothing_acknowledged_is_lost(world: &Arc<World>) -> InLog {
     sum
 }
 
+/// No two requests were answered with the same index.
+pub(crate) fn no_index_is_given_twice(acknowledged: &[Acknowledged]) {
+    let mut by_index = BTreeMap::new();
+    for one in acknowledged {
+        let before = by_index.insert(one.index, key_of(one));
+        assert!(before.is_none_or(|key| key == key_of(one)), "two exchanges at {}", one.index);
+    }
+}
+
 /// Finds one exchange at a replica; tells how many did not have it.
 async fn is_in_log(world: &World, one: &Acknowledged) -> usize {
     let client = world.client(0);
@@ -80,7 +85,7 @@ async fn is_in_log(world: &World, one: &Acknowledged) -> usize {
 }
 
 /// Compares what a client holds with what the log holds.
-fn is_same(one: &Acknowledged, logged: &Value) {
+pub(crate) fn is_same(one: &Acknowledged, logged: &Value) {
     let (request, response) = (&logged["request"], &logged["response"]);
     let same = [
         (&logged["index"], json!(one.index)),
@@ -176,7 +181,7 @@ pub(crate) async fn checkpoints_agree(world: &World) {
 pub(crate) async fn counters_count_every_success(world: &World) -> u32 {
     let client = world.client(0);
     let mut steps = 0;
-    for (key, (succeeded, unanswered)) in world.histories.counted() {
+    for (key, (succeeded, unanswered)) in world.keys.histories.counted() {
         if succeeded + unanswered == 0 {
             continue;
         }

@@ -2,7 +2,8 @@
 
 use super::{
     cart::{Orders, shop},
-    history::{Ask, Histories, OPERATIONS_MOST, Seen},
+    history::OPERATIONS_MOST,
+    keys::{Keys, LastCounter},
     random::Random,
 };
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use quorate_proof::{Policy, SentRequest};
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -19,10 +20,6 @@ use tokio::{task::JoinHandle, time::MissedTickBehavior};
 
 /// How many clients work at a time: as many as the checker judges in reasonable time.
 const CLIENTS: u64 = 8;
-
-/// Keys in use at a time. The last ones are counters, moved by CAS alone.
-const SLOTS: usize = 5;
-const COUNTERS: usize = 1;
 
 /// How often the probe writes.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
@@ -35,9 +32,6 @@ const LIGHT_LOAD_PAUSE: Duration = Duration::from_millis(400);
 
 /// How long a client insists before it counts a request as never answered.
 const INSIST: Duration = Duration::from_secs(90);
-
-/// Bytes that follow a written number, so that snapshots come often.
-const PADDING: usize = 1024;
 
 /// An answer that a client has verified and may rely on for ever.
 #[derive(Clone, Debug)]
@@ -90,13 +84,11 @@ pub(crate) struct World {
     pub(crate) voids: AtomicU64,
     pub(crate) policy: Arc<Policy>,
     pub(crate) gateways: Vec<Endpoint>,
-    pub(crate) histories: Histories,
+    pub(crate) keys: Keys,
     pub(crate) acknowledged: Mutex<Vec<Acknowledged>>,
     pub(crate) probes: Mutex<Vec<Probe>>,
     /// Answers that nobody should have given: without a valid proof, or refused for good.
     pub(crate) wrong: Mutex<Vec<String>>,
-    calls: [AtomicU64; SLOTS],
-    values: AtomicU32,
     light_load_from: Mutex<Option<Instant>>,
     stop: AtomicBool,
 }
@@ -109,12 +101,10 @@ impl World {
             voids: AtomicU64::new(0),
             policy,
             gateways,
-            histories: Histories::default(),
+            keys: Keys::new("", OPERATIONS_MOST),
             acknowledged: Mutex::default(),
             probes: Mutex::default(),
             wrong: Mutex::default(),
-            calls: Default::default(),
-            values: AtomicU32::new(1),
             light_load_from: Mutex::default(),
             stop: AtomicBool::new(false),
         }
@@ -173,13 +163,6 @@ impl World {
         let all = self.acknowledged.lock().unwrap().iter().filter(|it| it.status != 502).count();
         all.saturating_sub(self.probes.lock().unwrap().len())
     }
-
-    /// The key that a slot stands for now: a new one each time that its history is long enough.
-    fn key(&self, slot: usize) -> String {
-        let calls = self.calls[slot].fetch_add(1, Relaxed);
-        let kind = if is_counter(slot) { "counter" } else { "register" };
-        format!("{kind}-{slot}-{}", calls / OPERATIONS_MOST)
-    }
 }
 
 /// The clients at work.
@@ -212,37 +195,19 @@ async fn work(world: Arc<World>, n: u64, mut random: Random) {
     while world.work == Work::Carts && !world.stop.load(Relaxed) {
         shop(&world, &client, &mut random).await;
     }
-    // What this client last saw a counter at, by the key that stood for it.
-    let mut seen: (String, Option<u32>) = Default::default();
+    let mut last = LastCounter::default();
     while !world.stop.load(Relaxed) {
-        let slot = usize::try_from(random.below(SLOTS as u64)).unwrap();
-        let key = world.key(slot);
-        if is_counter(slot) && seen.0 != key {
-            seen = (key.clone(), None);
-        }
-        let ask = match random.below(10) {
-            _ if is_counter(slot) => Ask::Cas { expect: seen.1, set: seen.1.unwrap_or(0) + 1 },
-            0..4 => Ask::Put(world.values.fetch_add(1, Relaxed)),
-            4..8 => Ask::Get,
-            _ => Ask::Delete,
-        };
-        let sent = client.prepare(call(&key, ask)).expect("a request that can be sent");
-        let id = world.histories.call(&key, ask);
-        let answer = world.insist(&client, &sent).await;
-        if let Some(void) = answer.as_ref().filter(|answer| answer.status == 502) {
-            world.voids.fetch_add(1, Relaxed);
-            // After any other no-agreement error it stays open: nobody knows its answer.
-            if String::from_utf8_lossy(&void.body).contains("copies-silent") {
-                world.histories.withdraw(&key, id);
+        let begun = world.keys.draw(&mut random, &mut last);
+        let sent = client.prepare(begun.call()).expect("a request that can be sent");
+        match world.insist(&client, &sent).await {
+            Some(answer) if answer.status == 502 => {
+                world.voids.fetch_add(1, Relaxed);
+                world.keys.not_agreed(begun, &answer.body);
             }
-        } else if let Some(answer) = answer {
-            let told = Seen { status: answer.status, value: told(ask, &answer) };
-            world.histories.answered(&key, id, told);
-            match (ask, told.status) {
-                (Ask::Cas { set, .. }, 200) => seen.1 = Some(set),
-                (Ask::Cas { .. }, 409) => seen.1 = told.value,
-                _ => {}
+            Some(answer) => {
+                world.keys.answered(begun, (answer.status, &answer.body), &mut last);
             }
+            None => {}
         }
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
         world.ease_off().await;
@@ -294,40 +259,6 @@ async fn probe(world: Arc<World>) {
 }
 
 /// Adds to a list.
-fn push<T>(list: &Mutex<Vec<T>>, item: T) {
+pub(crate) fn push<T>(list: &Mutex<Vec<T>>, item: T) {
     list.lock().unwrap_or_else(PoisonError::into_inner).push(item);
-}
-
-fn is_counter(slot: usize) -> bool {
-    slot >= SLOTS - COUNTERS
-}
-
-/// The request of an operation.
-fn call(key: &str, ask: Ask) -> Call {
-    let path = format!("/kv/{key}");
-    let text = |value: Option<u32>| value.map_or("null".to_owned(), |v| format!("\"{v}\""));
-    let (method, path, body) = match ask {
-        Ask::Put(value) => ("PUT", path, format!("{value:<PADDING$}")),
-        Ask::Get => ("GET", path, String::new()),
-        Ask::Delete => ("DELETE", path, String::new()),
-        Ask::Cas { expect, set } => {
-            let body = format!(r#"{{"expect":{},"set":{}}}"#, text(expect), text(Some(set)));
-            ("POST", path + "/cas", body)
-        }
-    };
-    Call { method: method.to_owned(), body: body.into(), ..Call::get(path, "?") }
-}
-
-/// The value that an answer tells.
-fn told(ask: Ask, answer: &Acknowledged) -> Option<u32> {
-    let text = std::str::from_utf8(&answer.body).expect("text, as it was written");
-    match (ask, answer.status) {
-        (Ask::Get, 200) => Some(text.trim_end().parse().expect("a number, as it was written")),
-        (Ask::Cas { .. }, 409) => {
-            let told: serde_json::Value = serde_json::from_str(text).expect("JSON");
-            let actual = told.get("actual").expect("what the value is");
-            actual.as_str().map(|value| value.parse().expect("a number"))
-        }
-        _ => None,
-    }
 }

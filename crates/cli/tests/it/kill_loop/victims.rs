@@ -3,7 +3,6 @@
 use super::instances::Instances;
 use crate::{
     binary::Person,
-    cometbft,
     running::{Dev, SOON, free_ports, pid},
 };
 use quorate_client::{Client, Endpoint, Url};
@@ -53,19 +52,13 @@ pub(crate) struct Victims {
 
 impl Victims {
     /// Starts four replicas of a service, or with copies of it, that take snapshots often.
-    pub(crate) fn start(
-        runtime: Handle,
-        (engine, service): (&str, &str),
-        instances: Option<&Instances>,
-    ) -> Self {
+    pub(crate) fn start(runtime: Handle, service: &str, instances: Option<&Instances>) -> Self {
         let person = Person::new();
         // A build meanwhile must not exchange the binary that replicas are started again from.
         let binary = person.home.path().join("quorate");
         fs::copy(env!("CARGO_BIN_EXE_quorate"), &binary).unwrap();
         let port = free_ports().to_string();
-        let options = ["--port", &port, "--engine", engine, "--service", service];
-        let plan = [&["init", "--dir", "cluster"][..], &options].concat();
-        person.run(&plan).exits(0);
+        person.run(&["init", "--dir", "cluster", "--port", &port, "--service", service]).exits(0);
         for i in 0..4_usize {
             let path = person.path(&format!("cluster/r{i}/quorate.toml"));
             let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
@@ -77,10 +70,7 @@ impl Victims {
             }
             fs::write(&path, config.to_string()).unwrap();
         }
-        let program = cometbft::program().filter(|_| engine == "cometbft");
-        let program = program.iter().flat_map(|program| ["--cometbft", program]);
-        let options: Vec<_> = ["--dir", "cluster"].into_iter().chain(program).collect();
-        let dev = Dev::of(&binary, &person, &options);
+        let dev = Dev::of(&binary, &person, &["--dir", "cluster"]);
         let ready = dev.event("ready");
         let text = |value: &Value| value.as_str().unwrap().to_owned();
         let gateways = ready["gateways"].as_array().unwrap().iter();
@@ -118,16 +108,6 @@ impl Victims {
         for &replica in replicas {
             kill_process(self.pids[replica], Signal::KILL).unwrap();
             self.killed.insert(self.pids[replica]);
-        }
-    }
-
-    /// Kills these replicas' CometBFTs, where they have any.
-    pub(crate) fn kill_orderers(&mut self, kind: &'static str, replicas: &[usize]) {
-        self.kills.push(Kill { kind, at: Instant::now() });
-        for &replica in replicas {
-            cometbft::processes(&self.folders[replica]).into_iter().for_each(|process| {
-                let _ = kill_process(process, Signal::KILL);
-            });
         }
     }
 
@@ -242,14 +222,12 @@ impl Victims {
         None
     }
 
-    /// The audit of a gateway's log, executed again by a fresh instance where the service runs
-    /// outside.
-    pub(crate) fn audit(&self, fresh: Option<&str>) {
+    /// The audit of a gateway's log, executed again by a fresh instance.
+    pub(crate) fn audit(&self, fresh: &str) {
         let gateway = format!("http://{}", self.gateways[1].authority());
         let policy = self.policy.to_str().unwrap();
-        let audit = ["audit", "--output", "json", "--policy", policy];
-        let fresh = fresh.into_iter().flat_map(|fresh| ["--upstream", fresh]);
-        let audit: Vec<_> = audit.into_iter().chain(fresh).chain([&*gateway]).collect();
+        let audit =
+            ["audit", "--output", "json", "--policy", policy, "--upstream", fresh, &gateway];
         let report = self.person.run(&audit).exits(0).json();
         assert_eq!(report["re_executed"], true, "{report}");
     }

@@ -1,0 +1,129 @@
+//! The operations that clients make on keys, whichever way they reach the service.
+
+use super::{
+    history::{Ask, Histories, Seen},
+    random::Random,
+};
+use quorate_client::Call;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+
+/// Keys in use at a time. The last ones are counters, moved by CAS alone.
+const SLOTS: usize = 5;
+const COUNTERS: usize = 1;
+
+/// Bytes that follow a written number, so that snapshots come often.
+const PADDING: usize = 1024;
+
+/// The keys that all clients share, with their histories.
+pub(crate) struct Keys {
+    pub(crate) histories: Histories,
+    /// Sets these keys apart from those of an earlier run on the same data.
+    prefix: &'static str,
+    /// After this many operations a key is left alone, and a new one takes its slot.
+    operations_max: u64,
+    calls: [AtomicU64; SLOTS],
+    values: AtomicU32,
+}
+
+/// The counter that a client used last, and the value that it saw there.
+#[derive(Default)]
+pub(crate) struct LastCounter(String, Option<u32>);
+
+/// An operation that is in its key's history, without an answer so far.
+pub(crate) struct Begun {
+    key: String,
+    ask: Ask,
+    id: usize,
+}
+
+impl Keys {
+    pub(crate) fn new(prefix: &'static str, operations_max: u64) -> Self {
+        let (histories, calls) = Default::default();
+        Self { histories, prefix, operations_max, calls, values: AtomicU32::new(1) }
+    }
+
+    /// Draws a client's next operation.
+    pub(crate) fn draw(&self, random: &mut Random, last: &mut LastCounter) -> Begun {
+        let slot = usize::try_from(random.below(SLOTS as u64)).unwrap();
+        let is_counter = slot >= SLOTS - COUNTERS;
+        let kind = if is_counter { "counter" } else { "register" };
+        let turn = self.calls[slot].fetch_add(1, Relaxed) / self.operations_max;
+        let key = format!("{}{kind}-{slot}-{turn}", self.prefix);
+        if is_counter && last.0 != key {
+            *last = LastCounter(key.clone(), None);
+        }
+        let ask = match random.below(10) {
+            _ if is_counter => Ask::Cas { expect: last.1, set: last.1.unwrap_or(0) + 1 },
+            0..4 => Ask::Put(self.values.fetch_add(1, Relaxed)),
+            4..8 => Ask::Get,
+            _ => Ask::Delete,
+        };
+        self.begin(key, ask)
+    }
+
+    /// Notes that this operation is about to be sent.
+    pub(crate) fn begin(&self, key: String, ask: Ask) -> Begun {
+        Begun { id: self.histories.call(&key, ask), key, ask }
+    }
+
+    /// Notes the service's answer, and returns the value in it.
+    pub(crate) fn answered(
+        &self,
+        Begun { key, ask, id }: Begun,
+        (status, body): (u16, &[u8]),
+        last: &mut LastCounter,
+    ) -> Option<u32> {
+        let value = value_in(ask, status, body);
+        self.histories.answered(&key, id, Seen { status, value });
+        match (ask, status) {
+            (Ask::Cas { set, .. }, 200) => last.1 = Some(set),
+            (Ask::Cas { .. }, 409) => last.1 = value,
+            _ => {}
+        }
+        value
+    }
+
+    /// Notes that the operation was not executed, and never will be.
+    pub(crate) fn withdraw(&self, Begun { key, id, .. }: Begun) {
+        self.histories.withdraw(&key, id);
+    }
+
+    /// Notes a no-agreement error. Unless no instance got the request, the operation stays open:
+    /// nobody knows its answer.
+    pub(crate) fn not_agreed(&self, begun: Begun, body: &[u8]) {
+        if String::from_utf8_lossy(body).contains("copies-silent") {
+            self.withdraw(begun);
+        }
+    }
+}
+
+impl Begun {
+    /// The operation's request.
+    pub(crate) fn call(&self) -> Call {
+        let path = format!("/kv/{}", self.key);
+        let text = |value: Option<u32>| value.map_or("null".to_owned(), |v| format!("\"{v}\""));
+        let (method, path, body) = match self.ask {
+            Ask::Put(value) => ("PUT", path, format!("{value:<PADDING$}")),
+            Ask::Get => ("GET", path, String::new()),
+            Ask::Delete => ("DELETE", path, String::new()),
+            Ask::Cas { expect, set } => {
+                let body = format!(r#"{{"expect":{},"set":{}}}"#, text(expect), text(Some(set)));
+                ("POST", path + "/cas", body)
+            }
+        };
+        Call { method: method.to_owned(), body: body.into(), ..Call::get(path, "?") }
+    }
+}
+
+fn value_in(ask: Ask, status: u16, body: &[u8]) -> Option<u32> {
+    let text = std::str::from_utf8(body).expect("text, as it was written");
+    match (ask, status) {
+        (Ask::Get, 200) => Some(text.trim_end().parse().expect("a number, as it was written")),
+        (Ask::Cas { .. }, 409) => {
+            let told: serde_json::Value = serde_json::from_str(text).expect("JSON");
+            let actual = told.get("actual").expect("what the value is");
+            actual.as_str().map(|value| value.parse().expect("a number"))
+        }
+        _ => None,
+    }
+}

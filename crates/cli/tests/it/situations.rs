@@ -1,0 +1,74 @@
+//! One matrix of situations for all modes: real processes, judged by what their clients saw.
+//!
+//! A cell is one situation in one mode. It starts a site with small thresholds, crosses all of
+//! them, goes through the situation under load, and is judged. `cargo xtask situations` runs each
+//! cell in a process of its own, through the two ignored tests below.
+//!
+//! | file | holds |
+//! |---|---|
+//! | [`modes`] | the table of modes |
+//! | [`table`] | the table of situations, which cells apply, and the sample |
+//! | [`steps`] | what each situation does |
+//! | [`thresholds`] | the small settings, and the check that a run crossed them |
+//! | [`judge`] | what must hold at the end of every cell |
+//! | [`clients`], [`route`] | the load, and how it reaches the service of each mode |
+//! | [`site`], [`process`] | the running processes |
+//! | [`layout`], [`session`] | their files and command lines |
+//! | [`stored`] | folders that an earlier release wrote |
+
+mod clients;
+mod judge;
+mod layout;
+mod modes;
+mod process;
+mod route;
+mod session;
+mod site;
+mod steps;
+mod stored;
+mod table;
+mod thresholds;
+
+pub(crate) use layout::write_policy;
+
+use modes::MODES;
+use serde_json::json;
+use site::Options;
+use table::{SITUATIONS, sample};
+
+/// Prints a line of JSON for each cell.
+#[test]
+#[ignore = "cargo xtask situations runs it"]
+fn the_cells_are_listed() {
+    let (options, sample) = (Options::of_environment(), sample());
+    println!();
+    for (mode, situation) in MODES.iter().flat_map(|mode| SITUATIONS.map(|it| (mode, it))) {
+        let cell = json!({
+            "mode": mode.name,
+            "situation": situation.name,
+            "sample": sample.contains(&(mode.name, situation.name)),
+            "mounts": situation.needs_mounts(),
+            "inapplicable": situation.inapplicable(mode, options.older.is_some()),
+            "missing": mode.missing(),
+        });
+        println!("{cell}");
+    }
+}
+
+/// Runs the cell that `QUORATE_CELL` names as `MODE/SITUATION`.
+#[test]
+#[ignore = "cargo xtask situations runs it"]
+fn one_cell_holds() {
+    let Ok(cell) = std::env::var("QUORATE_CELL") else {
+        return eprintln!("skipped: `cargo xtask situations` names the cell");
+    };
+    let (mode, situation) = cell.split_once('/').expect("MODE/SITUATION");
+    let mode = MODES.iter().find(|it| it.name == mode).expect("a mode of the table");
+    let situation = SITUATIONS.iter().find(|it| it.name == situation).expect("a situation");
+    let mut site = situation.start(mode, Options::of_environment());
+    thresholds::cross(&mut site);
+    (situation.run)(&mut site);
+    judge::judge(&mut site);
+    site.stop_all();
+    site.note("passed");
+}

@@ -1,0 +1,118 @@
+//! The load: bursts of the kill loop's operations.
+//!
+//! A burst begins when the one before it is answered. So a slow machine gets no more requests than
+//! a fast one, and no retry can fall behind the small key window.
+
+use super::route::{Outcome, Route, Servers, keyed};
+use crate::kill_loop::{
+    history::Ask,
+    keys::{Keys, LastCounter},
+    load::{Acknowledged, push},
+    random::Random,
+};
+use quorate_client::Call;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::task::JoinSet;
+
+/// How many clients work at a time, and how many operations each makes in a burst.
+const CLIENTS: usize = 4;
+const OPERATIONS: usize = 4;
+
+/// Operations on one key. They are few, so that later writes do not hide a lost one: every key is
+/// read in the end.
+const KEY_OPERATIONS: u64 = 10;
+
+/// All clients of a site, and what they were answered.
+pub(super) struct Clients {
+    pub(super) route: Route,
+    pub(super) keys: Keys,
+    pub(super) acknowledged: Mutex<Vec<Acknowledged>>,
+    seed: u64,
+    started: AtomicU64,
+}
+
+impl Clients {
+    pub(super) fn new(servers: Servers, prefix: &'static str, seed: u64) -> Self {
+        let (route, keys) = (Route::new(servers), Keys::new(prefix, KEY_OPERATIONS));
+        Self { route, keys, acknowledged: Mutex::default(), seed, started: AtomicU64::new(0) }
+    }
+
+    pub(super) fn answered(&self) -> usize {
+        self.acknowledged.lock().unwrap().len()
+    }
+
+    /// One burst. It ends when every promise of a sequencer in it is final.
+    pub(super) async fn burst(self: Arc<Self>) {
+        let clients = (0..CLIENTS).map(|client| self.clone().work(client));
+        clients.collect::<JoinSet<_>>().join_all().await;
+    }
+
+    async fn work(self: Arc<Self>, client: usize) {
+        let mut random = Random::new(self.seed, self.started.fetch_add(1, Relaxed));
+        let (mut last, mut answers) = (LastCounter::default(), Vec::new());
+        for turn in 0..OPERATIONS {
+            let begun = self.keys.draw(&mut random, &mut last);
+            match self.route.send(client + turn, &keyed(begun.call())).await {
+                Outcome::Answered(answer) => {
+                    self.keys.answered(begun, (answer.status, &answer.body), &mut last);
+                    push(&self.acknowledged, answer.clone());
+                    answers.push(answer);
+                }
+                Outcome::NotAgreed(body) => self.keys.not_agreed(begun, &body),
+                Outcome::NotSent => self.keys.withdraw(begun),
+                Outcome::Unknown => {}
+            }
+        }
+        for answer in &answers {
+            self.route.settle(answer).await;
+        }
+    }
+
+    /// Repeats a request that does no harm twice, until the service itself has answered it.
+    pub(super) async fn insist(self: Arc<Self>, call: Call) -> Acknowledged {
+        for gateway in 0.. {
+            if let Outcome::Answered(answer) = self.route.send(gateway, &keyed(call.clone())).await
+            {
+                push(&self.acknowledged, answer.clone());
+                self.route.settle(&answer).await;
+                return answer;
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        unreachable!("the site's guard ends the wait")
+    }
+
+    /// Reads every key that was ever used, as a part of its history.
+    pub(super) async fn read_all(self: Arc<Self>) -> BTreeMap<String, Option<u32>> {
+        let read = |key: String| {
+            let clients = self.clone();
+            async move {
+                let begun = clients.keys.begin(key.clone(), Ask::Get);
+                let Acknowledged { status, body, .. } = clients.clone().insist(begun.call()).await;
+                (key, clients.keys.answered(begun, (status, &body), &mut LastCounter::default()))
+            }
+        };
+        let keys: Vec<_> = self.keys.histories.counted().into_keys().collect();
+        let mut values = BTreeMap::new();
+        for some in keys.chunks(2 * CLIENTS) {
+            values.extend(some.iter().cloned().map(read).collect::<JoinSet<_>>().join_all().await);
+        }
+        values
+    }
+}
+
+/// A write of a key that no history is about.
+pub(super) fn put(key: &str, body: Vec<u8>) -> Call {
+    Call { method: "PUT".into(), body: body.into(), ..get(key) }
+}
+
+pub(super) fn get(key: &str) -> Call {
+    Call::get(format!("/kv/{key}"), "?")
+}

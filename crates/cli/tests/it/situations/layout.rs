@@ -1,0 +1,164 @@
+//! The files and command lines of replicas and sequencers.
+
+use super::{
+    modes::{Kind, Tier, python},
+    process::Process,
+    site::Site,
+    thresholds,
+};
+use quorate_crypto::{Role, SecretKey};
+use quorate_node::Config;
+use std::{fs, path::Path, process::Command};
+use toml::{Table, Value};
+
+/// The names of the sequencers, by position.
+const SEQUENCERS: [&str; 2] = ["s0", "s1"];
+
+/// The size of a data folder that is to be filled.
+const SMALL_DISK: &str = "size=48M";
+
+/// Makes a new cluster as `quorate init` does, with small thresholds.
+pub(super) fn make(site: &mut Site) {
+    let (mode, port) = (site.mode, site.options.port.to_string());
+    let (replicas, engine) = (mode.replicas().to_string(), mode.engine.expect("an engine"));
+    let mut init = vec!["init", "--dir", ".", "--port", &port, "--replicas", &replicas];
+    init.extend(["--engine", engine]);
+    let line = mode.has_program().then(|| write_program(site));
+    init.extend(line.iter().flat_map(|line| ["--run", line, "--files", "app"]));
+    site.quorate(&init);
+
+    let mut settings = thresholds::replica_settings(site);
+    if mode.tier == Tier::Layer2 {
+        settings.insert("layer2".into(), SEQUENCERS.map(|it| make_key(site, it)).to_vec().into());
+    }
+    for replica in 0..mode.replicas() {
+        edit(&site.path(format!("r{replica}/quorate.toml")), |it| merge(it, settings.clone()));
+    }
+    write_policy(&site.path(""), mode.replicas());
+    adopt(site);
+}
+
+/// Writes the policy of a cluster that never ran again, after a setting in it was changed.
+pub(crate) fn write_policy(cluster: &Path, replicas: u16) {
+    let text = fs::read_to_string(cluster.join("r0/quorate.toml")).unwrap();
+    let config = Config::parse(&text, cluster.join("r0")).unwrap();
+    for folder in (0..replicas).map(|replica| format!("r{replica}")).chain([".".into()]) {
+        fs::write(cluster.join(folder).join("policy.txt"), config.policy().text()).unwrap();
+    }
+}
+
+/// Takes the cluster in the site's folder as the site's processes, at the site's ports.
+pub(super) fn adopt(site: &mut Site) {
+    let (replicas, port) = (site.mode.replicas(), site.options.port);
+    for replica in 0..replicas {
+        let (name, config) = (format!("r{replica}"), format!("r{replica}/quorate.toml"));
+        edit(&site.path(&config), |config| move_ports(config, replica, port));
+        let arguments = ["start", "--with-parent", "--config", &config];
+        let process = Process::new(&name, Kind::Replica, port + replica, &arguments);
+        add(site, process.keeping(&format!("{name}/data")));
+    }
+    for (member, name) in
+        (0..).zip(SEQUENCERS).filter(|_| site.mode.tier == Tier::Layer2).collect::<Vec<_>>()
+    {
+        write_sequencer(site, member);
+        let config = format!("{name}/sequencer.toml");
+        let arguments = ["sequencer", "--with-parent", "--config", &config];
+        let process = Process::new(name, Kind::Sequencer, port + replicas + member, &arguments);
+        add(site, process.keeping(&format!("{name}/data")));
+    }
+}
+
+/// Adds a process to the site, with its data on a small disk where the site has those.
+pub(super) fn add(site: &mut Site, process: Process) {
+    if let Some(data) = process.data.as_ref().map(|data| site.path(data)) {
+        fs::create_dir_all(&data).unwrap();
+        if site.options.small_disks {
+            mount_small_disk(&data);
+        }
+    }
+    site.processes.push(process);
+}
+
+/// Writes the program into the folder `app`, and returns its command line.
+pub(super) fn write_program(site: &Site) -> String {
+    fs::create_dir(site.path("app")).unwrap();
+    fs::write(site.path("app/kv.py"), include_str!("kv.py")).unwrap();
+    // A stored folder has to run on other machines.
+    let python = python().filter(|_| !site.options.is_older_chain);
+    format!("exec {} kv.py {{port}}", python.as_deref().unwrap_or("python3"))
+}
+
+fn make_key(site: &Site, name: &str) -> String {
+    fs::create_dir(site.path(name)).unwrap();
+    let key = SecretKey::generate(Role::Client).unwrap();
+    key.create(&site.path(name).join("client.key")).unwrap();
+    format!("{name} {}", key.public())
+}
+
+/// Writes `sequencer.toml` as `quorate dev` does at each start.
+fn write_sequencer(site: &Site, member: u16) {
+    let (replicas, port) = (site.mode.replicas(), site.options.port);
+    let at = |step: u16, member: u16| format!("127.0.0.1:{}", port + step + replicas + member);
+    let gateways: Vec<_> =
+        (port..port + replicas).map(|it| format!("http://127.0.0.1:{it}")).collect();
+    let service = match site.mode.has_program() {
+        true => "service = 'program'\nprogram_of = '../r0/quorate.toml'",
+        false => "service = 'kv'",
+    };
+    let text = format!(
+        "member = {member}\npolicy = '../policy.txt'\nkey = 'client.key'\ndata = 'data'\n{service}\n\
+         gateway = '{}'\nlink = '{}'\npeer = '{}'\nreplicas = {gateways:?}\nsynced = true\n{}",
+        at(0, member),
+        at(200, member),
+        at(200, 1 - member),
+        thresholds::sequencer_settings(site),
+    );
+    fs::write(site.path(format!("s{member}/sequencer.toml")), text).unwrap();
+}
+
+fn move_ports(config: &mut Table, replica: u16, port: u16) {
+    let at = |step: u16, replica: u16| format!("127.0.0.1:{}", port + step + replica);
+    for (name, step) in [("gateway", 0), ("operations", 100), ("replica", 200)] {
+        config["listen"][name] = at(step, replica).into();
+    }
+    let members = config["members"].as_array_mut().unwrap();
+    for (id, member) in (0..).zip(members.iter_mut()) {
+        member["gateway"] = format!("http://{}", at(0, id)).into();
+        member["operations"] = format!("http://{}", at(100, id)).into();
+        member["address"] = at(200, id).into();
+    }
+    let aliases: Vec<_> = (0..).take(members.len()).map(|id| at(0, id)).collect();
+    config.insert("aliases".into(), aliases.into());
+}
+
+fn edit(path: &Path, change: impl FnOnce(&mut Table)) {
+    let mut table: Table = fs::read_to_string(path).unwrap().parse().unwrap();
+    change(&mut table);
+    fs::write(path, table.to_string()).unwrap();
+}
+
+fn merge(into: &mut Table, from: Table) {
+    for (name, value) in from {
+        match (into.get_mut(&name), value) {
+            (Some(Value::Table(into)), Value::Table(from)) => merge(into, from),
+            (_, value) => drop(into.insert(name, value)),
+        }
+    }
+}
+
+/// Moves a folder onto a file system in memory, which ends with this process's mount namespace.
+fn mount_small_disk(folder: &Path) {
+    let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).unwrap();
+    let parent = std::os::unix::process::parent_id().to_string();
+    assert_ne!(namespace("self"), namespace(&parent), "this cell needs `unshare --mount`");
+    let script = r#"mv "$1" "$1.first"; mkdir "$1"; mount -t tmpfs -o "$2" tmpfs "$1"
+                    cp -a "$1.first/." "$1""#;
+    let status =
+        Command::new("sh").args(["-euc", script, "sh"]).arg(folder).arg(SMALL_DISK).status();
+    assert!(status.unwrap().success());
+}
+
+pub(super) fn unmount(folder: &Path) {
+    // The mount ends with this process anyway; it only keeps the folder from being removed.
+    let _ = Command::new("umount").arg("--lazy").arg(folder).status();
+}

@@ -1,0 +1,187 @@
+//! The table of modes. A new mode is one row.
+
+use super::session;
+use quorate_protocol::EngineKind;
+use quorate_types::FaultModel;
+use std::process::Command;
+
+/// All modes.
+pub(super) static MODES: [Mode; 18] = [
+    ordered("pbft-kv", "pbft", Service::Kv),
+    ordered("pbft-program", "pbft", Service::Program),
+    ordered("dqpbft-kv", "dqpbft", Service::Kv),
+    ordered("dqpbft-program", "dqpbft", Service::Program),
+    ordered("hybster-kv", "hybster", Service::Kv),
+    ordered("hybster-program", "hybster", Service::Program),
+    ordered("dqhybster-kv", "dqhybster", Service::Kv),
+    ordered("dqhybster-program", "dqhybster", Service::Program),
+    ordered("linear-hybster-kv", "linear-hybster", Service::Kv),
+    ordered("linear-hybster-program", "linear-hybster", Service::Program),
+    ordered("destiny-kv", "destiny", Service::Kv),
+    ordered("destiny-program", "destiny", Service::Program),
+    ordered("cometbft-kv", "cometbft", Service::Kv),
+    ordered("cometbft-program", "cometbft", Service::Program),
+    layer2("layer2-pbft-kv", "pbft", Service::Kv),
+    layer2("layer2-pbft-program", "pbft", Service::Program),
+    layer2("layer2-cometbft-kv", "cometbft", Service::Kv),
+    Mode { name: "session", tier: Tier::Session, engine: None, service: Service::Program },
+];
+
+/// One way to run a service.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mode {
+    pub(super) name: &'static str,
+    pub(super) tier: Tier,
+    pub(super) engine: Option<&'static str>,
+    pub(super) service: Service,
+}
+
+/// Whom clients ask.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Tier {
+    /// The gateways of the replicas.
+    Ordered,
+    /// The sequencers.
+    Layer2,
+    /// The client side of the session tier.
+    Session,
+}
+
+/// What executes requests. Both answer in the same way.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Service {
+    Kv,
+    /// `kv.py`, under `--run`.
+    Program,
+}
+
+/// A kind of process.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Kind {
+    Replica,
+    /// As a victim, the sequencer that leads.
+    Sequencer,
+    Standby,
+    Database,
+    Gate,
+    MiddleTier,
+    ClientSide,
+    Instance,
+    Counter,
+    CometBft,
+}
+
+const fn ordered(name: &'static str, engine: &'static str, service: Service) -> Mode {
+    Mode { name, tier: Tier::Ordered, engine: Some(engine), service }
+}
+
+const fn layer2(name: &'static str, engine: &'static str, service: Service) -> Mode {
+    Mode { name, tier: Tier::Layer2, engine: Some(engine), service }
+}
+
+impl Mode {
+    fn engine_kind(&self) -> Option<EngineKind> {
+        self.engine.map(|name| EngineKind::named(name).expect("an engine"))
+    }
+
+    pub(super) fn has_program(&self) -> bool {
+        self.service == Service::Program
+    }
+
+    pub(super) fn has_cometbft(&self) -> bool {
+        self.engine_kind() == Some(EngineKind::CometBft)
+    }
+
+    fn has_counters(&self) -> bool {
+        self.engine_kind().is_some_and(|kind| kind.fault_model() == FaultModel::Hybrid)
+    }
+
+    /// How many replicas survive one fault.
+    pub(super) fn replicas(&self) -> u16 {
+        if self.has_counters() { 3 } else { 4 }
+    }
+
+    /// Why no log is ever pruned in this mode, if so.
+    pub(super) fn never_prunes(&self) -> Option<&'static str> {
+        match self.tier {
+            Tier::Session => Some("the session tier has no log to catch up from"),
+            Tier::Layer2 if self.has_program() => {
+                Some("a program on layer 2 has no checkpoints, so its log is never pruned")
+            }
+            _ => None,
+        }
+    }
+
+    /// The kinds of processes that run in this mode; those that the product starts come first.
+    pub(super) fn kinds(&self) -> Vec<Kind> {
+        let started_by_product = [
+            (Kind::Counter, self.has_counters()),
+            (Kind::CometBft, self.has_cometbft()),
+            (Kind::Instance, self.has_program()),
+        ];
+        let started_by_operators: &[Kind] = match self.tier {
+            Tier::Ordered => &[Kind::Replica],
+            Tier::Layer2 => &[Kind::Replica, Kind::Standby, Kind::Sequencer],
+            Tier::Session => &[Kind::MiddleTier, Kind::Gate, Kind::ClientSide, Kind::Database],
+        };
+        let present = started_by_product.into_iter().filter_map(|(kind, is)| is.then_some(kind));
+        present.chain(started_by_operators.iter().copied()).collect()
+    }
+
+    /// A program that this mode needs and this machine lacks.
+    pub(super) fn missing(&self) -> Option<String> {
+        if self.has_program() && python().is_none() {
+            return Some("python3 is not installed".to_owned());
+        }
+        if self.tier == Tier::Session && session::postgres().is_none() {
+            return Some("PostgreSQL is not installed".to_owned());
+        }
+        let cometbft = self.has_cometbft().then(|| quorate_node::cometbft::find(None));
+        cometbft?.err().map(|error| error.to_string())
+    }
+}
+
+impl Kind {
+    /// Whether the service goes on while one process of this kind is away.
+    pub(super) fn is_redundant(self) -> bool {
+        !matches!(self, Self::Database | Self::Gate | Self::ClientSide)
+    }
+
+    /// For a kind that the product starts by itself: words with which its parent logs its end.
+    pub(super) fn end_words(self) -> &'static [&'static str] {
+        match self {
+            Self::Counter => &["counter-lost"],
+            Self::CometBft => &["cometbft-ended"],
+            _ => &["program-ended", "copy-", "instance ended"],
+        }
+    }
+
+    /// For a kind that the product starts by itself: a word of its command line.
+    pub(super) fn child_word(self) -> Option<&'static str> {
+        match self {
+            Self::Instance => Some("kv.py"),
+            Self::Counter => Some("counter"),
+            Self::CometBft => Some("--home"),
+            _ => None,
+        }
+    }
+}
+
+/// The interpreter itself: `python3` may be a wrapper that a confined program cannot run.
+pub(super) fn python() -> Option<String> {
+    let asked = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
+    let path = String::from_utf8(asked.ok()?.stdout).ok()?;
+    Some(path.trim().to_owned()).filter(|path| !path.is_empty())
+}
+
+#[test]
+fn every_engine_has_a_mode_with_kv_and_one_with_a_program() {
+    for (engine, service) in
+        EngineKind::ALL.into_iter().flat_map(|it| [(it, Service::Kv), (it, Service::Program)])
+    {
+        let is_it = |mode: &Mode| {
+            (mode.tier, mode.engine_kind(), mode.service) == (Tier::Ordered, Some(engine), service)
+        };
+        assert!(MODES.iter().any(is_it), "{engine:?} with {service:?}");
+    }
+}

@@ -1,0 +1,162 @@
+//! One process that an operator starts, and the processes that it starts in turn.
+
+use super::modes::Kind;
+use crate::running::pid;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs::{self, OpenOptions},
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::LazyLock,
+};
+
+/// CometBFT, which a process with another home folder might not find.
+static COMETBFT: LazyLock<Option<PathBuf>> =
+    LazyLock::new(|| quorate_node::cometbft::find(None).ok());
+
+/// A process that can be started again and again.
+pub(super) struct Process {
+    pub(super) name: String,
+    pub(super) kind: Kind,
+    /// Where it takes requests.
+    pub(super) port: u16,
+    /// Its data folder below the site's folder, if it has one.
+    pub(super) data: Option<PathBuf>,
+    /// Another program than `quorate`, and the user and group that run it.
+    pub(super) foreign: Option<(PathBuf, Option<(u32, u32)>)>,
+    arguments: Vec<String>,
+    child: Option<Child>,
+    /// Descendants of its earlier runs, which may have outlived them.
+    orphans: Vec<Descendant>,
+}
+
+/// A process by its id and its start time, because ids are used again.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Descendant {
+    id: u64,
+    started: u64,
+}
+
+impl Process {
+    pub(super) fn new(name: &str, kind: Kind, port: u16, arguments: &[&str]) -> Self {
+        let arguments = arguments.iter().map(|&word| word.to_owned()).collect();
+        let (data, foreign, child, orphans) = (None, None, None, Vec::new());
+        Self { name: name.to_owned(), kind, port, data, foreign, arguments, child, orphans }
+    }
+
+    pub(super) fn keeping(mut self, data: &str) -> Self {
+        self.data = Some(data.into());
+        self
+    }
+
+    /// Starts it in the site's folder. Its output goes to `NAME.log` there.
+    pub(super) fn start(&mut self, quorate: &Path, folder: &Path) {
+        assert!(self.child.is_none(), "{} runs", self.name);
+        let log = OpenOptions::new().create(true).append(true).open(self.log_in(folder)).unwrap();
+        let (program, user) = self.foreign.clone().unwrap_or((quorate.to_owned(), None));
+        let mut command = command_in(&program, folder);
+        if let Some((user, group)) = user {
+            command.uid(user).gid(group);
+        }
+        command.args(&self.arguments).stdin(Stdio::piped());
+        self.child = Some(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+    }
+
+    pub(super) fn log_in(&self, folder: &Path) -> PathBuf {
+        folder.join(format!("{}.log", self.name))
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.child.is_some()
+    }
+
+    /// How it ended, the first time that this is asked after its end.
+    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
+        let status = self.child.as_mut()?.try_wait().unwrap()?;
+        self.child = None;
+        Some(status)
+    }
+
+    /// Signals it, and remembers its descendants in case they outlive it.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.orphans = self.descendants();
+        if let Some(child) = &self.child {
+            kill_process(Pid::from_child(child), signal).unwrap();
+        }
+    }
+
+    /// Signals it and all its descendants.
+    pub(super) fn signal_all(&mut self, signal: Signal) {
+        self.signal(signal);
+        self.orphans.iter().for_each(|descendant| descendant.signal(signal));
+    }
+
+    /// The descendant that has this word in its command line.
+    pub(super) fn descendant(&self, word: &str) -> Option<Descendant> {
+        self.descendants().into_iter().rev().find(|descendant| {
+            let line = fs::read_to_string(format!("/proc/{}/cmdline", descendant.id));
+            line.is_ok_and(|line| line.split('\0').any(|it| it == word))
+        })
+    }
+
+    /// All living descendants of this run and of earlier ones, parents first.
+    fn descendants(&self) -> Vec<Descendant> {
+        let ids = fs::read_dir("/proc").unwrap().flatten();
+        let ids = ids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let all: Vec<_> = ids.filter_map(Descendant::with_parent).collect();
+        let mut found: Vec<_> = self.orphans.iter().copied().filter(|it| it.lives()).collect();
+        let mut parents: Vec<_> = found.iter().map(|it| it.id).collect();
+        parents.extend(self.child.as_ref().map(|child| u64::from(child.id())));
+        while let Some(parent) = parents.pop() {
+            for (child, _) in all.iter().filter(|(_, of)| *of == parent) {
+                if !found.iter().any(|known| known.id == child.id) {
+                    found.push(*child);
+                    parents.push(child.id);
+                }
+            }
+        }
+        found
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.signal_all(Signal::KILL);
+        if let Some(child) = &mut self.child {
+            let _ = child.wait();
+        }
+    }
+}
+
+impl Descendant {
+    /// The living process with this id, and its parent's id.
+    fn with_parent(id: u64) -> Option<(Self, u64)> {
+        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
+        // The columns after the name, from the state on; proc_pid_stat(5) lists them.
+        let columns: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let (parent, started) = (columns.get(1)?.parse().ok()?, columns.get(19)?.parse().ok()?);
+        (columns[0] != "Z").then_some((Self { id, started }, parent))
+    }
+
+    pub(super) fn lives(self) -> bool {
+        Self::with_parent(self.id).is_some_and(|(now, _)| now.started == self.started)
+    }
+
+    /// Signals it, unless it has ended.
+    pub(super) fn signal(self, signal: Signal) {
+        if self.lives() {
+            let _ = kill_process(pid(self.id), signal);
+        }
+    }
+}
+
+/// A command that works in a site's folder, with none of the tester's own settings.
+pub(super) fn command_in(program: &Path, folder: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(folder).env_clear().env("HOME", folder).env("TMPDIR", folder);
+    command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command.envs(std::env::var_os("QUORATE_LOG").map(|filter| ("QUORATE_LOG", filter)));
+    command.envs(COMETBFT.as_ref().map(|path| ("QUORATE_COMETBFT", path)));
+    command
+}

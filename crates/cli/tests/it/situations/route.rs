@@ -1,0 +1,282 @@
+//! How a client reaches the service of each mode, and checks what comes back.
+
+use crate::kill_loop::load::{Acknowledged, push};
+use quorate_client::{
+    Call, Client, Endpoint, Options, SendError, TransportError, idempotency_key, plain,
+};
+use quorate_proof::{
+    Policy, ReceivedResponse, SentRequest, Strict,
+    receipt::{FinalReceipt, SoftReceipt, final_receipt, verify_final, verify_soft},
+};
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::time::sleep;
+
+/// How long the first try at a gateway may take. Each round of tries doubles it, so that a slow
+/// machine answers in the end.
+const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_MAX: Duration = Duration::from_secs(120);
+
+/// The pause between two rounds of tries.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Whom clients ask.
+pub(super) enum Servers {
+    Replicas(Arc<Policy>, Vec<Endpoint>),
+    Sequencers(Arc<Policy>, Vec<Endpoint>),
+    ClientSide(Endpoint),
+}
+
+/// What came of a request.
+pub(super) enum Outcome {
+    /// The service answered, and the answer verified.
+    Answered(Acknowledged),
+    /// The instances gave no common answer; this is the body of the error.
+    NotAgreed(Vec<u8>),
+    /// The request reached nobody.
+    NotSent,
+    /// It failed in a mode without idempotency keys, and may have been executed.
+    Unknown,
+}
+
+/// The way to the service, with all that went wrong on it.
+pub(super) struct Route {
+    pub(super) servers: Servers,
+    /// The codes of all refusals, each with its last detail.
+    pub(super) refusals: Mutex<BTreeMap<String, String>>,
+    /// What no client may ever see.
+    pub(super) wrong: Mutex<Vec<String>>,
+    /// How many tries ended without an answer.
+    pub(super) failures: AtomicU64,
+}
+
+impl Route {
+    pub(super) fn new(servers: Servers) -> Self {
+        let (refusals, wrong, failures) = Default::default();
+        Self { servers, refusals, wrong, failures }
+    }
+
+    /// Sends a request, first to the gateway of this number. Where keys make that safe, it tries
+    /// until there is an answer; whoever waits for it has the guard against hanging.
+    pub(super) async fn send(&self, first: usize, sent: &SentRequest) -> Outcome {
+        // Gateways take a second more for each MiB.
+        let mut attempt = ATTEMPT + Duration::from_secs(4 * (sent.body.len() as u64 >> 20));
+        loop {
+            let outcome = match &self.servers {
+                Servers::Replicas(policy, all) => {
+                    self.ask_replicas(policy, turned(all, first), sent, attempt).await
+                }
+                Servers::Sequencers(policy, all) => {
+                    self.ask_sequencers(policy, turned(all, first), sent, attempt).await
+                }
+                Servers::ClientSide(at) => Some(self.ask_client_side(at, sent).await),
+            };
+            if let Some(outcome) = outcome {
+                return outcome;
+            }
+            attempt = ATTEMPT_MAX.min(attempt * 2);
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn ask_replicas(
+        &self,
+        policy: &Arc<Policy>,
+        gateways: Vec<Endpoint>,
+        sent: &SentRequest,
+        attempt: Duration,
+    ) -> Option<Outcome> {
+        let options = Options { attempt, deadline: attempt * 4, ..Options::default() };
+        let client = Client::new(policy.clone(), gateways.clone(), options);
+        let client = client.allowing_per_mebibyte(Duration::from_secs(4));
+        let (answer, errors) = match client.ask(&gateways, sent.clone()).await {
+            Ok(answer) => (Some(Acknowledged::from(answer.clone())), answer.passed_over),
+            Err(errors) => (None, errors),
+        };
+        for (gateway, error) in errors {
+            self.failures.fetch_add(1, Relaxed);
+            match error {
+                SendError::Refused(refused) => self.note_refusal(&refused.response),
+                SendError::Transport(_) => {}
+                error => push(&self.wrong, format!("{gateway}: {error}")),
+            }
+        }
+        answer.map(|answer| match answer.status {
+            502 => self.not_agreed(&answer.body),
+            _ => Outcome::Answered(answer),
+        })
+    }
+
+    /// The promise of a pair counts at once. That of a sequencer alone may become void, so the
+    /// client waits for the quorum then.
+    async fn ask_sequencers(
+        &self,
+        policy: &Policy,
+        sequencers: Vec<Endpoint>,
+        sent: &SentRequest,
+        attempt: Duration,
+    ) -> Option<Outcome> {
+        for sequencer in &sequencers {
+            let mut call = call_of(sent);
+            for waits in [false, true] {
+                call.fields.extend(waits.then(|| ("prefer".to_owned(), "wait=final".to_owned())));
+                let response = plain(sequencer, call.clone(), attempt).await.ok();
+                let Some(response) = self.promised(response) else { break };
+                if response.status == 502 {
+                    return Some(self.not_agreed(&response.body));
+                }
+                match verified(policy, sent, &response) {
+                    Ok((receipt, true)) => {
+                        let at = (receipt.place, receipt.salt.0);
+                        return Some(Outcome::Answered(acknowledged(sent, response, at)));
+                    }
+                    Ok((_, false)) => {}
+                    Err(error) => push(&self.wrong, format!("{sequencer}: {error}")),
+                }
+            }
+        }
+        None
+    }
+
+    /// The response, unless it is missing or a refusal.
+    fn promised(&self, response: Option<ReceivedResponse>) -> Option<ReceivedResponse> {
+        let is_answer = |it: &ReceivedResponse| {
+            it.status == 502 || header(&it.fields, "quorate-soft").is_some()
+        };
+        if response.as_ref().is_some_and(is_answer) {
+            return response;
+        }
+        self.failures.fetch_add(1, Relaxed);
+        self.note_refusal(&response?);
+        None
+    }
+
+    /// Waits until the quorum has proven what a pair of sequencers promised.
+    pub(super) async fn settle(&self, answer: &Acknowledged) {
+        let Servers::Sequencers(policy, sequencers) = &self.servers else { return };
+        let Acknowledged { sent, status, fields, body, .. } = answer.clone();
+        if header(&fields, "quorate-final").is_some() {
+            return;
+        }
+        let soft = SoftReceipt::parse(header(&fields, "quorate-soft").unwrap()).unwrap();
+        let response = ReceivedResponse { status, fields, body };
+        let page = Call::get(format!("/.well-known/quorate/receipt/{}", soft.id), "?");
+        for sequencer in sequencers.iter().cycle() {
+            match plain(sequencer, page.clone(), ATTEMPT).await {
+                Ok(page) if page.status == 200 => {
+                    let receipt = FinalReceipt::parse(&String::from_utf8_lossy(&page.body));
+                    let exchange = (&sent, &response);
+                    let held = receipt.and_then(|it| verify_final(policy, &Strict, exchange, &it));
+                    if !held.as_ref().is_ok_and(|verdict| verdict.place == soft.place) {
+                        push(&self.wrong, format!("the promise {soft:?} was broken: {held:?}"));
+                    }
+                    return;
+                }
+                // The replicas' instances did not confirm it, which a program's promise allows.
+                Ok(page) if page.status == 502 => return drop(self.not_agreed(&page.body)),
+                Ok(page) if page.status != 202 => self.note_problem(&page.body),
+                _ => {}
+            }
+            sleep(PAUSE / 2).await;
+        }
+    }
+
+    async fn ask_client_side(&self, at: &Endpoint, sent: &SentRequest) -> Outcome {
+        let outcome = match plain(at, call_of(sent), ATTEMPT_MAX).await {
+            Ok(response) if response.status < 500 && is_agreed(&response) => {
+                return Outcome::Answered(acknowledged(sent, response, (0, [0; 16])));
+            }
+            Ok(response) => {
+                // Where the middle tiers agree on an error, it is the program's own.
+                if !is_agreed(&response) {
+                    self.note_refusal(&response);
+                }
+                Outcome::Unknown
+            }
+            Err(TransportError::Connect(_)) => Outcome::NotSent,
+            Err(_) => Outcome::Unknown,
+        };
+        self.failures.fetch_add(1, Relaxed);
+        sleep(PAUSE).await;
+        outcome
+    }
+
+    fn not_agreed(&self, body: &[u8]) -> Outcome {
+        self.note_problem(body);
+        Outcome::NotAgreed(body.to_vec())
+    }
+
+    /// A correct request may only be refused for now, or by a replica that lacks its first answer.
+    fn note_refusal(&self, response: &ReceivedResponse) {
+        if !matches!(response.status, 408 | 409 | 410 | 429 | 502 | 503 | 504) {
+            let body = String::from_utf8_lossy(&response.body);
+            push(&self.wrong, format!("refused for good: {} {body}", response.status));
+        }
+        self.note_problem(&response.body);
+    }
+
+    fn note_problem(&self, body: &[u8]) {
+        let problem: Value = serde_json::from_slice(body).unwrap_or_default();
+        match (problem["code"].as_str(), problem["detail"].as_str()) {
+            (Some(code), Some(detail)) if !detail.is_empty() => {
+                self.refusals.lock().unwrap().insert(code.to_owned(), detail.to_owned());
+            }
+            _ => push(&self.wrong, format!("no cause is named: {}", String::from_utf8_lossy(body))),
+        }
+    }
+}
+
+/// A request with a fresh idempotency key.
+pub(super) fn keyed(call: Call) -> SentRequest {
+    let Call { method, path, query, mut fields, body } = call;
+    fields.push(("idempotency-key".to_owned(), idempotency_key().unwrap()));
+    SentRequest { method, path, query, fields, body }
+}
+
+pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    headers.iter().find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+}
+
+/// The soft receipt of a sequencer's answer, and whether a pair or the quorum vouches for it.
+fn verified(
+    policy: &Policy,
+    sent: &SentRequest,
+    response: &ReceivedResponse,
+) -> Result<(SoftReceipt, bool), quorate_proof::receipt::ReceiptError> {
+    let soft = verify_soft(policy, &Strict, sent, response)?.receipt;
+    let proven = final_receipt(response)?;
+    let proven = proven.map(|it| verify_final(policy, &Strict, (sent, response), &it));
+    let holds = proven.transpose()?.is_some() || soft.second.is_some();
+    Ok((soft, holds))
+}
+
+fn is_agreed(response: &ReceivedResponse) -> bool {
+    header(&response.fields, "quorate-agreed").is_some_and(|by| by.split(' ').count() >= 2)
+}
+
+fn acknowledged(
+    sent: &SentRequest,
+    ReceivedResponse { status, fields, body }: ReceivedResponse,
+    (index, salt): (u64, [u8; 16]),
+) -> Acknowledged {
+    Acknowledged { sent: sent.clone(), index, salt, status, fields, body }
+}
+
+fn call_of(sent: &SentRequest) -> Call {
+    let SentRequest { method, path, query, fields, body } = sent.clone();
+    Call { method, path, query, fields, body }
+}
+
+fn turned(all: &[Endpoint], first: usize) -> Vec<Endpoint> {
+    let mut all = all.to_vec();
+    let first = first % all.len();
+    all.rotate_left(first);
+    all
+}

@@ -1,0 +1,100 @@
+//! The session tier as several hosts run it: PostgreSQL, a gate, three middle tiers and a client
+//! side, each a process of its own.
+
+use super::{
+    layout::{add, write_program},
+    modes::Kind,
+    process::{Process, command_in},
+    site::Site,
+};
+use serde_json::Value;
+use std::{
+    env, fs,
+    os::unix::{
+        fs::{PermissionsExt as _, chown},
+        process::CommandExt as _,
+    },
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+const TABLE: &str = "CREATE TABLE kv (key text PRIMARY KEY, value text NOT NULL)";
+
+/// The folder of PostgreSQL's programs: on `PATH`, or where Debian keeps them.
+pub(super) fn postgres() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut folders = env::split_paths(&path).chain(versions.map(|it| it.path().join("bin")));
+    folders.find(|folder| ["initdb", "postgres", "psql"].iter().all(|it| folder.join(it).exists()))
+}
+
+/// Starts the database and the gate, and adds the processes that need what the gate prints.
+pub(super) fn make(site: &mut Site) {
+    let port = site.options.port;
+    let address = |step: u16| format!("127.0.0.1:{}", port + step);
+    start_database(site, port + 5);
+    let upstream = format!("postgres://shop@{}/postgres", address(5));
+    let gate = ["--output", "json", "gate", "--listen", &address(4), "--upstream", &upstream];
+    add(site, Process::new("gate", Kind::Gate, port + 4, &gate).keeping("gate"));
+    let gate = site.all(Kind::Gate)[0];
+    site.start_one(gate);
+    let mut urls = Value::Null;
+    site.wait("the gate", |site| {
+        let log = site.log(gate);
+        let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        urls = events.map(|it| it["replicas"].clone()).find(Value::is_array).unwrap_or_default();
+        urls.is_array()
+    });
+
+    site.quorate(&["session", "--make-keys", "keys"]);
+    let (line, listen) = (write_program(site), address(3));
+    let mut client_side = vec!["session", "--listen", &listen, "--keys", "keys/client.keys"];
+    let doors = [0, 1, 2].map(|tier| format!("http://{}", address(tier)));
+    for (tier, door) in (0..).zip(&doors) {
+        let (key, url) = (format!("keys/r{tier}"), urls[usize::from(tier)].as_str().unwrap());
+        let program = ["session", "--run", &line, "--files", "app", "--database", url];
+        let listen = address(tier);
+        let arguments = [&program[..], &["--key", &key, "--listen", &listen]].concat();
+        add(site, Process::new(&format!("r{tier}"), Kind::MiddleTier, port + tier, &arguments));
+        client_side.extend(["--replica", door]);
+    }
+    client_side.extend(["--save", "saved", "--max-time", "120"]);
+    add(site, Process::new("client-side", Kind::ClientSide, port + 3, &client_side));
+}
+
+fn start_database(site: &mut Site, port: u16) {
+    let (programs, folder) = (postgres().expect("PostgreSQL"), site.path(""));
+    // PostgreSQL refuses to run as root.
+    let user = rustix::process::geteuid().is_root().then(|| (id("-u"), id("-g")));
+    fs::create_dir(site.path("postgres")).unwrap();
+    let mut initdb = command_in(&programs.join("initdb"), &folder);
+    if let Some((user, group)) = user {
+        fs::set_permissions(&folder, fs::Permissions::from_mode(0o711)).unwrap();
+        chown(site.path("postgres"), Some(user), Some(group)).unwrap();
+        initdb.uid(user).gid(group);
+    }
+    let made = initdb.args(["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "postgres"]);
+    let made = made.output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+
+    let number = port.to_string();
+    // Without fsync it still survives `kill -9`. Shared memory in files ends with the folder.
+    let settings = ["-c", "listen_addresses=127.0.0.1", "-c", "dynamic_shared_memory_type=mmap"];
+    let arguments = [&["-D", "postgres", "-p", &number, "-k", "", "-F"][..], &settings].concat();
+    let mut database = Process::new("postgres", Kind::Database, port, &arguments);
+    database.foreign = Some((programs.join("postgres"), user));
+    add(site, database);
+    site.start_all();
+    site.wait("the table", |_| make_table(&programs, &number));
+}
+
+fn make_table(programs: &Path, port: &str) -> bool {
+    let arguments = ["-h", "127.0.0.1", "-p", port, "-U", "shop", "-c", TABLE, "postgres"];
+    Command::new(programs.join("psql")).args(arguments).output().unwrap().status.success()
+}
+
+/// An id of the user `postgres`, or of `nobody` where there is none.
+fn id(which: &str) -> u32 {
+    let said = Command::new("id").args([which, "postgres"]).output().unwrap().stdout;
+    String::from_utf8_lossy(&said).trim().parse().unwrap_or(65_534)
+}

@@ -1,0 +1,317 @@
+//! What each situation does. The steps know kinds of processes, and no single mode.
+
+use super::{
+    clients::{get, put},
+    judge::{Recent, names_cause},
+    modes::{Kind, Tier},
+    process::Descendant,
+    site::Site,
+    thresholds::{advance, kept_from},
+};
+use quorate_client::plain;
+use rustix::process::Signal;
+use std::{
+    fs::{self, OpenOptions},
+    io::Write as _,
+    path::Path,
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
+
+/// How long a process is paused at least where nobody can take its place.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// A replica ends with this code when its trusted counter is gone or silent.
+const COUNTER_LOST: &str = "counter-lost";
+
+/// Stops and starts one process of each kind that operators start.
+pub(super) fn restart_one(site: &mut Site) {
+    for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_word().is_none()) {
+        let victim = victim(site, kind);
+        under_load(site, &format!("restart {kind:?}"), |site| {
+            site.stop(&[victim]);
+            do_without(site, victim);
+            site.start_one(victim);
+        });
+        rely_on(site, victim);
+    }
+}
+
+/// Stops all processes, and starts them again.
+pub(super) fn restart_all(site: &mut Site) {
+    under_load(site, "restart all", |site| {
+        let last = site.all(Kind::Replica).pop();
+        site.stop(&(0..site.processes.len()).filter(|it| Some(*it) != last).collect::<Vec<_>>());
+        if let Some(last) = last {
+            site.wait("the last replica to say why it does not serve", |site| {
+                site.status(last)["reason_code"] == "no-quorum"
+            });
+            site.stop(&[last]);
+        }
+        site.start_all();
+    });
+}
+
+/// `kill -9` of one process of each kind, then of a quorum of replicas, then of all at once.
+pub(super) fn kill(site: &mut Site) {
+    site.tolerated.push(COUNTER_LOST);
+    for kind in site.mode.kinds() {
+        let victim = victim(site, kind);
+        let child = child(site, victim, kind);
+        under_load(site, &format!("kill {kind:?}"), |site| match child {
+            Some(child) => {
+                let logged = site.log(victim).len();
+                child.signal(Signal::KILL);
+                names_cause(site, (victim, logged), kind.end_words());
+            }
+            None => {
+                site.processes[victim].signal(Signal::KILL);
+                site.reap(victim);
+                do_without(site, victim);
+                site.start_one(victim);
+            }
+        });
+    }
+    let quorum: Vec<_> = site.all(Kind::Replica).into_iter().skip(1).collect();
+    if !quorum.is_empty() {
+        under_load(site, "kill a quorum", |site| {
+            quorum.iter().for_each(|replica| site.processes[*replica].signal(Signal::KILL));
+            quorum.iter().for_each(|replica| _ = site.reap(*replica));
+            site.start_all();
+        });
+    }
+    under_load(site, "kill all", |site| {
+        site.processes.iter_mut().for_each(|process| process.signal_all(Signal::KILL));
+        (0..site.processes.len()).for_each(|process| _ = site.reap(process));
+        site.start_all();
+    });
+}
+
+/// Pauses one process of each kind in turn.
+pub(super) fn pause(site: &mut Site) {
+    site.tolerated.push(COUNTER_LOST);
+    for kind in site.mode.kinds() {
+        let victim = victim(site, kind);
+        let child = child(site, victim, kind);
+        let signal = |site: &mut Site, signal| match child {
+            Some(child) => child.signal(signal),
+            // Each connection to PostgreSQL has a process of its own.
+            None if kind == Kind::Database => site.processes[victim].signal_all(signal),
+            None => site.processes[victim].signal(signal),
+        };
+        under_load(site, &format!("pause {kind:?}"), |site| {
+            signal(site, Signal::STOP);
+            let since = Instant::now();
+            if kind.is_redundant() {
+                site.serve("while one process is paused");
+            }
+            site.wait("the pause to end", |_| since.elapsed() > PAUSE);
+            signal(site, Signal::CONT);
+        });
+    }
+}
+
+/// A replica's machine is replaced: its processes are killed, and its data folder is gone.
+///
+/// A sequencer keeps its disk here, because it cannot catch up from a pruned log.
+pub(super) fn lose_disk(site: &mut Site) {
+    let victim = victim(site, Kind::Replica);
+    let logged = site.log(victim).len();
+    under_load(site, "lose a disk", |site| {
+        site.processes[victim].signal_all(Signal::KILL);
+        site.reap(victim);
+        let data = site.path(site.processes[victim].data.as_ref().unwrap());
+        site.wait("the data to be gone", |_| fs::remove_dir_all(&data).is_ok());
+        do_without(site, victim);
+        site.start_one(victim);
+    });
+    // CometBFT keeps the votes there, so the replica itself has lost none.
+    if !site.mode.has_cometbft() {
+        names_cause(site, (victim, logged), &["disk-lost"]);
+    }
+    rely_on(site, victim);
+}
+
+/// A replica is away until the others have pruned all that it lacks.
+pub(super) fn after_pruning(site: &mut Site) {
+    let victim = *site.all(Kind::Replica).last().unwrap();
+    let others: Vec<_> = site.all(Kind::Replica).into_iter().filter(|it| *it != victim).collect();
+    let lacked = site.status(victim)["last_head"]["size"].as_u64().unwrap() + 1;
+    // Killed, so that it keeps its trusted counter, as after a long crash.
+    site.processes[victim].signal(Signal::KILL);
+    site.reap(victim);
+    site.wait("the others to prune what it lacks", |site| {
+        advance(site);
+        others.iter().all(|other| kept_from(site, *other) > lacked)
+    });
+    // Not every entry answers a request.
+    let mut entries = (1..=lacked).rev().cycle();
+    site.wait("a replica to say that an exchange is pruned", |site| {
+        let path = format!("/.well-known/quorate/exchange/{}", entries.next().unwrap());
+        site.page(&site.endpoint(others[0]), &path).is_some_and(|(status, body)| {
+            status == 410 && String::from_utf8_lossy(&body).contains("exchange-pruned")
+        })
+    });
+    under_load(site, "come back after pruning", |site| site.start_one(victim));
+    rely_on(site, victim);
+}
+
+/// Fills the disk of one process of each kind that has one, and then makes room.
+pub(super) fn fill_disk(site: &mut Site) {
+    site.tolerated.push("disk-full");
+    for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_word().is_none()) {
+        let victim = victim(site, kind);
+        let Some(data) = site.processes[victim].data.as_ref() else { continue };
+        let (ballast, logged) = (site.path(data).join("ballast"), site.log(victim).len());
+        under_load(site, &format!("fill the disk of {kind:?}"), |site| {
+            let mut write = None;
+            site.wait("the full disk to be named", |site| {
+                // Pruning and rotation make room again.
+                fill(&ballast);
+                if write.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
+                    write = Some(site.spawn(site.clients().insist(put("full", vec![b'.'; 5000]))));
+                }
+                let said = site.log(victim).split_off(logged);
+                ["disk-full", "No space left"].iter().any(|words| said.contains(words))
+            });
+            fill(&ballast);
+            if kind.is_redundant() {
+                site.serve("while one disk is full");
+            }
+            fs::remove_file(&ballast).unwrap();
+            site.join("the write that met the full disk", write.unwrap());
+        });
+        rely_on(site, victim);
+    }
+}
+
+/// The largest documented body is written while a replica is away, and read before and after a
+/// restart of all. One byte more is refused by name.
+pub(super) fn largest_body(site: &mut Site) {
+    let (bytes, code, kind) = match site.mode.tier {
+        Tier::Ordered => (32 << 20, "body-too-large", Kind::Replica),
+        Tier::Layer2 => (4 << 20, "body-too-large", Kind::Replica),
+        Tier::Session => (16 << 20, "session-too-large", Kind::MiddleTier),
+    };
+    let pages = (0..bytes / 4096).map(|page| format!("{page:>8}").repeat(512));
+    let body = pages.collect::<String>().into_bytes();
+    let away = *site.all(kind).last().unwrap();
+    site.processes[away].signal(Signal::KILL);
+    site.reap(away);
+    site.run("the largest body to be written", site.clients().insist(put("large", body.clone())));
+    site.note("the largest body is written");
+    site.start_one(away);
+    site.recover();
+    restart_all(site);
+    let read = site.run("the largest body to be read", site.clients().insist(get("large")));
+    assert!(read.status == 200 && read.body == body, "another body came back: {}", read.status);
+
+    let kind = match site.mode.tier {
+        Tier::Ordered => Kind::Replica,
+        Tier::Layer2 => Kind::Sequencer,
+        Tier::Session => Kind::ClientSide,
+    };
+    let (asked, too_large) = (victim(site, kind), put("large", vec![b'.'; bytes + 1]));
+    let at = site.endpoint(asked);
+    let refused = site.run("one byte more to be refused", async move {
+        // The connection may be closed before the refusal is read.
+        loop {
+            if let Ok(refused) = plain(&at, too_large.clone(), Duration::from_secs(60)).await {
+                return refused;
+            }
+        }
+    });
+    let said = String::from_utf8_lossy(&refused.body);
+    assert!(refused.status == 413 && said.contains(code), "{} {said}", refused.status);
+    site.recover();
+}
+
+/// Lets something happen in the middle of a burst. Afterwards the burst must be answered, every
+/// process must take part, and retries must get the answers from before.
+fn under_load(site: &mut Site, what: &str, happen: impl FnOnce(&mut Site)) {
+    let (clients, before) = (site.clients(), site.clients().answered());
+    let burst = site.spawn(clients.clone().burst());
+    site.wait("a burst to begin", |_| clients.answered() > before + 2 || burst.is_finished());
+    let recent = Recent::of(site);
+    site.note(what);
+    happen(site);
+    site.join("the burst to be answered", burst);
+    site.recover();
+    recent.are_answered_as_before(site);
+}
+
+/// While a process is down, the others serve and say that it is missing. Where nobody can take its
+/// place, a client's request fails.
+fn do_without(site: &mut Site, victim: usize) {
+    let (kind, clients) = (site.processes[victim].kind, site.clients());
+    if !kind.is_redundant() {
+        let failures = clients.route.failures.load(Relaxed);
+        let read = site.spawn(clients.clone().insist(get("probe")));
+        site.wait("a request to fail", |_| clients.route.failures.load(Relaxed) > failures);
+        return read.abort();
+    }
+    site.serve("while one process is down");
+    if kind == Kind::Replica {
+        let other = another(site, victim);
+        site.wait("another replica to name the missing one", |site| {
+            let peers = site.status(other)["peers"].as_array().cloned().unwrap_or_default();
+            peers.iter().any(|peer| peer["id"] == victim && peer["connected"] == false)
+        });
+    }
+}
+
+/// Shows that a process that came back does its part: the service goes on without another one.
+fn rely_on(site: &mut Site, returned: usize) {
+    if !matches!(site.processes[returned].kind, Kind::Replica | Kind::MiddleTier) {
+        return;
+    }
+    let other = another(site, returned);
+    site.processes[other].signal(Signal::STOP);
+    site.serve("that needs the process that came back");
+    site.processes[other].signal(Signal::CONT);
+    site.recover();
+}
+
+/// Another process of the same kind.
+fn another(site: &Site, than: usize) -> usize {
+    site.all(site.processes[than].kind).into_iter().rfind(|it| *it != than).unwrap()
+}
+
+/// The process of a kind whose loss hurts most; for a kind that the product starts, its parent.
+fn victim(site: &mut Site, kind: Kind) -> usize {
+    let role = match kind {
+        Kind::Sequencer => "leading",
+        Kind::Standby => "standby",
+        Kind::Instance if site.mode.tier == Tier::Session => return site.all(Kind::MiddleTier)[0],
+        Kind::Replica | Kind::Instance | Kind::Counter | Kind::CometBft => "primary",
+        _ => return site.all(kind)[0],
+    };
+    let mut found = None;
+    site.wait("somebody to have the role", |site| {
+        found = match role {
+            // Replicas are the first processes, in the order of their ids.
+            "primary" => site.status(0)["primary"].as_u64().map(|id| usize::try_from(id).unwrap()),
+            _ => site.all(Kind::Sequencer).into_iter().find(|it| site.status(*it)["role"] == role),
+        };
+        found.is_some()
+    });
+    found.unwrap()
+}
+
+/// For a kind that the product starts: that process of a parent.
+fn child(site: &mut Site, parent: usize, kind: Kind) -> Option<Descendant> {
+    let (word, mut found) = (kind.child_word()?, None);
+    site.wait("a child process", |site| {
+        found = site.processes[parent].descendant(word);
+        found.is_some()
+    });
+    found
+}
+
+/// Appends to a file until its disk takes no further byte.
+fn fill(ballast: &Path) {
+    let Ok(mut file) = OpenOptions::new().create(true).append(true).open(ballast) else { return };
+    for piece in [1 << 20, 4096, 1] {
+        while file.write_all(&vec![7; piece]).is_ok() {}
+    }
+}

@@ -1,0 +1,109 @@
+//! Sites whose data an earlier release wrote: a moment ago, or for `testdata/stored`.
+//!
+//! An archive there holds a development cluster after a run that crossed the thresholds of that
+//! release, and `seen.json` with what its clients saw last.
+
+use super::{
+    clients::get,
+    layout,
+    modes::{Kind, Mode, Tier},
+    site::{Options, Site},
+    thresholds::{cross, send},
+};
+use crate::kill_loop::{history::Ask, keys::LastCounter};
+use quorate_proof::SentRequest;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+const SEEN: &str = "seen.json";
+
+/// What clients of the earlier release saw last.
+#[derive(Deserialize, Serialize)]
+struct Seen {
+    values: BTreeMap<String, Option<u32>>,
+    /// The headers of the last read of `probe`, with its idempotency key.
+    headers: Vec<(String, String)>,
+    /// The index of its answer.
+    index: u64,
+}
+
+/// Where the stored folder of a mode is, if there is one.
+pub(super) fn archive(mode: &Mode) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("testdata/stored/{}.tar.xz", mode.name))
+}
+
+/// A site that runs on older data, and has shown that all of it is there.
+pub(super) fn upgraded(mode: &Mode, options: Options) -> Site {
+    let options = Options { is_older_chain: true, ..options };
+    let mut site = match options.older.clone() {
+        Some(older) => written_by(mode, Options { binary: older, ..options.clone() }),
+        None => unpacked(mode, options.clone()),
+    };
+    site.note("upgrade");
+    site.options = Options { older: None, ..options };
+    if mode.tier != Tier::Session {
+        site.processes.clear();
+        layout::adopt(&mut site);
+    }
+    site.connect("");
+    site.start_all();
+    site.recover();
+
+    let seen: Seen = serde_json::from_slice(&fs::read(site.path(SEEN)).unwrap()).unwrap();
+    if mode.tier != Tier::Session {
+        let quorate_client::Call { method, path, query, body, .. } = get("probe");
+        let retry = SentRequest { method, path, query, fields: seen.headers, body };
+        assert_eq!(send(&mut site, retry).map(|it| it.index), Some(seen.index), "an old retry");
+    }
+    // The old values begin the histories of their keys, so the judge reads them again, too.
+    let clients = site.clients();
+    for (key, value) in &seen.values {
+        let (ask, status) = value.map_or((Ask::Get, 404), |value| (Ask::Put(value), 201));
+        let begun = clients.keys.begin(key.clone(), ask);
+        clients.keys.answered(begun, (status, b""), &mut LastCounter::default());
+    }
+    assert_eq!(site.run("the old keys to be read", clients.read_all()), seen.values);
+    site
+}
+
+/// Runs the earlier release across its thresholds, and stops it.
+fn written_by(mode: &Mode, options: Options) -> Site {
+    let mut site = Site::start(mode, options);
+    cross(&mut site);
+    let values = site.run("every key to be read", site.clients().read_all());
+    let last = site.run("a last read", site.clients().insist(get("probe")));
+    site.stop_all();
+    let seen = Seen { values, headers: last.sent.fields, index: last.index };
+    fs::write(site.path(SEEN), serde_json::to_vec(&seen).unwrap()).unwrap();
+    if env::var_os("QUORATE_STORE").is_some() {
+        store(&site);
+    }
+    site
+}
+
+fn store(site: &Site) {
+    assert!(site.mode.tier != Tier::Session, "a database is not stored");
+    let owners = [site.all(Kind::Replica), site.all(Kind::Sequencer)].concat();
+    let folders = owners.iter().map(|process| site.processes[*process].name.as_str());
+    // Logs and sockets belong to the machine that made them.
+    let options = ["-cJ", "--sort=name", "--exclude=*.log", "--exclude=*.sock", "policy.txt", SEEN];
+    tar(site, &options.into_iter().chain(folders).collect::<Vec<_>>());
+}
+
+fn unpacked(mode: &Mode, options: Options) -> Site {
+    let site = Site::new(mode, options);
+    tar(&site, &["-xJ", "--no-same-owner"]);
+    site
+}
+
+fn tar(site: &Site, arguments: &[&str]) {
+    let mut tar = Command::new("tar");
+    let done = tar.current_dir(site.path("")).arg("-f").arg(archive(&site.mode)).args(arguments);
+    let done = done.output().expect("tar runs");
+    assert!(done.status.success(), "{done:?}");
+}

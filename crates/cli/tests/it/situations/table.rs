@@ -1,0 +1,91 @@
+//! The table of situations, the cells that apply, and the sample of them.
+
+use super::{
+    modes::{MODES, Mode, Tier},
+    site::{Options, Site},
+    steps, stored,
+};
+
+/// All situations.
+pub(super) const SITUATIONS: [Situation; 9] = [
+    Situation { name: "restart-one", needs: Needs::Nothing, run: steps::restart_one },
+    Situation { name: "restart-all", needs: Needs::Nothing, run: steps::restart_all },
+    Situation { name: "kill", needs: Needs::Nothing, run: steps::kill },
+    Situation { name: "pause", needs: Needs::Nothing, run: steps::pause },
+    Situation { name: "lose-disk", needs: Needs::Replicas, run: steps::lose_disk },
+    Situation { name: "after-pruning", needs: Needs::Pruning, run: steps::after_pruning },
+    Situation { name: "fill-disk", needs: Needs::SmallDisks, run: steps::fill_disk },
+    Situation { name: "largest-body", needs: Needs::Nothing, run: steps::largest_body },
+    // The upgrade is how this site starts. The restart shows that what it wrote then opens, too.
+    Situation { name: "upgrade", needs: Needs::OlderData, run: steps::restart_all },
+];
+
+/// Something that happens to a running service.
+#[derive(Clone, Copy)]
+pub(super) struct Situation {
+    pub(super) name: &'static str,
+    needs: Needs,
+    pub(super) run: fn(&mut Site),
+}
+
+/// What a situation needs of its site.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Needs {
+    Nothing,
+    Replicas,
+    Pruning,
+    /// Each data folder is a small file system of its own.
+    SmallDisks,
+    /// An earlier release wrote the data.
+    OlderData,
+}
+
+impl Situation {
+    pub(super) fn needs_mounts(&self) -> bool {
+        self.needs == Needs::SmallDisks
+    }
+
+    /// Why this situation cannot happen in a mode, if so.
+    pub(super) fn inapplicable(&self, mode: &Mode, has_older_binary: bool) -> Option<&'static str> {
+        match self.needs {
+            Needs::Replicas if mode.tier == Tier::Session => Some(
+                "middle tiers keep nothing on disk; the database and the gate's folder are \
+                 trusted, and come back from a backup",
+            ),
+            Needs::Pruning => mode.never_prunes(),
+            Needs::OlderData if !has_older_binary && !stored::archive(mode).exists() => {
+                Some("no folder of this mode is stored; name an earlier release with --older")
+            }
+            _ => None,
+        }
+    }
+
+    /// Starts a site on which this situation can happen.
+    pub(super) fn start(&self, mode: &Mode, options: Options) -> Site {
+        match self.needs {
+            Needs::OlderData => stored::upgraded(mode, options),
+            _ => Site::start(mode, Options { small_disks: self.needs_mounts(), ..options }),
+        }
+    }
+}
+
+/// One cell for each mode, by their names: the situations in turn, where they apply.
+pub(super) fn sample() -> Vec<(&'static str, &'static str)> {
+    let mut waiting = SITUATIONS.to_vec();
+    let cell = |mode: &Mode| {
+        let next = waiting.iter().position(|it| it.inapplicable(mode, false).is_none());
+        let situation = waiting.remove(next.expect("a situation that applies"));
+        waiting.push(situation);
+        (mode.name, situation.name)
+    };
+    MODES.iter().map(cell).collect()
+}
+
+#[test]
+fn the_sample_touches_every_mode_and_every_situation() {
+    let sample = sample();
+    assert!(MODES.iter().all(|mode| sample.iter().any(|cell| cell.0 == mode.name)));
+    for situation in SITUATIONS {
+        assert!(sample.iter().any(|cell| cell.1 == situation.name), "{}", situation.name);
+    }
+}

@@ -1,0 +1,176 @@
+//! Small thresholds, and the check that a run has crossed each of them.
+//!
+//! | threshold | setting | crossed when |
+//! |---|---|---|
+//! | snapshot | `snapshots.every_bytes` | every replica has saved a newer one |
+//! | log rotation | `ordering.window` | every replica has dropped a segment of its write-ahead log |
+//! | pruning | `log.keep_bytes`, `log.keep_entries` | every replica has pruned further |
+//! | checkpoint | `copy.checkpoint_entries`, a sequencer's `checkpoint_records` | each has written a newer one |
+//! | replay table | `ordering.replay_table_max` | a signed request is refused for lack of room |
+//! | key window | `ordering.key_window` | a request under an old key is executed again |
+//!
+//! The session tier has none of these.
+
+use super::{
+    clients::{get, put},
+    modes::{Kind, Mode, Tier},
+    route::{Outcome, Servers},
+    site::Site,
+};
+use crate::kill_loop::load::Acknowledged;
+use quorate_client::{Client, Options, RequestSigner};
+use quorate_crypto::{Role, SecretKey};
+use quorate_proof::SentRequest;
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+
+const REPLAY_TABLE_MAX: usize = 2;
+
+/// Written with each burst while thresholds are crossed: more than half of a snapshot's bytes.
+const FILLER_BYTES: usize = 40 << 10;
+
+/// For how many entries a key is remembered and its answer is kept: those of several bursts.
+pub(super) fn key_window(mode: &Mode) -> u64 {
+    // The outcomes of a program take entries of their own.
+    if mode.has_program() && mode.tier == Tier::Ordered { 112 } else { 56 }
+}
+
+/// What is added to each replica's configuration.
+pub(super) fn replica_settings(site: &Site) -> toml::Table {
+    let (mode, is_new) = (site.mode, !site.options.is_older_chain);
+    let window = key_window(&mode);
+    // The answers to retries are with the sequencers, and an entry holds a whole batch.
+    let kept = if mode.tier == Tier::Layer2 { window / 2 } else { window };
+    let mut text = format!(
+        "snapshots = {{ every_bytes = 65536, install_lag = 32 }}\n\
+         log = {{ keep_bytes = 65536, keep_entries = {kept} }}\n\
+         ordering.window = 8\n"
+    );
+    if is_new {
+        text += &format!("ordering.key_window = {window}\n");
+    }
+    if is_new && mode.tier == Tier::Ordered {
+        text += &format!("ordering.replay_table_max = {REPLAY_TABLE_MAX}\n");
+    }
+    if mode.has_program() {
+        // A busy machine may need long for the largest body.
+        text += "copy.call_timeout_ms = 20000\n";
+    }
+    if mode.has_program() && mode.tier == Tier::Ordered {
+        text += "copy.checkpoint_entries = 64\n";
+    }
+    text.parse().unwrap()
+}
+
+/// What is added to each sequencer's configuration.
+pub(super) fn sequencer_settings(site: &Site) -> &'static str {
+    match site.runs_older_release() {
+        true => "",
+        false => "[thresholds]\ncheckpoint_records = 24\npiece_records = 4\n",
+    }
+}
+
+/// Sends requests until every threshold of the mode is crossed.
+pub(super) fn cross(site: &mut Site) {
+    let has_small_window = site.mode.tier != Tier::Session && !site.options.is_older_chain;
+    let first = site.run("a first read", site.clients().insist(get("probe")));
+    // Sequencers forget keys by the block, up to a quarter of a window later.
+    let forgotten_after = key_window(&site.mode) * 5 / 4 + 1;
+    let before = marks(site);
+    let mut waiting = Vec::new();
+    site.wait("all thresholds to be crossed", |site| {
+        advance(site);
+        let now = marks(site).into_iter().zip(&before).filter(|(now, before)| now.1 <= before.1);
+        let mut left: Vec<_> = now.map(|(now, _)| now.0).collect();
+        if has_small_window && newest_index(site) <= first.index + forgotten_after {
+            left.push("key window".to_owned());
+        }
+        if left != waiting {
+            site.note(&format!("not crossed: {left:?}"));
+            waiting = left;
+        }
+        waiting.is_empty()
+    });
+    if has_small_window {
+        let again = send(site, first.sent);
+        assert!(again.is_none_or(|it| it.index > first.index), "an old key is still remembered");
+    }
+    if has_small_window && site.mode.tier == Tier::Ordered {
+        fill_replay_table(site);
+    }
+    site.recover();
+}
+
+/// One burst, and the bytes that bring the next snapshot nearer.
+pub(super) fn advance(site: &mut Site) {
+    site.run("a burst", site.clients().burst());
+    site.run("a long write", site.clients().insist(put("filler", vec![b'.'; FILLER_BYTES])));
+}
+
+/// The highest index, or position of layer 2, that a client was answered with.
+pub(super) fn newest_index(site: &Site) -> u64 {
+    site.clients().acknowledged.lock().unwrap().iter().map(|it| it.index).max().unwrap_or(0)
+}
+
+/// The first entry whose exchange a replica keeps.
+pub(super) fn kept_from(site: &mut Site, replica: usize) -> u64 {
+    site.status(replica)["log"]["kept_from"].as_u64().unwrap_or(0)
+}
+
+/// For each threshold of each process, a number that grows when it is crossed.
+fn marks(site: &mut Site) -> Vec<(String, u64)> {
+    let (mode, mut marks) = (site.mode, Vec::new());
+    for process in [site.all(Kind::Replica), site.all(Kind::Sequencer)].concat() {
+        let (name, kind) = (site.processes[process].name.clone(), site.processes[process].kind);
+        let data = site.path(&name).join("data");
+        let mut mark = |what: &str, at: Option<u64>| {
+            marks.push((format!("{what} of {name}"), at.unwrap_or(0)));
+        };
+        if kind == Kind::Replica {
+            mark("snapshot", numbers(&data.join("snapshots"), "snapshot-", 16).max());
+            mark("log rotation", numbers(&data.join("wal"), "wal-", 16).min());
+            if mode.never_prunes().is_none() {
+                mark("pruning", Some(kept_from(site, process)));
+            }
+            if mode.has_program() && mode.tier == Tier::Ordered {
+                mark("checkpoint", numbers(&data.join("versions"), "state-", 10).max());
+            }
+        } else if !mode.has_program() && !site.runs_older_release() {
+            let file = fs::metadata(data.join("checkpoint")).ok();
+            let written = file.map(|it| it.mtime() * 1_000_000_000 + it.mtime_nsec());
+            mark("checkpoint", written.map(i64::unsigned_abs));
+        }
+    }
+    marks
+}
+
+/// The numbers that follow a prefix in the names of a folder's files.
+fn numbers(folder: &Path, prefix: &'static str, radix: u32) -> impl Iterator<Item = u64> {
+    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(move |file| {
+        let name = file.file_name().into_string().ok()?;
+        u64::from_str_radix(name.strip_prefix(prefix)?.split('-').next()?, radix).ok()
+    })
+}
+
+fn fill_replay_table(site: &mut Site) {
+    let clients = site.clients();
+    let Servers::Replicas(policy, gateways) = &clients.route.servers else { return };
+    let key = SecretKey::from_seed(Role::Client, &[7; 32]);
+    let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
+    let client = Client::new(policy.clone(), gateways.clone(), Options::default());
+    let client = client.signing_as(signer);
+    let is_full = |site: &mut Site| {
+        let answer = send(site, client.prepare(get("probe")).unwrap());
+        answer.is_some_and(|it| String::from_utf8_lossy(&it.body).contains("replay-table-full"))
+    };
+    assert!(!is_full(site), "an empty replay table is full");
+    assert!((0..REPLAY_TABLE_MAX).any(|_| is_full(site)), "the replay table takes too much");
+}
+
+/// Sends a request as it is; nothing if the instances did not agree on an answer.
+pub(super) fn send(site: &mut Site, sent: SentRequest) -> Option<Acknowledged> {
+    let clients = site.clients();
+    match site.run("an answer", async move { clients.route.send(0, &sent).await }) {
+        Outcome::Answered(answer) => Some(answer),
+        _ => None,
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs the matrix of situations and modes, each cell in a process of its own.
+//!
+//! The tables, the steps and the judge are tests of the command line
+//! (`crates/cli/tests/it/situations.rs`). This module asks them for the cells, and schedules those.
+
+mod cell;
+mod options;
+
+use cell::{Cell, Programs};
+use options::{HELP, Options};
+use std::{
+    collections::BTreeSet,
+    fs::{self, OpenOptions},
+    io::Write as _,
+    process::ExitCode,
+    sync::Mutex,
+    thread,
+    time::Instant,
+};
+
+/// The file that names the cells that passed, for `--resume`.
+const PASSED: &str = "passed.txt";
+
+/// How many of the last lines of a failed cell's output are shown.
+const SHOWN_LINES: usize = 120;
+
+/// What is to be done about a cell.
+#[derive(Debug, Eq, PartialEq)]
+enum Plan<'a> {
+    Run,
+    PassedEarlier,
+    Inapplicable(&'a str),
+    Missing(&'a str),
+}
+
+/// Runs `cargo xtask situations`.
+pub(crate) fn run(arguments: &[String]) -> ExitCode {
+    if arguments.iter().any(|it| it == "--help" || it == "-h") {
+        println!("{HELP}");
+        return ExitCode::SUCCESS;
+    }
+    let options = match Options::parse(arguments) {
+        Ok(options) => options,
+        Err(error) => {
+            eprintln!("{error}\n\n{HELP}");
+            return ExitCode::from(2);
+        }
+    };
+    match carry_out(&options) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn carry_out(options: &Options) -> Result<(), String> {
+    let programs = Programs::prepare(options)?;
+    let cells = options.choose(programs.cells(options)?)?;
+    let record = options.folder.join(PASSED);
+    let earlier = options.resume.then(|| fs::read_to_string(&record).unwrap_or_default());
+    let earlier: BTreeSet<_> = earlier.iter().flat_map(|text| text.lines()).collect();
+    let (mut waiting, mut passed, mut skipped) = (Vec::new(), 0, 0);
+    for cell in &cells {
+        match plan(cell, &earlier) {
+            Plan::Run if options.list => println!("{}", cell.name()),
+            Plan::Run => waiting.push(cell),
+            Plan::PassedEarlier => passed += 1,
+            Plan::Inapplicable(why) => println!("{} does not apply: {why}", cell.name()),
+            Plan::Missing(what) => {
+                println!("{} is skipped: {what}", cell.name());
+                skipped += 1;
+            }
+        }
+    }
+    if options.list {
+        return Ok(());
+    }
+    if skipped > 0 && options.required {
+        return Err(format!("{skipped} cells cannot run here, and --required was given"));
+    }
+    if options.resume {
+        println!("{passed} cells passed in the run that is resumed");
+    } else {
+        fs::write(&record, "").map_err(|error| format!("{}: {error}", record.display()))?;
+    }
+    let failed = run_all(&waiting, &programs, options);
+    passed += waiting.len() - failed.len();
+    if skipped > 0 {
+        println!("{skipped} cells were skipped");
+    }
+    match (&failed[..], passed) {
+        ([], 0) => Err("no cell was run".to_owned()),
+        ([], _) => {
+            println!("situations: {passed} passed");
+            Ok(())
+        }
+        _ => Err(format!("situations: {} failed: {}", failed.len(), failed.join(" "))),
+    }
+}
+
+fn plan<'a>(cell: &'a Cell, passed_earlier: &BTreeSet<&str>) -> Plan<'a> {
+    match (&cell.inapplicable, &cell.missing) {
+        (Some(why), _) => Plan::Inapplicable(why),
+        _ if passed_earlier.contains(cell.name().as_str()) => Plan::PassedEarlier,
+        (None, Some(what)) => Plan::Missing(what),
+        (None, None) => Plan::Run,
+    }
+}
+
+/// Runs cells, several at a time, and returns the names of those that failed.
+fn run_all(cells: &[&Cell], programs: &Programs, options: &Options) -> Vec<String> {
+    let (waiting, failed) = (Mutex::new(cells.iter()), Mutex::new(Vec::new()));
+    let next = || waiting.lock().ok()?.next();
+    let work = |job: u16| {
+        while let Some(cell) = next() {
+            let (began, name) = (Instant::now(), cell.name());
+            let outcome = programs.run(cell, options, job).and_then(|()| remember(&name, options));
+            let took = began.elapsed().as_secs();
+            match outcome {
+                Ok(()) => println!("{name} passed in {took} s"),
+                Err(said) => {
+                    println!("{name} FAILED after {took} s\n{}", excerpt(&said));
+                    println!("all output: {}", cell.log_in(&options.folder).display());
+                    let (mode, situation) = (&cell.mode, &cell.situation);
+                    println!(
+                        "repeat: cargo xtask situations --mode {mode} --situation {situation}"
+                    );
+                    failed.lock().into_iter().for_each(|mut failed| failed.push(name.clone()));
+                }
+            }
+        }
+    };
+    thread::scope(|scope| (0..options.jobs).for_each(|job| drop(scope.spawn(move || work(job)))));
+    failed.into_inner().unwrap_or_default()
+}
+
+fn remember(name: &str, options: &Options) -> Result<(), String> {
+    let record = OpenOptions::new().create(true).append(true).open(options.folder.join(PASSED));
+    let written = record.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()));
+    written.map_err(|error| format!("{PASSED}: {error}"))
+}
+
+fn excerpt(output: &str) -> String {
+    let lines: Vec<_> = output.lines().collect();
+    let last = &lines[lines.len().saturating_sub(SHOWN_LINES)..];
+    last.iter().map(|line| format!("    {line:.400}")).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resumed_run_leaves_out_what_passed_and_nothing_else() {
+        let passed = BTreeSet::from(["a/kill"]);
+        assert_eq!(plan(&Cell::example("a", "kill"), &passed), Plan::PassedEarlier);
+        assert_eq!(plan(&Cell::example("a", "pause"), &passed), Plan::Run);
+        let lacking = Cell { missing: Some("x".into()), ..Cell::example("b", "kill") };
+        assert_eq!(plan(&lacking, &passed), Plan::Missing("x"));
+        let never = Cell { inapplicable: Some("y".into()), ..lacking };
+        assert_eq!(plan(&never, &passed), Plan::Inapplicable("y"));
+    }
+}

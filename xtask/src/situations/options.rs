@@ -1,0 +1,137 @@
+//! The command line, and the cells that it chooses.
+
+use super::cell::Cell;
+use std::path::PathBuf;
+
+pub(super) const HELP: &str = "\
+cargo xtask situations [OPTIONS]
+
+Runs real processes through situations in every mode; docs/faults.md describes them. Without
+options it runs a sample that touches every mode and every situation.
+
+  --all              the whole matrix
+  --mode NAME,..     all cells of these modes
+  --situation NAME,..  all cells of these situations
+  --resume           leave out the cells that passed in the last run
+  --list             name the chosen cells, and run none
+  --jobs N           how many cells run at a time, up to 10 [default: 3]
+  --required         fail where a program or the right to mount is missing, instead of skipping
+  --binary PATH      the `quorate` to test [default: the one that is built with the tests]
+  --older PATH       an earlier release, which writes the data for `upgrade` in every mode
+  --store            with --older: keep that data in crates/cli/testdata/stored
+  --tests PATH       the integration tests of quorate-cli, where they are built already
+  --port N           the first of 400 free ports [default: 26000]
+  --dir DIR          where results and output go [default: target/situations]";
+
+/// Each job has ten ports, and the next kind of listener begins a hundred above.
+const JOBS_MAX: u16 = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Options {
+    all: bool,
+    modes: Vec<String>,
+    situations: Vec<String>,
+    pub(super) resume: bool,
+    pub(super) list: bool,
+    pub(super) jobs: u16,
+    pub(super) required: bool,
+    pub(super) binary: Option<PathBuf>,
+    pub(super) older: Option<PathBuf>,
+    pub(super) store: bool,
+    pub(super) tests: Option<PathBuf>,
+    pub(super) port: u16,
+    pub(super) folder: PathBuf,
+}
+
+impl Options {
+    pub(super) fn parse(arguments: &[String]) -> Result<Self, String> {
+        let folder = crate::target().join("situations");
+        let mut options = Self { jobs: 3, port: 26_000, folder, ..Self::default() };
+        let mut arguments = arguments.iter();
+        while let Some(name) = arguments.next() {
+            let mut value = || arguments.next().ok_or(format!("{name} needs a value"));
+            let number = |text: &String, least: u16, most: u16| {
+                let number = text.parse().ok().filter(|it| (least..=most).contains(it));
+                number.ok_or(format!("{name} needs a number from {least} to {most}"))
+            };
+            let file = |text: &String| {
+                let path = std::fs::canonicalize(text).ok().filter(|path| path.is_file());
+                path.map(Some).ok_or(format!("{name}: there is no file {text}"))
+            };
+            match name.as_str() {
+                "--all" => options.all = true,
+                "--mode" => options.modes.extend(value()?.split(',').map(str::to_owned)),
+                "--situation" => options.situations.extend(value()?.split(',').map(str::to_owned)),
+                "--resume" => options.resume = true,
+                "--list" => options.list = true,
+                "--jobs" => options.jobs = number(value()?, 1, JOBS_MAX)?,
+                "--required" => options.required = true,
+                "--binary" => options.binary = file(value()?)?,
+                "--older" => options.older = file(value()?)?,
+                "--store" => options.store = true,
+                "--tests" => options.tests = file(value()?)?,
+                "--port" => options.port = number(value()?, 1024, 65_000)?,
+                "--dir" => options.folder = value()?.into(),
+                _ => return Err(format!("there is no option {name}")),
+            }
+        }
+        if options.store && options.older.is_none() {
+            return Err("--store needs --older".to_owned());
+        }
+        Ok(options)
+    }
+
+    /// The cells that are asked for.
+    pub(super) fn choose(&self, mut cells: Vec<Cell>) -> Result<Vec<Cell>, String> {
+        check_names("mode", &self.modes, cells.iter().map(|cell| &cell.mode))?;
+        check_names("situation", &self.situations, cells.iter().map(|cell| &cell.situation))?;
+        let is_sample = !self.all && self.modes.is_empty() && self.situations.is_empty();
+        let is_named = |names: &[String], name| names.is_empty() || names.contains(&name);
+        cells.retain(|cell| {
+            (cell.sample || !is_sample)
+                && is_named(&self.modes, cell.mode.clone())
+                && is_named(&self.situations, cell.situation.clone())
+        });
+        Ok(cells)
+    }
+}
+
+fn check_names<'a>(
+    what: &str,
+    asked: &[String],
+    known: impl Iterator<Item = &'a String>,
+) -> Result<(), String> {
+    let known: std::collections::BTreeSet<_> = known.map(String::as_str).collect();
+    let Some(unknown) = asked.iter().find(|it| !known.contains(it.as_str())) else { return Ok(()) };
+    Err(format!("there is no {what} `{unknown}`; there are: {}", Vec::from_iter(known).join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(line: &str) -> Result<String, String> {
+        let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+        let in_sample = Cell { sample: true, ..Cell::example("a", "kill") };
+        let cells = vec![in_sample, Cell::example("a", "pause"), Cell::example("b", "kill")];
+        let cells = Options::parse(&words)?.choose(cells)?;
+        Ok(cells.iter().map(Cell::name).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn options_choose_the_sample_a_row_a_column_or_all() {
+        assert_eq!(chosen("--jobs 2").unwrap(), "a/kill");
+        assert_eq!(chosen("--mode a").unwrap(), "a/kill a/pause");
+        assert_eq!(chosen("--situation kill").unwrap(), "a/kill b/kill");
+        assert_eq!(chosen("--mode a,b --situation pause").unwrap(), "a/pause");
+        assert_eq!(chosen("--all").unwrap(), "a/kill a/pause b/kill");
+    }
+
+    #[test]
+    fn a_mistyped_option_or_name_is_refused() {
+        assert_eq!(chosen("--mode c").unwrap_err(), "there is no mode `c`; there are: a, b");
+        for line in ["--al", "--mode", "--jobs 0", "--jobs 11", "--binary /no/such", "--store"] {
+            assert!(chosen(line).is_err(), "{line}");
+        }
+    }
+}
