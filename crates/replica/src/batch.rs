@@ -24,7 +24,7 @@
 use crate::{admit::Admitted, config::Limits, port::Ticket, replay::ReplayKey};
 use quorate_types::{
     Asked, Batch, Index, Item, Moment, Outcome, QueueUsage, Rejoin, ReplicaId, Request, Response,
-    Salt, Slot, Time,
+    Salt, Slot, Time, UnixMillis,
     bug::{Bug, seeded},
 };
 use std::{
@@ -58,6 +58,8 @@ pub(crate) struct Waiting {
     pub(crate) ordered: bool,
     /// Until the instances have executed this slot, nobody is blamed that it is not ordered.
     pub(crate) excused: Option<Slot>,
+    /// How many views began while it waited.
+    pub(crate) views: u32,
     peer: Option<ReplicaId>,
 }
 
@@ -108,6 +110,13 @@ enum Turn {
 struct Load {
     count: usize,
     bytes: usize,
+}
+
+/// How long so many bytes may take: 125 ms per whole MiB, for 64 at most. That doubles with each of
+/// the first three views that did not order them, or a slow cluster would change views forever.
+fn transfer_time(bytes: usize, views: u32) -> Duration {
+    let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).min(64);
+    Duration::from_millis(125 << views.min(3)) * mebibytes
 }
 
 impl Waiting {
@@ -244,8 +253,17 @@ impl Batcher {
         self.running.entry(key).or_insert(salt);
         self.tickets.extend(ticket.map(|ticket| (ticket, salt)));
         let (spread, ordered, excused) = (false, false, None);
-        let waiting =
-            Waiting { admitted, ticket, asked, since: now, spread, ordered, excused, peer };
+        let waiting = Waiting {
+            admitted,
+            ticket,
+            asked,
+            since: now,
+            spread,
+            ordered,
+            excused,
+            views: 0,
+            peer,
+        };
         self.waiting.insert(salt, waiting);
         Ok(())
     }
@@ -565,8 +583,23 @@ impl Batcher {
     /// How long links may take for what waits, where that is much: a primary that is busy sending
     /// long contents is not to be suspected. At 8 MiB a second, and for a few of the longest.
     pub(crate) fn carriage(&self) -> Duration {
-        let megabytes = u32::try_from(self.held.bytes >> 20).unwrap_or(u32::MAX);
-        Duration::from_millis(125) * megabytes.min(64)
+        let longest = self.waiting.values().map(|it| transfer_time(it.admitted.weight(), it.views));
+        longest.fold(transfer_time(self.held.bytes, 0), Duration::max)
+    }
+
+    /// The clock that a fresh proposal's time is compared with. One with a large body has aged on
+    /// its way here, for as long as its primary is given for it.
+    pub(crate) fn clock_for(&self, batch: &Batch, clock: UnixMillis) -> UnixMillis {
+        let on_its_way = |item: &Item| match item {
+            Item::Request(Asked { request, .. }) => {
+                let views = self.waiting.get(&request.salt).map_or(0, |it| it.views);
+                transfer_time(request.bytes(), views)
+            }
+            _ => Duration::ZERO,
+        };
+        let longest = batch.items.iter().map(on_its_way).max().unwrap_or_default();
+        let longest = u64::try_from(longest.as_millis()).unwrap_or(0);
+        batch.time.clamp(UnixMillis(clock.0.saturating_sub(longest)), clock)
     }
 
     /// Whether nothing waits.

@@ -311,6 +311,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     pub(crate) fn expect_anew(&mut self, now: Time) {
         for waiting in self.batcher.waiting_mut() {
             (waiting.spread, waiting.excused) = (false, None);
+            waiting.views = waiting.views.saturating_add(1);
         }
         for offer in self.offers.values_mut() {
             (offer.since, offer.passed_on) = (now, false);

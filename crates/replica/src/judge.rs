@@ -9,7 +9,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     pub(crate) fn judge(&mut self, at: Moment, asked: Effect<P>) -> Option<Input<P>> {
         match asked {
             Effect::Judge { instance, slot, view, digest, proposal, fresh } => {
-                let (batch, clock) = (proposal.as_deref(), fresh.then_some(at.clock));
+                let batch = proposal.as_deref();
+                let clock = batch.filter(|_| fresh).map(|it| self.batcher.clock_for(it, at.clock));
                 let verdict = batch.map_or(Verdict::Accepted, |it| self.admission.judge(it, clock));
                 let is_due =
                     instance != 0 || self.may_judge((slot, view, digest), batch, fresh, verdict);

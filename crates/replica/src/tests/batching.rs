@@ -388,3 +388,25 @@ fn where_the_window_is_crowded_an_outcome_is_proposed_alone_and_ahead_of_the_pip
     assert_eq!(together.items.len(), 2, "{:?}", together.items);
     assert_eq!(together.items[0], Item::Outcome(outcome()));
 }
+
+#[test]
+fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() {
+    let limits = Limits { body_max: 8 << 20, ..Limits::default() };
+    let admission = crate::admit::Admission::new(&Config { limits: limits.clone(), ..config() });
+    let large = Request { body: Bytes::from(vec![0; 8 << 20]), ..put(1, "a", "") };
+    let mut batcher = batcher_of(limits);
+    let admitted = admission.admit(Proposal::part_of_verified(Arc::new(large.clone()))).unwrap();
+    batcher.place(Time(0), Source::Gateway(Ticket(1)), admitted, AT).unwrap();
+    let compared = |batcher: &Batcher, request: &Request, time| {
+        let batch = Batch { time: UnixMillis(time), items: vec![item(request.clone())] };
+        batcher.clock_for(&batch, UnixMillis(100_000)).0
+    };
+    for (views, allowed_ms) in [(0, 1_000), (1, 2_000), (3, 8_000), (u32::MAX, 8_000)] {
+        batcher.waiting_mut().for_each(|waiting| waiting.views = views);
+        assert_eq!(batcher.carriage(), Duration::from_millis(allowed_ms));
+        assert_eq!(compared(&batcher, &large, 1), 100_000 - allowed_ms);
+        // Neither a time in the future nor a small request gains anything.
+        assert_eq!(compared(&batcher, &large, 200_000), 100_000);
+        assert_eq!(compared(&batcher, &put(2, "a", "v"), 1), 100_000);
+    }
+}
