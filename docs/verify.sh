@@ -63,7 +63,7 @@ ascii() { [[ $1 != *[!$tab\ -~]* ]] || die "not ASCII: $1"; }
 line() { ascii "$3"; base+="\"$1\"$2: $3$nl" ids+=" \"$1\"$2"; }
 for n in "@method $method" "@authority ${origin%%/*}" "@path $path" "@query $query"; do line "${n%% *}" ';req' "${n#* }"; done
 for n in "${q[@]}"; do ! field "q:$n" || line "$n" ';req' "$v"; done
-d="sha-256=:$(sha <"$T/q"):"; ! field q:content-digest || [[ $v == "$d" ]] || die "the request's Content-Digest"
+d="sha-256=:$(sha <"$T/q"):"; [[ ! ${C[q:content-digest]-} || $(tr , '\n' <<<"${F[q:content-digest]}" | sed -n 's/^[ \t]*\(sha-256=.*[^ \t]\)[ \t]*$/\1/p' | sort -u) == "$d" ]] || die "the request's Content-Digest"
 line content-digest ';req' "$d"; line @status '' "$status"; for n in "${a[@]}"; do c=''
   [[ $n == set-cookie ]] || { ! field "a:$n" || line "$n" '' "$v"; continue; }; [[ ${C[a:$n]-} ]] || continue
   while IFS= read -r v; do ascii "$v"; c+=", :$(printf %s "$v" | base64 -w0):"; done <<<"${F[a:$n]}"
@@ -95,6 +95,6 @@ for line in "${P[@]:i+5}"; do [[ $line =~ ^$dash([!-*,-~]+)\ ($b+=*)$ ]] || die 
     -keyform DER -inkey "$T/key" -in "$T/msg" -sigfile "$T/sig" >/dev/null 2>&1 || die "wrong: $line"; signed[$id]=1; done
 [[ $logged ]] || die "no log of the policy signed"; read -r k m <<<"$quorum"; got=0 all=0
 for n in $m; do ((++all)); [[ ! ${signed["${W["$n"]}"]-} ]] || ((++got)); done; ((got >= k)) || die "$got of $all: no quorum"
-fresh=', not fresh' dev=; re='^"([]!#-[^-~ ]|\\["\])*"$'; ! field q:idempotency-key || [[ ! $v =~ $re ]] || fresh=
+fresh=', not fresh' dev=; re='^([]!#-[^-~]+|"([]!#-[^-~ ]|\\["\])*")$'; ! field q:idempotency-key || [[ ! $v =~ $re ]] || fresh=
 [[ ${origin%%/*} != *.localhost?(:*([0-9])) ]] || dev=' (development keys)'
 echo "verified$fresh: $got of $all replicas, entry $index$dev"

@@ -12,7 +12,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_proof::{
-    Policy, ReceivedResponse, SentRequest, Strict, content_digest, signature_base,
+    Policy, ReceivedResponse, SentRequest, Strict, content_digest, idempotency, signature_base,
     signature_params, verify,
 };
 use quorate_types::{ClientSignature, Request, Salt, Signature};
@@ -116,6 +116,13 @@ impl Client {
         self
     }
 
+    /// Gives all attempts together so much more than [`Options::deadline`].
+    #[must_use]
+    pub fn allowing_longer(mut self, time: Duration) -> Self {
+        self.options.deadline = self.options.deadline.saturating_add(time);
+        self
+    }
+
     /// The policy.
     #[must_use]
     pub fn policy(&self) -> &Arc<Policy> {
@@ -177,7 +184,8 @@ impl Client {
                 }
                 let patience = self.patience(sent.body.len(), left, endpoints.len());
                 let error = match self.attempt(&endpoint, &sent, patience).await {
-                    Ok((verdict, response)) => {
+                    Ok((verdict, response, first_form)) => {
+                        let sent = first_form.unwrap_or(sent);
                         let elapsed = start.elapsed();
                         return Ok(Answer {
                             verdict,
@@ -253,12 +261,14 @@ impl Client {
         Patience { least: usual.with(request_bytes), ..usual }
     }
 
+    /// Asks once. The third value is the request that the proof is for, if that is not `sent`: a
+    /// retry gets the first answer, whose proof has the key in the form of the first try.
     async fn attempt(
         &self,
         endpoint: &Endpoint,
         sent: &SentRequest,
         patience: Patience,
-    ) -> Result<(quorate_proof::Verdict, ReceivedResponse), SendError> {
+    ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
         let mut response = self.transport.exchange(endpoint, sent, patience).await?;
         if let Some(refused) = refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
@@ -268,8 +278,13 @@ impl Client {
             Err(reason) => Err(reason),
         };
         match verdict {
-            Ok(verdict) => Ok((verdict, response)),
+            Ok(verdict) => Ok((verdict, response, None)),
             Err(reason) => {
+                if let Some(first) = with_other_key_form(sent)
+                    && let Ok(verdict) = verify(&self.policy, &Strict, &first, &response)
+                {
+                    return Ok((verdict, response, Some(first)));
+                }
                 let sent = sent.clone();
                 Err(SendError::NotVerified(Box::new(NotVerified { reason, sent, response })))
             }
@@ -297,6 +312,15 @@ impl Client {
         response.fields.push(("quorate-proof".to_owned(), value));
         Ok(())
     }
+}
+
+/// The same request, with the quotes of its key added or removed.
+fn with_other_key_form(sent: &SentRequest) -> Option<SentRequest> {
+    let mut other = sent.clone();
+    let mut fields = other.fields.iter_mut();
+    let (_, key) = fields.find(|(name, _)| name.eq_ignore_ascii_case(idempotency::HEADER))?;
+    *key = idempotency::other_form(key.trim())?;
+    Some(other)
 }
 
 /// Whether a quorum refused a request for the time at which it was signed.
@@ -407,10 +431,22 @@ pub async fn plain(
     call: Call,
     within: Duration,
 ) -> Result<ReceivedResponse, TransportError> {
+    plain_with(&Authorities::of_system(), endpoint, call, within).await
+}
+
+/// As [`plain`], trusting these certificate authorities instead of the system's.
+///
+/// # Errors
+/// [`TransportError`]; an answer of any status is an answer.
+pub async fn plain_with(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+    call: Call,
+    within: Duration,
+) -> Result<ReceivedResponse, TransportError> {
     let Call { method, path, query, fields, body } = call;
     let request = SentRequest { method, path, query, fields, body };
-    let transport =
-        Transport::new(&Authorities::of_system(), false, Options::default().answer_bytes_max);
+    let transport = Transport::new(authorities, false, Options::default().answer_bytes_max);
     transport.exchange(endpoint, &request, within.into()).await
 }
 

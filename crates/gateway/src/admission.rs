@@ -10,6 +10,7 @@ use crate::{
     coding,
     config::GatewayConfig,
     framing,
+    integrity::{Digests, signature},
     own_paths::leads_to,
     well_known::{PREFIX, READY},
 };
@@ -23,15 +24,11 @@ use http::{
     request::Parts,
 };
 use quorate_proof::{
-    ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, content_digest, joined_fields,
-    parse_signature, public_url::FORWARDED, split_target,
+    ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, joined_fields,
+    public_url::FORWARDED, split_target,
 };
-use quorate_types::{ClientSignature, Refusal, Request, Salt};
+use quorate_types::{Refusal, Request, Salt};
 use std::collections::BTreeMap;
-
-const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
-const SIGNATURE: HeaderName = HeaderName::from_static("signature");
-const SIGNATURE_INPUT: HeaderName = HeaderName::from_static("signature-input");
 
 /// The covered request fields that are lists.
 const LISTS: [HeaderName; 4] = [ACCEPT, ACCEPT_LANGUAGE, IF_MATCH, IF_NONE_MATCH];
@@ -85,7 +82,7 @@ pub(crate) struct Admission {
 #[derive(Debug)]
 pub(crate) struct Draft {
     request: Request,
-    digest: Option<HeaderValue>,
+    digests: Digests,
 }
 
 impl Admission {
@@ -159,8 +156,25 @@ impl Admission {
         if self.passing == Passing::EndToEnd {
             request.fields.extend(self.further_fields(headers)?);
         }
-        let digest = single(headers, &CONTENT_DIGEST, &codes::FIELD_REPEATED)?.cloned();
-        Ok(Draft { request, digest })
+        let digests = Digests::of(headers, request.signature.is_some())?;
+        Ok(Draft { request, digests })
+    }
+
+    /// Adds the body, which must be what a `Content-Digest` of the client says.
+    ///
+    /// # Errors
+    /// Those of [`Digests::check`].
+    pub(crate) fn complete(&self, draft: Draft, body: Bytes) -> Result<Request, Refusal> {
+        let request = Request { body, ..draft.request };
+        let name = self.authorities.first().map_or("", String::as_str);
+        draft.digests.check(&request, name)?;
+        Ok(request)
+    }
+
+    /// The public URLs, one per line; `None` where none is configured.
+    pub(crate) fn public_urls(&self) -> Option<String> {
+        let line = |url: &PublicUrl| format!("{}://{}\n", url.scheme(), url.authority);
+        (!self.public_urls.is_empty()).then(|| self.public_urls.iter().map(line).collect())
     }
 
     fn check_size(&self, head: &Parts) -> Result<(), Refusal> {
@@ -252,20 +266,6 @@ impl Admission {
     }
 }
 
-impl Draft {
-    /// Adds the content, which must be what a `Content-Digest` of the client says.
-    ///
-    /// # Errors
-    /// `digest-mismatch` or `digest-unsupported`.
-    pub(crate) fn with_content(mut self, content: Bytes) -> Result<Request, Refusal> {
-        if let Some(digest) = &self.digest {
-            check_digest(digest, &content)?;
-        }
-        self.request.body = content;
-        Ok(self.request)
-    }
-}
-
 /// Whether somebody asks no more than whether the gateway is ready.
 fn is_health_check(head: &Parts) -> bool {
     let page = head.uri.path().strip_prefix(PREFIX);
@@ -291,9 +291,12 @@ pub(crate) fn content_length(headers: &HeaderMap) -> Result<Option<u64>, Refusal
 }
 
 fn check_unsupported(headers: &HeaderMap) -> Result<(), Refusal> {
-    // RFC 9113 lets a server go on in HTTP/1.1 where a client offers the old upgrade to HTTP/2.
-    if headers.get(UPGRADE).is_some_and(|to| !to.as_bytes().eq_ignore_ascii_case(b"h2c")) {
-        return Err(codes::UPGRADE_UNSUPPORTED.refusal("the protocol cannot be changed"));
+    // A server may ignore an offer to upgrade (RFC 9110, section 7.8), and clients offer h2c and
+    // TLS with ordinary requests. A WebSocket's handshake is of no use without the upgrade.
+    let offers = headers.get_all(UPGRADE).iter().filter_map(|value| value.to_str().ok());
+    let mut names = offers.flat_map(|value| value.split([',', '/'])).map(str::trim);
+    if names.any(|name| name.eq_ignore_ascii_case("websocket")) {
+        return Err(codes::UPGRADE_UNSUPPORTED.refusal("WebSockets are not supported"));
     }
     let accept = headers.get(ACCEPT).map_or(&[][..], HeaderValue::as_bytes);
     let media = accept.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
@@ -370,35 +373,6 @@ fn cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
         }
     }
     Ok(joined)
-}
-
-fn check_digest(digest: &HeaderValue, content: &[u8]) -> Result<(), Refusal> {
-    let stated = digest.as_bytes().trim_ascii();
-    if stated == content_digest(content).as_bytes() {
-        return Ok(());
-    }
-    // `sha-256=:` + 44 characters of base64 + `:`.
-    if stated.starts_with(b"sha-256=:") && stated.len() == 54 && stated.ends_with(b":") {
-        return Err(codes::DIGEST_MISMATCH.refusal("the Content-Digest is not the content's"));
-    }
-    Err(codes::DIGEST_UNSUPPORTED.refusal("the Content-Digest is not one sha-256 digest"))
-}
-
-fn signature(headers: &HeaderMap) -> Result<Option<ClientSignature>, Refusal> {
-    let input = single(headers, &SIGNATURE_INPUT, &codes::SIGNATURE_MALFORMED)?;
-    let value = single(headers, &SIGNATURE, &codes::SIGNATURE_MALFORMED)?;
-    match (input, value) {
-        (None, None) => Ok(None),
-        (Some(input), Some(value)) => {
-            let input = text(&SIGNATURE_INPUT, input)?;
-            let parsed = parse_signature(input, text(&SIGNATURE, value)?);
-            parsed.map(Some).map_err(|error| codes::SIGNATURE_MALFORMED.refusal(error.to_string()))
-        }
-        _ => {
-            let detail = "Signature-Input and Signature stand together or not at all";
-            Err(codes::SIGNATURE_MALFORMED.refusal(detail))
-        }
-    }
 }
 
 fn draw_salt() -> Result<Salt, Refusal> {

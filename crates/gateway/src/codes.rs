@@ -94,8 +94,8 @@ codes! {
     METHOD_UNSUPPORTED = 501 "method-unsupported":
         "CONNECT and TRACE act on connections, not on a service, and cannot be ordered.";
     UPGRADE_UNSUPPORTED = 501 "upgrade-unsupported":
-        "The request asks to change the protocol (WebSocket, for example). A proof covers one \
-         request and one response; there is nothing to agree on in a stream.";
+        "The request opens a WebSocket. A proof covers one request and one response; there is \
+         nothing to agree on in a stream. Other offers to upgrade are ignored.";
     EVENT_STREAM_UNSUPPORTED = 501 "event-stream-unsupported":
         "The request accepts nothing but an event stream. A proof covers a response with a fixed \
          content; ask for the state and ask again.";
@@ -132,8 +132,9 @@ codes! {
         "The query holds a blank, a fragment or a byte outside printable ASCII. It is taken byte \
          for byte: percent-encode what is not allowed.";
     KEY_FORM = 400 "key-form":
-        "The Idempotency-Key is not a quoted string. Write it in double quotes, for example \
-         Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
+        "The Idempotency-Key is empty, has unbalanced quotes, or needs quotes: it has a blank or a \
+         backslash, or some replicas run a release that takes quoted keys only. This form always \
+         works: Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
     KEY_TOO_LONG = 400 "key-too-long":
         "The Idempotency-Key has more than 255 bytes. A random UUID in double quotes is enough: \
          Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
@@ -147,6 +148,10 @@ codes! {
          this service: Ed25519 by RFC 9421 over @method, @authority, @path, @query, \
          content-digest and idempotency-key, with created and keyid. The detail names what is \
          wrong, docs/proof.md has the whole profile. Sign anew, or send neither field.";
+    SIGNATURE_CONTENT_ENCODING = 400 "signature-content-encoding":
+        "The request is signed, and its body is compressed. Its Content-Digest is then of the \
+         compressed bytes (RFC 9530), which the replicas never see, so they cannot check the \
+         signature. Send a signed request without Content-Encoding. Nothing was ordered.";
     CLIENT_SIGNATURE_WRONG = 401 "client-signature-wrong":
         "The client's signature does not verify for this request under the key that it names. \
          Something changed on the way, or another text was signed. Nothing was ordered.";
@@ -158,16 +163,17 @@ codes! {
          rules). Every replica keeps every request, so large content belongs into a store of its \
          own, with its digest here.";
     BODY_TIMEOUT = 408 "body-timeout":
-        "The content did not arrive whole within the body time-out (30 s by default). Nothing was \
-         ordered; the same Idempotency-Key may be used again.";
+        "The body came too slowly. It has the body timeout (30 s by default) plus one second for \
+         each 32 KiB, and no pause may be longer than that timeout. Nothing was ordered; the same \
+         Idempotency-Key may be used again.";
     BODY_MALFORMED = 400 "body-malformed":
         "The content ended early or its chunks are malformed. Nothing was ordered.";
     DIGEST_MISMATCH = 400 "digest-mismatch":
         "The Content-Digest does not match the content: it was changed on its way, or the digest \
          is of something else. Nothing was ordered.";
     DIGEST_UNSUPPORTED = 400 "digest-unsupported":
-        "The Content-Digest is not exactly one sha-256 digest (sha-256=:BASE64:). No other \
-         algorithm is accepted; the field may also be left out.";
+        "The Content-Digest has no sha-256 digest (sha-256=:BASE64:). Digests by other algorithms \
+         may come with it, and are ignored. The header may also be left out.";
     CLIENT_BUSY = 429 "client-busy" retry 1:
         "This client address already has as many requests in progress as one address may have. \
          Wait for answers, or spread the load over other gateways.";

@@ -3,7 +3,7 @@
 use crate::{
     date,
     guard::{Guard, Refused},
-    limits::Limits,
+    limits::{Limits, transfer_time},
     quota::{Connected, ContentBytes, InFlight},
     tls::Tls,
 };
@@ -57,6 +57,8 @@ pub(crate) struct Connection {
     begun: AtomicU64,
     open: AtomicUsize,
     answers: Answering,
+    /// Bytes that the client took since answers were last looked at.
+    written: Arc<AtomicUsize>,
 }
 
 impl Connection {
@@ -68,6 +70,7 @@ impl Connection {
             begun: AtomicU64::new(0),
             open: AtomicUsize::new(0),
             answers: Answering::default(),
+            written: Arc::default(),
         }
     }
 
@@ -217,7 +220,8 @@ async fn serve<A: Answers, S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     mut stop: watch::Receiver<bool>,
 ) {
     let limits = connection.limits.clone();
-    let guard = Guard::new(socket, limits.clone(), connection.refused.clone());
+    let guard =
+        Guard::new(socket, limits.clone(), connection.refused.clone(), connection.written.clone());
     let shared = connection.clone();
     let service = service_fn(move |request| {
         let (answers, connection) = (answers.clone(), shared.clone());
@@ -261,6 +265,8 @@ struct Watch {
     period: Duration,
     answers_due: Instant,
     write_timeout: Duration,
+    /// For how long the oldest answer has been overdue.
+    overdue: Duration,
     idle_timeout: Duration,
     idle_since: Instant,
     begun: u64,
@@ -282,10 +288,19 @@ impl Watch {
             period,
             answers_due: now + write_timeout,
             write_timeout,
+            overdue: Duration::ZERO,
             idle_timeout,
             idle_since: now,
             begun: 0,
         }
+    }
+
+    /// An overdue answer may go on while the client takes bytes at the lowest rate, for as long as
+    /// the largest body needs at that rate.
+    fn is_stuck(&mut self, is_overdue: bool, written: usize, limits: &Limits) -> bool {
+        self.overdue = if is_overdue { self.overdue + self.write_timeout } else { Duration::ZERO };
+        let is_slow = transfer_time(written) < self.write_timeout;
+        is_overdue && (is_slow || self.overdue > transfer_time(limits.body_bytes_max))
     }
 
     fn tick(&mut self, connection: &Connection, closing: bool) -> Seen {
@@ -293,7 +308,8 @@ impl Watch {
         self.next += self.period;
         if now >= self.answers_due {
             self.answers_due = now + self.write_timeout;
-            if connection.answers.tick() {
+            let written = connection.written.swap(0, Relaxed);
+            if self.is_stuck(connection.answers.tick(), written, &connection.limits) {
                 return Seen::Stuck;
             }
         }
@@ -316,6 +332,17 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_answer_may_be_taken_slowly_but_not_for_ever() {
+        let limits = Limits { body_bytes_max: 32 << 20, ..Limits::default() };
+        let ticks = |bytes_per_s: usize| {
+            let mut watch = Watch::new(&limits);
+            (0..100).take_while(|_| !watch.is_stuck(true, 30 * bytes_per_s, &limits)).count()
+        };
+        assert_eq!([ticks(0), ticks(31 << 10), ticks(32 << 10), ticks(9 << 20)], [0, 0, 34, 34]);
+        assert!(!Watch::new(&limits).is_stuck(false, 0, &limits));
+    }
 
     #[test]
     fn an_answer_is_stuck_when_it_is_older_than_a_whole_tick() {

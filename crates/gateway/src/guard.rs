@@ -18,7 +18,10 @@ use std::{
     future::Future,
     io,
     pin::{Pin, pin},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -65,6 +68,8 @@ pub(crate) struct Guard<S> {
     socket: S,
     limits: Arc<Limits>,
     refused: Refused,
+    /// Counts the bytes that the client took.
+    written: Arc<AtomicUsize>,
     /// Bytes read, of which the library may have the first `passed`.
     bytes: BytesMut,
     passed: usize,
@@ -101,11 +106,17 @@ enum Linger {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
-    pub(crate) fn new(socket: S, limits: Arc<Limits>, refused: Refused) -> Self {
+    pub(crate) fn new(
+        socket: S,
+        limits: Arc<Limits>,
+        refused: Refused,
+        written: Arc<AtomicUsize>,
+    ) -> Self {
         Self {
             socket,
             limits,
             refused,
+            written,
             bytes: BytesMut::new(),
             passed: 0,
             stage: Stage::First,
@@ -235,6 +246,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(written) = write(Pin::new(&mut self.socket), cx) {
             self.writing.stop_unless(None);
+            self.written.fetch_add(*written.as_ref().unwrap_or(&0), Relaxed);
             return Poll::Ready(written);
         }
         ready!(self.writing.poll(cx, (), self.limits.write_timeout()));

@@ -15,10 +15,12 @@
 //! | `reception` | from a request's head to the whole request, and refusals |
 //! | [`gateway`] | from a request to its answer |
 //! | [`relay`] | the same, where other gateways answer: what `quorate proxy` stands on |
+//! | `proxy_url` | a relay's URL in place of the service's, and the reverse |
 //! | [`sequenced`] | the same, where a sequencer answers before the replicas do |
 //! | `own_paths` | paths of a service that no client reaches |
 //! | `coding` | content that came compressed |
 //! | `admission` | from an HTTP request to the request that is ordered |
+//! | `integrity` | the request's digest and signature, among those of others |
 //! | [`backend`] | what the gateway asks of the replica |
 //! | `answer` | from a certified answer, or a refusal, to HTTP |
 //! | `date` | the `Date` of every answer |
@@ -43,9 +45,11 @@ mod date;
 mod framing;
 pub mod gateway;
 mod guard;
+mod integrity;
 pub mod limits;
 pub mod operations;
 mod own_paths;
+mod proxy_url;
 mod quota;
 mod reception;
 pub mod relay;
@@ -71,3 +75,4 @@ pub use own_paths::leads_to;
 pub use relay::{Relay, Upstream};
 pub use sequenced::{Promised, Sequenced, Sequencer, SequencerPage};
 pub use tls::{Tls, TlsError, TlsFiles};
+pub use well_known::PUBLIC_URLS;

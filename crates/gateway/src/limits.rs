@@ -3,6 +3,14 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The lowest rate at which a large body may travel, in bytes per second.
+const BYTES_PER_S_MIN: u64 = 32 << 10;
+
+/// How long so many bytes may travel.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis((bytes as u64).saturating_mul(1000) / BYTES_PER_S_MIN)
+}
+
 /// What a gateway accepts, waits for and holds at most. Sizes in bytes, times in milliseconds.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
@@ -17,7 +25,8 @@ pub struct Limits {
     /// From the first byte of a request head to its last: 408. Also how long a fresh connection
     /// may stay silent.
     pub header_timeout_ms: u64,
-    /// From the end of the head to the end of the content: 408.
+    /// From the end of the head to the end of the body, plus one second for each 32 KiB that has
+    /// come: 408. Also the longest pause within a body.
     pub body_timeout_ms: u64,
     /// How long a connection may stay idle between requests before it is closed.
     pub idle_timeout_ms: u64,
@@ -77,6 +86,12 @@ impl Limits {
         Duration::from_millis(self.body_timeout_ms)
     }
 
+    /// How long after its head a body's next bytes must have come, if so many have come by now.
+    /// Only bytes that came earn time, so a stated length alone holds nothing for longer.
+    pub(crate) fn body_time(&self, received: usize, elapsed: Duration) -> Duration {
+        self.body_timeout() + transfer_time(received).min(elapsed)
+    }
+
     /// [`Self::idle_timeout_ms`] as a duration.
     #[must_use]
     pub fn idle_timeout(&self) -> Duration {
@@ -99,5 +114,38 @@ impl Limits {
     #[must_use]
     pub fn shutdown_grace(&self) -> Duration {
         Duration::from_millis(self.shutdown_grace_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After how many seconds a body of 32 MiB is given up, if it comes at this rate.
+    fn given_up(rate: impl Fn(u64) -> usize) -> Option<u64> {
+        let (limits, mut received) = (Limits::default(), 0);
+        let mut allowed = limits.body_time(0, Duration::ZERO);
+        for second in 1.. {
+            let now = Duration::from_secs(second);
+            if now > allowed {
+                return Some(second);
+            }
+            received += rate(second);
+            if received >= 32 << 20 {
+                break;
+            }
+            if rate(second) > 0 {
+                allowed = limits.body_time(received, now);
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn the_largest_body_may_come_slowly_but_may_neither_drip_nor_stall() {
+        assert_eq!(given_up(|_| 700 << 10), None);
+        assert_eq!(given_up(|_| 32 << 10), None);
+        assert_eq!(given_up(|_| 10), Some(31));
+        assert_eq!(given_up(|second| if second == 1 { 31 << 20 } else { 0 }), Some(32));
     }
 }

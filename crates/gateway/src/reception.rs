@@ -4,6 +4,7 @@
 use crate::{
     admission::{self, Admission, Passing},
     answer::Writer,
+    backend::Fetched,
     codes, coding,
     config::{ConfigError, GatewayConfig},
     connection::{Answers, Connection, InFlightRequest},
@@ -12,6 +13,7 @@ use crate::{
     quota::{ContentBytes, Quota},
     server::Server,
     tls::Tls,
+    well_known::PUBLIC_URLS,
 };
 use bytes::{Bytes, BytesMut};
 use http::{
@@ -23,6 +25,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as _, Incoming};
 use quorate_types::{Refusal, Request};
 use std::{future::Future, sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout_at};
 
 /// How much content of a refused request is passed over, and for how long, to keep a connection.
 const SKIP_BYTES_MOST: u64 = 64 << 10;
@@ -97,6 +100,14 @@ impl Reception {
             let response = self.writer.preflight(head.headers.get(ORIGIN));
             return Ok(Opened::Answered((response, Bytes::new(), None)));
         }
+        if head.uri.path() == PUBLIC_URLS
+            && matches!(head.method, Method::GET | Method::HEAD)
+            && let Some(urls) = self.admission.public_urls()
+        {
+            let page = Fetched { content_type: "text/plain; charset=utf-8", body: urls.into() };
+            let (response, bytes) = self.writer.fetched(page, false, head.headers.get(ORIGIN));
+            return Ok(Opened::Answered((response, bytes, None)));
+        }
         Ok(Opened::InFlightRequest(connection.begin()?))
     }
 
@@ -113,7 +124,7 @@ impl Reception {
         let draft = self.admission.draft(head)?;
         let content = self.read(head, content, held).await?;
         let length = content.len();
-        let mut request = draft.with_content(content)?;
+        let mut request = self.admission.complete(draft, content)?;
         if coding::is_zipped(&head.headers)? {
             let (packed, most) = (request.body, self.limits.body_bytes_max);
             held.hold(length.saturating_add(most), &self.limits)?;
@@ -186,27 +197,27 @@ impl Reception {
         }
         held.hold(length, &self.limits)?;
         let mut whole = Gathered::default();
-        let reading = async {
-            while let Some(frame) = content.frame().await {
-                let frame = frame.map_err(|_| {
-                    codes::BODY_MALFORMED.refusal("the content ended early or is malformed")
-                })?;
-                let Ok(data) = frame.into_data() else { continue };
-                let bytes = whole.len() + data.len();
-                if bytes > most {
-                    return Err(too_large());
-                }
-                held.hold(bytes, &self.limits)?;
-                whole.push(data, length);
+        let began = Instant::now();
+        loop {
+            let allowed = self.limits.body_time(whole.len(), began.elapsed());
+            let late = |_| {
+                let (bytes, ms) = (whole.len(), allowed.as_millis());
+                let detail = format!("only {bytes} bytes of the body came within {ms} ms");
+                codes::BODY_TIMEOUT.refusal(detail)
+            };
+            let frame = timeout_at(began + allowed, content.frame()).await.map_err(late)?;
+            let Some(frame) = frame else { return Ok(whole.into_bytes()) };
+            let frame = frame.map_err(|_| {
+                codes::BODY_MALFORMED.refusal("the body ended early or is malformed")
+            })?;
+            let Ok(data) = frame.into_data() else { continue };
+            let bytes = whole.len() + data.len();
+            if bytes > most {
+                return Err(too_large());
             }
-            Ok(())
-        };
-        let patience = self.limits.body_timeout();
-        tokio::time::timeout(patience, reading).await.map_err(|_| {
-            let detail = format!("no whole content within {} ms", patience.as_millis());
-            codes::BODY_TIMEOUT.refusal(detail)
-        })??;
-        Ok(whole.into_bytes())
+            held.hold(bytes, &self.limits)?;
+            whole.push(data, length);
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! - Fields that no exchange covers are passed on in requests, since only the service's own
 //!   gateways know which further ones it has covered; in responses nothing uncovered is.
+//! - The relay's URL and the service's are translated into each other (`proxy_url`).
 //! - Answers link to no proof and tell no timing.
 //! - A page of a web origin that was not named is refused: behind a relay on one's own machine may
 //!   lie what no page should reach.
@@ -17,17 +18,15 @@ use crate::{
     config::{ConfigError, GatewayConfig},
     connection::{Answers, Connection},
     counters::Counters,
+    proxy_url::ProxyUrl,
     reception::{Answered, Opened, Reception, outlast},
     well_known,
 };
 use bytes::Bytes;
-use http::{
-    Method, Request, Response,
-    header::{HOST, ORIGIN},
-    request::Parts,
-};
+use http::{Method, Request, Response, header::ORIGIN, request::Parts};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use quorate_proof::PublicUrl;
 use quorate_types::{self as types, Proven, Refusal};
 use std::{future::Future, sync::Arc};
 use tokio::net::TcpListener;
@@ -40,6 +39,9 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     /// A [`Refusal`] where none came.
     fn send(&self, request: types::Request)
     -> impl Future<Output = Result<Proven, Refusal>> + Send;
+
+    /// The URL that the service takes for its own in the requests of [`Self::send`].
+    fn public_url(&self) -> impl Future<Output = PublicUrl> + Send;
 
     /// A page of the relay itself, by its path below `/.well-known/quorate/`.
     ///
@@ -111,7 +113,8 @@ impl<U: Upstream> Inner<U> {
             Opened::Answered(answered) => return Ok(answered),
             Opened::InFlightRequest(turn) => turn,
         };
-        self.check_origin(head)?;
+        let own = ProxyUrl::of(head);
+        self.check_origin(head, own.as_ref())?;
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             let page = self.upstream.page(path)?;
@@ -122,10 +125,16 @@ impl<U: Upstream> Inner<U> {
             return Ok((response, bytes, Some(turn)));
         }
         let mut held = turn.content();
-        let request = self.reception.request(head, content, &mut held).await?;
+        let mut request = self.reception.request(head, content, &mut held).await?;
+        if let Some(own) = &own {
+            own.translate_request(&mut request, self.upstream.public_url()).await;
+        }
         let upstream = self.upstream.clone();
         let asking = async move { upstream.send(request).await };
-        let (proven, turn) = outlast(head.version, turn, held, asking).await?;
+        let (mut proven, turn) = outlast(head.version, turn, held, asking).await?;
+        if let Some(own) = &own {
+            own.translate_response(head, &mut proven.response, self.upstream.public_url()).await;
+        }
         let preference = Preference::of(&head.headers);
         let method = head.method.as_str();
         let (response, bytes) =
@@ -136,13 +145,10 @@ impl<U: Upstream> Inner<U> {
 
     /// Refuses pages of origins that were not named. A page that came through here is of the origin
     /// that its `Host` makes.
-    fn check_origin(&self, head: &Parts) -> Result<(), Refusal> {
+    fn check_origin(&self, head: &Parts, own: Option<&ProxyUrl>) -> Result<(), Refusal> {
         let Some(origin) = head.headers.get(ORIGIN) else { return Ok(()) };
-        let field = head.headers.get(HOST).and_then(|host| host.to_str().ok());
-        let host = head.uri.authority().map(http::uri::Authority::as_str).or(field);
-        let page = origin.to_str().ok().and_then(|origin| origin.strip_prefix("http://"));
-        let own = page.zip(host).is_some_and(|(page, host)| page.eq_ignore_ascii_case(host));
-        if own || self.reception.writer.admits(origin) {
+        let is_own = own.zip(origin.to_str().ok()).is_some_and(|(own, page)| own.is_origin(page));
+        if is_own || self.reception.writer.admits(origin) {
             return Ok(());
         }
         let origin = String::from_utf8_lossy(origin.as_bytes());

@@ -6,6 +6,7 @@
 //! | `proof/N` | the tlog-proof of entry N |
 //! | `exchange/N` | request, response and salt of entry N, for callers whom the operator allows |
 //! | `engine/N` | what the state after entry N holds of the engine's own state, if it has any |
+//! | `public-urls` | the URLs that the service takes for its own; `reception` answers it |
 //! | `status`, `readyz` | how this replica is |
 //! | `log/checkpoint` | its newest certified head |
 //! | `log/tile/L/K[.p/W]` | hashes, as C2SP tlog-tiles |
@@ -23,6 +24,9 @@ pub(crate) const PREFIX: &str = "/.well-known/quorate/";
 
 /// The page below [`PREFIX`] that health checks ask for.
 pub(crate) const READY: &str = "readyz";
+
+/// The path of the page that lists the service's public URLs, the usual one first.
+pub const PUBLIC_URLS: &str = "/.well-known/quorate/public-urls";
 
 /// What `readyz` says when all is well.
 pub(crate) fn ready() -> Fetched {

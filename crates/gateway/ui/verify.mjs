@@ -70,7 +70,7 @@ export async function verify({ policy, request, response }) {
   const key = single(asked.fields, "idempotency-key");
   return {
     verified: true,
-    fresh: key !== undefined && /^"([ !#-[\]-~]|\\["\\])*"$/.test(key),
+    fresh: key !== undefined && /^([!#-[\]-~]+|"([ !#-[\]-~]|\\["\\])*")$/.test(key),
     development: trusted.development,
     signers, replicas, names,
     index: plain(facts.index), epoch: plain(facts.epoch), time: plain(facts.time),
@@ -101,8 +101,9 @@ async function requestLines(request, authority, coverage) {
   single(fields, "content-encoding") === undefined || coded();
   single(fields, "content-range") === undefined || partial();
   const digest = await contentDigest(body);
-  const stated = single(fields, "content-digest");
-  if (stated !== undefined && stated !== digest) {
+  const members = all(fields, "content-digest").flatMap((line) => line.split(",")).map(trimmed);
+  const stated = members.filter((member) => member.startsWith("sha-256="));
+  if (members.length > 0 && (stated.length === 0 || stated.some((one) => one !== digest))) {
     fail("content-digest-wrong", "the request's Content-Digest is not that of its content");
   }
   const lines = [

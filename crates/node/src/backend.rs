@@ -365,6 +365,7 @@ impl<M: Wire + Send + 'static> Backend for Node<M> {
     async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
         let inner = &*self.0;
         inner.standing.figures.requests.inc();
+        inner.links.check_understood(&request)?;
         let started = Instant::now();
         let _turn = tokio::select! {
             biased;

@@ -1,6 +1,6 @@
 //! Who a client is, and what a retry must repeat: the keys of at-most-once.
 
-use crate::tree::sha256;
+use crate::{idempotency, tree::sha256};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, PublicKey, Request};
 use sha2::{Digest as _, Sha256};
@@ -51,7 +51,10 @@ pub(crate) fn fingerprint_of(request: &Request, counts: impl Fn(&str) -> bool) -
     part(&sha256(&request.body).0);
     for (name, value) in request.fields.iter().filter(|(name, _)| counts(name)) {
         part(name.as_bytes());
-        part(value.as_bytes());
+        match name.as_str() {
+            idempotency::HEADER => part(idempotency::quoted_form(value).as_bytes()),
+            _ => part(value.as_bytes()),
+        }
     }
     Digest(hash.finalize().into())
 }

@@ -24,6 +24,7 @@
 //! | [`resaved`] | what an editor did to these two |
 //! | [`client_signature`] | a client's own RFC 9421 signature |
 //! | [`receipt`] | layer 2: soft and final receipts |
+//! | [`idempotency`] | the two forms of an `Idempotency-Key` |
 //! | [`identity`] | who a client is and what a retry repeats, for at-most-once |
 
 pub mod certificate;
@@ -35,6 +36,7 @@ pub mod coverage;
 pub mod entry;
 pub mod exchange;
 pub mod head;
+pub mod idempotency;
 pub mod identity;
 pub mod key;
 pub mod origin;

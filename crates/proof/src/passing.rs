@@ -18,7 +18,7 @@ use crate::{
     exchange::{ExchangeError, exchange_base, has_content, with_defaults},
     identity::fingerprint_of,
     public_url::{FORWARDED, PublicUrl},
-    request_check::{RequestFault, check_request_under},
+    request_check::{RequestFault, check_request_quoted, check_request_under},
     text::{is_covered_value, is_lower_token, push_byte_sequence, trimmed},
 };
 use quorate_types::{Digest, Request, Response, Salt};
@@ -74,6 +74,15 @@ impl FieldRules<'_> {
     /// [`RequestFault`], with the status for the client and a stable code.
     pub fn check_request(self, request: &Request) -> Result<(), RequestFault> {
         check_request_under(request, self)
+    }
+
+    /// As [`Self::check_request`], but a key without quotes is refused. It is for replaying logs
+    /// that hold such a refusal as an answer.
+    ///
+    /// # Errors
+    /// [`RequestFault`].
+    pub fn check_request_quoted(self, request: &Request) -> Result<(), RequestFault> {
+        check_request_quoted(request, self)
     }
 
     /// A service's response as clients see it and logs hold it: what does not pass is dropped, and

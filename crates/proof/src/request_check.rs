@@ -4,6 +4,7 @@ use crate::{
     chain_rules::ChainRules,
     coverage::Coverage,
     exchange::EXCHANGE_BYTES_MOST,
+    idempotency::{has_bare_key, key_text},
     identity::{Client, client_of},
     passing::{BOUND_COST, FieldRules},
     text::{is_covered_value, is_token},
@@ -47,7 +48,7 @@ pub enum RequestFault {
     /// A covered value that is not trimmed ASCII.
     #[error("field `{0}` is not trimmed ASCII")]
     Value(String),
-    /// The key is not a quoted string of RFC 8941.
+    /// The key is not a quoted string of RFC 8941, and needs quotes. Layer 2 logs this text.
     #[error("the Idempotency-Key is not in double quotes, as \"{KEY_EXAMPLE}\" is")]
     Key,
     /// The key has more than 255 bytes.
@@ -127,6 +128,21 @@ pub(crate) fn check_request_under(
     check_length(request, rules)
 }
 
+/// The same, where a key without quotes is a fault.
+pub(crate) fn check_request_quoted(
+    request: &Request,
+    rules: FieldRules<'_>,
+) -> Result<(), RequestFault> {
+    match check_request_under(request, rules) {
+        // These are the outcomes of the checks that come after the one of the key's form.
+        Ok(())
+        | Err(
+            RequestFault::KeyTooShort | RequestFault::TargetTooLong | RequestFault::FieldsTooLong,
+        ) if has_bare_key(request) => Err(RequestFault::Key),
+        checked => checked,
+    }
+}
+
 /// The form of method, path and query.
 pub(crate) fn check_target(method: &str, path: &str, query: &str) -> Result<(), RequestFault> {
     if !is_token(method) {
@@ -178,7 +194,7 @@ fn check_key(request: &Request) -> Result<(), RequestFault> {
     if value.len() > KEY_BYTES_MOST {
         return Err(RequestFault::KeyTooLong);
     }
-    let key = quoted_string(value).ok_or(RequestFault::Key)?;
+    let key = key_text(value).ok_or(RequestFault::Key)?;
     if key.len() < ANONYMOUS_KEY_LEAST && client_of(request) == Client::Anonymous {
         return Err(RequestFault::KeyTooShort);
     }

@@ -9,9 +9,10 @@ use crate::{
     entry::{Entry, EntryError, EntryKind},
     exchange::{ExchangeError, content_digest, exchange_base, exchange_digest, has_content},
     head::head_text,
+    idempotency::key_text,
     passing::{self, FieldRules},
     policy::Policy,
-    request_check::{RequestFault, check_target, quoted_string},
+    request_check::{RequestFault, check_target},
     strict::SignatureCheck,
     text::{base64_array, base64_bytes, byte_sequence, digest_of_value, number, trimmed},
     tlog_proof::{TlogProof, TlogProofError},
@@ -222,7 +223,7 @@ pub fn verify(
     let Witnessed { head, signers, replicas, names } =
         verify_proof_text(policy, check, &entry, &proof)?;
     check_bound(policy, &coverage, request, (&facts.salt, &answered))?;
-    let fresh = asked.field("idempotency-key").and_then(quoted_string).is_some();
+    let fresh = asked.field("idempotency-key").and_then(key_text).is_some();
     let development = policy.is_development();
     Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
 }
@@ -411,11 +412,7 @@ pub(crate) fn covered_request(
     if field(&sent.fields, "content-range")?.is_some() {
         return Err(VerifyError::Partial);
     }
-    if let Some(given) = field(&sent.fields, "content-digest")?
-        && given != content_digest(&sent.body)
-    {
-        return Err(VerifyError::RequestDigest);
-    }
+    check_request_digest(sent)?;
     let mut fields = Vec::new();
     for name in coverage.request_fields() {
         let value = field(&sent.fields, name)?;
@@ -430,6 +427,19 @@ pub(crate) fn covered_request(
         salt: Salt([0; 16]),
         signature: None,
     })
+}
+
+/// A request's `Content-Digest` has the body's `sha-256`. Other algorithms are ignored (RFC 9530).
+fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
+    let mut lines = sent.fields.iter().filter(|(name, _)| is(name, "content-digest")).peekable();
+    if lines.peek().is_none() {
+        return Ok(());
+    }
+    let members = lines.flat_map(|(_, value)| value.split(',')).map(trimmed);
+    let mut stated = members.filter(|member| member.starts_with("sha-256=")).peekable();
+    let digest = content_digest(&sent.body);
+    let is_right = stated.peek().is_some() && stated.all(|member| member == digest);
+    if is_right { Ok(()) } else { Err(VerifyError::RequestDigest) }
 }
 
 /// The response as the exchange holds it.

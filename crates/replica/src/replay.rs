@@ -27,6 +27,7 @@ use answers::KeptAnswers;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use keys::Keys;
+use quorate_proof::idempotency::quoted_form;
 use quorate_proof::{ChainRules, Client, client_of, request_check::ANONYMOUS_KEY_LEAST, sha256};
 use quorate_service::State;
 use quorate_types::{
@@ -69,14 +70,14 @@ impl ReplayKey {
     /// request it is, also once its credentials were refreshed. Who signs has keys of its own.
     #[must_use]
     pub fn under(chain: ChainRules, request: &Request) -> Self {
-        match request.field("idempotency-key") {
+        match request.field("idempotency-key").map(quoted_form) {
             // Its quotes count.
             Some(key)
                 if chain >= ChainRules::V2
                     && request.signature.is_none()
                     && key.len() >= ANONYMOUS_KEY_LEAST + 2 =>
             {
-                Self::of_client(Client::Anonymous, key)
+                Self::of_client(Client::Anonymous, &key)
             }
             _ => Self::of(request),
         }
@@ -86,7 +87,7 @@ impl ReplayKey {
     #[must_use]
     pub fn of(request: &Request) -> Self {
         match request.field("idempotency-key") {
-            Some(key) => Self::of_client(client_of(request), key),
+            Some(key) => Self::of_client(client_of(request), &quoted_form(key)),
             None => Self::salted(&request.salt),
         }
     }

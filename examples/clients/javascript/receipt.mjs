@@ -162,7 +162,7 @@ async function outcome(policy, request, response, { place, time, salt }) {
   const digest = base64(await sha256(salt, exchange));
   const leaf = `quorate-outcome/1\nplace ${place}\ntime ${time}\nexchange ${digest}\n`;
   const key = single(request.fields, "idempotency-key");
-  const fresh = key !== undefined && /^"([ !#-[\]-~]|\\["\\])*"$/.test(key);
+  const fresh = key !== undefined && /^([!#-[\]-~]+|"([ !#-[\]-~]|\\["\\])*")$/.test(key);
   return { leaf: await sha256([0], ascii(leaf)), fresh };
 }
 

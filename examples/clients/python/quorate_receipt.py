@@ -111,7 +111,8 @@ def outcome(
     hashed = base64.b64encode(sha256(salt + exchange(response.status, lines)))
     leaf = b"quorate-outcome/1\nplace %d\ntime %d\nexchange %s\n" % (place, time, hashed)
     key = single(request.fields, b"idempotency-key")
-    fresh = key is not None and bool(re.fullmatch(rb'"([ !#-\[\]-~]|\\["\\])*"', key))
+    form = rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"'
+    fresh = key is not None and bool(re.fullmatch(form, key))
     return sha256(b"\x00" + leaf), fresh
 
 

@@ -26,6 +26,7 @@ REQUEST_FIELDS = [
 RESPONSE_FIELDS = [
     b"content-type", b"etag", b"location", b"cache-control", b"set-cookie", b"quorate-covers",
 ]
+KEY = re.compile(rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"')
 TOKEN = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 LOG, COSIGNER = 1, 4
 
@@ -108,7 +109,7 @@ def verify(policy, request, response):
     return Verdict(
         signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch, time=time,
         state=state, size=proof.size, root=root, development=policy.development,
-        fresh=key is not None and bool(re.fullmatch(rb'"([ !#-\[\]-~]|\\["\\])*"', key)),
+        fresh=key is not None and bool(KEY.fullmatch(key)),
     )
 
 
@@ -122,8 +123,11 @@ def request_lines(request, authority, more):
     need(re.fullmatch(rb'\?[!-"$-~]*', query), "request-query", "the query is not raw ASCII")
     check_whole(fields, more=[])
     body = digest(request.body)
-    stated = single(fields, b"content-digest")
-    need(stated in (None, body), "content-digest-wrong", "the request's Content-Digest is wrong")
+    given = every(fields, b"content-digest")
+    members = [member.strip(b" \t") for line in given for member in line.split(b",")]
+    stated = {member for member in members if member.startswith(b"sha-256=")}
+    right = not given or stated == {body}
+    need(right, "content-digest-wrong", "the request's Content-Digest is wrong")
     lines = [
         (b'"@method";req', method),
         (b'"@authority";req', authority),

@@ -3,10 +3,12 @@
 //! | file | holds |
 //! |---|---|
 //! | [`upstream`] | asks gateways, believes proofs, and says why there is no answer |
+//! | [`public_url`] | which URL the service takes for its own |
 //! | [`standing`] | which gateway is asked first, and what each of them did |
 //!
 //! The side that clients see is `quorate_gateway::relay`.
 
+mod public_url;
 mod standing;
 mod upstream;
 
@@ -18,6 +20,7 @@ use crate::{
     log::LogArgument,
     trust,
 };
+use public_url::ServiceUrl;
 use quorate_client::{Authorities, Client, Endpoint, Options, Pins};
 use quorate_gateway::{GatewayConfig, Limits, Relay};
 use quorate_proof::{ChainRules, Policy};
@@ -56,10 +59,10 @@ pub(crate) struct Proxy {
     /// Pass on no answer whose agreed time is more seconds ago than this
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
-    /// Give up after so many seconds, retries included
-    #[arg(long, value_name = "SECONDS", default_value_t = 25)]
+    /// Give up after so many seconds, retries included [default: 25, and 4 for each MiB sent]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
-    max_time: u64,
+    max_time: Option<u64>,
     /// Ask another gateway after so many seconds without an answer, and 2 more for each MiB
     #[arg(long, value_name = "SECONDS", default_value_t = 6)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
@@ -112,16 +115,20 @@ impl Proxy {
         })?;
         let address = listener.local_addr().map_err(|error| runtime_failure(&error))?;
         let stop = end_signal()?;
+        let url = ServiceUrl::new(&policy.origin().name, endpoints.clone(), authorities.clone());
+        let deadline = self.max_time.map_or(Options::default().deadline, Duration::from_secs);
         let options = Options {
-            attempt: Duration::from_secs(self.attempt_time.min(self.max_time)),
-            deadline: Duration::from_secs(self.max_time),
+            attempt: Duration::from_secs(self.attempt_time).min(deadline),
+            deadline,
             authorities,
             ..Options::default()
         };
         let standing = Arc::new(Standing::new(endpoints.clone(), options.attempt));
         let client = Client::new(policy.clone(), endpoints.clone(), options)
             .allowing_per_mebibyte(PER_MEBIBYTE);
-        let upstream = Verified::new(client, standing, self.max_age);
+        // Unless the time is given, it is enough for two tries of a large request.
+        let per_mebibyte = if self.max_time.is_none() { PER_MEBIBYTE * 2 } else { Duration::ZERO };
+        let upstream = Verified::new((client, per_mebibyte), standing, url, self.max_age);
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;
         upstream.count(relay.counters());

@@ -491,3 +491,30 @@ fn a_cluster_with_a_lying_and_then_a_dead_replica_is_right_behind_a_proxy() {
     }
     assert_eq!(&proxy.get("/kv/a").body[..], b"two");
 }
+
+#[test]
+fn the_proxys_url_and_the_services_are_translated_and_a_foreign_one_is_not() {
+    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
+    let policy = person.write("policy.txt", cluster.policy.text());
+    let gateway = Gateway::serving(cluster, |cluster, request| {
+        let seen = |name| field(request, name).unwrap_or_default().to_owned();
+        let response = Response::new(303)
+            .with_field("location", format!("http://{NAME}/done?a"))
+            .with_body("text/plain", format!("{} {}", seen("origin"), seen("referer")));
+        cluster.answer(request, response).inline()
+    });
+    let foreign = "https://app.example";
+    let proxy = Proxy::start(&person, &["--policy", &policy, "--origin", foreign, &gateway.url]);
+    let from = |page: &str, more: &str| {
+        proxy.ask("POST /form", &format!("Origin: {page}\r\nReferer: {page}/a\r\n{more}"), "a=1")
+    };
+    let own = format!("http://{}", proxy.address);
+    let answer = from(&own, "");
+    assert_eq!(answer.body, format!("http://{NAME} http://{NAME}/a"));
+    assert_eq!(value(&answer, "location"), Some(format!("{own}/done?a").as_str()));
+    assert_eq!(from(foreign, "").body, format!("{foreign} {foreign}/a"));
+    refused(&from(&format!("{own}0"), ""), 403, "origin-refused");
+    // This client can verify the answer, so it gets the answer unchanged.
+    let keyed = from(&own, "Idempotency-Key: 8e03978e-40d5-43e8-bc93-6894a57f9324\r\n");
+    assert_eq!(value(&keyed, "location"), Some(format!("http://{NAME}/done?a").as_str()));
+}

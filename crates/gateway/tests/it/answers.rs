@@ -174,7 +174,7 @@ async fn a_signed_request_reaches_the_replicas_with_its_signature() {
         format!("Signature-Input: a={params}\r\nSignature: b=:{value}:\r\n"),
         format!("Signature-Input: a={params}\r\nSignature: a=:AAAA:\r\n"),
         format!("Signature-Input: a=(\"@path\")\r\nSignature: a=:{value}:\r\n"),
-        format!("Signature-Input: a={params}\r\nSignature: a=:{value}:\r\nSignature: b=::\r\n"),
+        format!("Signature-Input: a={params}\r\nSignature: a=:{value}:\r\nSignature: a=::\r\n"),
     ] {
         let (_, received) = ask(front.address, &request("PUT /a", &headers, "x")).await;
         assert_eq!(problem(&received), (401, "signature-malformed".to_owned()), "{headers}");
@@ -195,24 +195,23 @@ async fn a_content_digest_of_the_client_must_be_right() {
         ("sha-512=:AAAA:", "digest-unsupported"),
         ("sha-256=:AAAA:", "digest-unsupported"),
         ("", "digest-unsupported"),
-        (&format!("{right}, sha-512=:AAAA:"), "digest-unsupported"),
+        (&format!("{right}, {}", quorate_proof::content_digest(b"jello")), "digest-mismatch"),
     ] {
         let text = request("PUT /a", &format!("Content-Digest: {value}\r\n"), "hello");
         let (_, received) = ask(front.address, &text).await;
         assert_eq!(problem(&received), (400, code.to_owned()), "{value}");
     }
-    let twice = format!("Content-Digest: {right}\r\nContent-Digest: {right}\r\n");
-    let (_, received) = ask(front.address, &request("PUT /a", &twice, "hello")).await;
-    assert_eq!(problem(&received), (400, "field-repeated".to_owned()));
     assert_eq!(front.replicas.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn a_key_is_a_quoted_string_that_nobody_guesses() {
+async fn a_key_with_or_without_quotes_is_one_that_nobody_guesses() {
     let front = Front::start().await;
     let long = format!("\"{}\"", "a".repeat(254));
     for (value, code) in [
-        ("8e03978e-40d5-43e8-bc93-6894a57f9324", Some("key-form")),
+        ("8e03978e-40d5-43e8-bc93-6894a57f9324", None),
+        ("8e03978e-40d5-43e8 bc93-6894a57f9324", Some("key-form")),
+        ("short", Some("key-too-short")),
         ("\"8e03978e-40d5-43e8-bc93-6894a57f9324", Some("key-form")),
         ("\"short\"", Some("key-too-short")),
         ("", Some("key-form")),

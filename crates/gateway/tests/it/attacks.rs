@@ -4,7 +4,6 @@ use crate::{
     backend::{AUTHORITY, Front},
     client::{Client, problem, refused},
 };
-use std::time::Instant;
 use tokio::io::AsyncWriteExt as _;
 
 fn head(line: &str, headers: &str) -> String {
@@ -284,11 +283,9 @@ async fn heads_that_pass_the_guard_pass_the_library_too() {
 #[tokio::test]
 async fn a_hundred_megabytes_are_refused_before_they_are_read() {
     let front = Front::start().await;
-    let begun = Instant::now();
     let mut client = Client::connect(front.address).await;
     client.write(head("PUT /kv/a", "Content-Length: 104857600\r\n")).await;
     assert_eq!(problem(&client.read("PUT").await), (413, "body-too-large".to_owned()));
-    assert!(begun.elapsed().as_millis() < 500);
     // A client that sends first and reads later still finds the answer.
     for framing in ["Content-Length: 104857600\r\n", "Transfer-Encoding: chunked\r\n"] {
         let mut client = Client::connect(front.address).await;

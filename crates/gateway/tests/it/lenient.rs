@@ -4,8 +4,11 @@ use crate::{
     backend::{AUTHORITY, Front},
     client::{Client, ask, problem},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ed25519_dalek::{Signer as _, SigningKey};
 use flate2::{Compression, write::GzEncoder};
-use quorate_proof::{ChainRules, PublicUrl};
+use quorate_proof::{ChainRules, PublicUrl, Strict, content_digest, signature_params, verify};
+use quorate_types::PublicKey;
 use std::io::Write as _;
 
 fn packed(plain: &[u8]) -> Vec<u8> {
@@ -73,4 +76,103 @@ async fn the_order_records_which_public_url_a_client_used_and_no_client_can_say_
     let seen = front.replicas.requests();
     let recorded: Vec<_> = seen.iter().map(|request| request.field("forwarded")).collect();
     assert_eq!(recorded, [None, None, Some("host=\"shop.example:8443\";proto=https")]);
+    let text =
+        format!("GET {} HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n", quorate_gateway::PUBLIC_URLS);
+    let (_, page) = ask(front.address, &text).await;
+    assert_eq!(page.body, "https://shop.example\nhttps://shop.example:8443\n");
+}
+
+const KEY: &str = "8e03978e-40d5-43e8-bc93-6894a57f9324";
+
+/// Sends `hello` with a key without quotes and these headers. Returns the code of a refusal.
+async fn refusal(front: &Front, headers: &str) -> Option<String> {
+    let text = format!(
+        "POST /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nIdempotency-Key: {KEY}\r\n{headers}\
+         Content-Length: 5\r\n\r\nhello"
+    );
+    let (sent, received) = ask(front.address, &text).await;
+    if received.status != 200 {
+        return Some(problem(&received).1);
+    }
+    assert!(verify(front.replicas.policy(), &Strict, &sent, &received).unwrap().fresh);
+    None
+}
+
+/// The members of `Signature-Input` and `Signature` for that request with this `Content-Digest`.
+fn signed(digest: &str) -> (String, String) {
+    let key = SigningKey::from_bytes(&[3; 32]);
+    let params = signature_params(1, &PublicKey(key.verifying_key().to_bytes()));
+    let base = format!(
+        "\"@method\": POST\n\"@authority\": {AUTHORITY}\n\"@path\": /a\n\"@query\": ?\n\
+         \"content-digest\": {digest}\n\"idempotency-key\": {KEY}\n\"@signature-params\": {params}"
+    );
+    let value = STANDARD.encode(key.sign(base.as_bytes()).to_bytes());
+    (format!("sig={params}"), format!("sig=:{value}:"))
+}
+
+#[tokio::test]
+async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
+    let front = Front::start().await;
+    for (offer, code) in [
+        ("TLS/1.2", None),
+        ("TLS/1.3, h2c", None),
+        ("h2c, WebSocket/13", Some("upgrade-unsupported")),
+        ("h2c\r\nUpgrade: websocket", Some("upgrade-unsupported")),
+    ] {
+        let headers = format!("Connection: Upgrade\r\nUpgrade: {offer}\r\n");
+        assert_eq!(refusal(&front, &headers).await.as_deref(), code, "{offer}");
+    }
+}
+
+#[tokio::test]
+async fn digests_by_other_algorithms_are_ignored() {
+    let front = Front::start().await;
+    let right = content_digest(b"hello");
+    for value in [
+        format!("{right}, sha-512=:AAAA:"),
+        format!("sha-512=:AAAA:,{right}"),
+        format!("md5=:AAAA:\r\nContent-Digest: {right}"),
+    ] {
+        assert_eq!(refusal(&front, &format!("Content-Digest: {value}\r\n")).await, None, "{value}");
+    }
+}
+
+#[tokio::test]
+async fn a_signature_of_a_proxy_is_ignored_and_never_hides_a_wrong_one_of_the_client() {
+    let front = Front::start().await;
+    let (input, value) = signed(&content_digest(b"hello"));
+    let other = r#"proxy=("@method" "signature";key="sig");keyid="rsa, 2";alg="rsa-v1_5-sha256""#;
+    let headers = |inputs: &str, values: &str| {
+        format!("Signature-Input: {inputs}\r\nSignature: {values}\r\n")
+    };
+    for (headers, is_signed) in [
+        (headers(&format!("{input}, {other}"), &format!("{value}, proxy=:AAAA:")), true),
+        (headers(other, "proxy=:AAAA:") + &headers(&input, &value), true),
+        (headers(other, "proxy=:AAAA:"), false),
+    ] {
+        assert_eq!(refusal(&front, &headers).await, None, "{headers}");
+        assert_eq!(front.replicas.requests().pop().unwrap().signature.is_some(), is_signed);
+    }
+    for wrong in [input.replace("keyid=\"", "keyid=\"A"), input.replace("\"@path\" ", "")] {
+        let headers = headers(&format!("{other}, {wrong}"), &format!("proxy=:AAAA:, {value}"));
+        assert_eq!(refusal(&front, &headers).await.unwrap(), "signature-malformed");
+    }
+}
+
+#[tokio::test]
+async fn a_signature_that_replicas_cannot_check_is_refused_with_the_reason() {
+    let front = Front::start().await;
+    let right = content_digest(b"hello");
+    let both = format!("{right}, sha-512=:AAAA:");
+    for (covered, sent, coding, code) in [
+        (&right, &both, "", None),
+        (&both, &both, "", Some("signature-malformed")),
+        (&right, &right, "Content-Encoding: gzip\r\n", Some("signature-content-encoding")),
+    ] {
+        let (input, value) = signed(covered);
+        let headers = format!(
+            "{coding}Content-Digest: {sent}\r\nSignature-Input: {input}\r\nSignature: {value}\r\n"
+        );
+        assert_eq!(refusal(&front, &headers).await.as_deref(), code, "{headers}");
+    }
 }

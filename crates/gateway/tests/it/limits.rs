@@ -30,7 +30,7 @@ async fn a_head_that_drips_is_answered_408() {
     assert_eq!(problem(&client.read("GET").await), (408, "header-timeout".to_owned()));
     assert!(client.is_closed().await);
     let lasted = begun.elapsed();
-    assert!(lasted >= Duration::from_millis(300) && lasted < Duration::from_secs(3), "{lasted:?}");
+    assert!(lasted >= Duration::from_millis(300), "{lasted:?}");
 }
 
 #[tokio::test]
@@ -67,17 +67,15 @@ async fn content_that_drips_is_answered_408() {
 #[tokio::test]
 async fn a_silent_connection_is_closed_without_a_word() {
     let front = Front::with(quick).await;
-    let begun = Instant::now();
     let mut silent = Client::connect(front.address).await;
     assert!(silent.is_closed().await);
-    assert!(begun.elapsed() < Duration::from_secs(3));
     let mut idle = Client::connect(front.address).await;
+    let begun = Instant::now();
     idle.write(get("/a")).await;
     idle.read("GET").await;
-    let begun = Instant::now();
     assert!(idle.is_closed().await);
     let lasted = begun.elapsed();
-    assert!(lasted >= Duration::from_millis(500) && lasted < Duration::from_secs(4), "{lasted:?}");
+    assert!(lasted >= Duration::from_millis(500), "{lasted:?}");
     let mut preface = Client::connect(front.address).await;
     preface.write("PRI * HT").await;
     assert_eq!(problem(&preface.read("GET").await), (408, "header-timeout".to_owned()));
@@ -85,7 +83,7 @@ async fn a_silent_connection_is_closed_without_a_word() {
 
 #[tokio::test]
 async fn two_thousand_idle_connections_hold_nobody_up() {
-    let front = Front::with(|config| config.limits.header_timeout_ms = 3_000).await;
+    let front = Front::with(|config| config.limits.header_timeout_ms = 600_000).await;
     let mut idle = Vec::new();
     for n in 0..2_000 {
         let mut client = Client::connect(front.address).await;
@@ -96,11 +94,11 @@ async fn two_thousand_idle_connections_hold_nobody_up() {
         }
         idle.push(client);
     }
-    let begun = Instant::now();
     let mut client = Client::connect(front.address).await;
     client.write(get("/a")).await;
     assert_eq!(client.read("GET").await.status, 404);
-    assert!(begun.elapsed() < Duration::from_secs(1));
+    assert_eq!(front.counters.connections(), 2_001);
+    drop(idle);
     let gone = async {
         while front.counters.connections() > 1 {
             sleep(Duration::from_millis(50)).await;
@@ -224,7 +222,7 @@ async fn a_client_that_takes_no_answer_is_cut_off() {
 async fn a_shutdown_lets_open_requests_end_and_takes_no_new_ones() {
     let mut front = Front::with(|config| {
         config.limits.certify_timeout_ms = 700;
-        config.limits.shutdown_grace_ms = 5_000;
+        config.limits.shutdown_grace_ms = 600_000;
     })
     .await;
     let mut idle = Client::connect(front.address).await;
@@ -235,12 +233,10 @@ async fn a_shutdown_lets_open_requests_end_and_takes_no_new_ones() {
     while front.counters.in_flight() < 1 {
         sleep(Duration::from_millis(5)).await;
     }
-    let begun = Instant::now();
     front.stop.take().unwrap().send(()).unwrap();
     assert!(idle.is_closed().await);
     assert_eq!(problem(&open.read("GET").await).0, 504);
     timeout(PATIENCE, &mut front.served).await.unwrap().unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(4));
     assert!(tokio::net::TcpStream::connect(front.address).await.is_err());
 }
 

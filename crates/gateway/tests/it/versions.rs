@@ -138,7 +138,7 @@ async fn what_http_1_refuses_http_2_refuses_by_the_same_code() {
             501,
             "event-stream-unsupported",
         ),
-        (request("GET", "/a", &[("idempotency-key", "a")], ""), 400, "key-form"),
+        (request("GET", "/a", &[("idempotency-key", "a b")], ""), 400, "key-form"),
         (request("TRACE", "/a", &[], ""), 501, "method-unsupported"),
         (request("GET", &format!("/{long}"), &[], ""), 414, "target-too-long"),
         (request("GET", "/a", &[("cookie", &long)], ""), 431, "head-too-large"),

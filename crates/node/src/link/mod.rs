@@ -28,7 +28,9 @@ use bytes::Bytes;
 use frame::{put_frame, read_bytes, read_length};
 use handshakes::Handshakes;
 use queue::SendQueue;
-use quorate_types::{PublicKey, ReplicaId};
+use quorate_gateway::codes::KEY_FORM;
+use quorate_proof::idempotency::has_bare_key;
+use quorate_types::{PublicKey, Refusal, ReplicaId, Request};
 use std::{
     io,
     net::SocketAddr,
@@ -104,6 +106,8 @@ struct Outgoing {
 #[derive(Default)]
 struct Dialling {
     up: AtomicBool,
+    /// Whether the peer, when it was last reached, ran a release that takes quoted keys only.
+    needs_quoted_keys: AtomicBool,
     /// Why the two were not made for the same cluster, if that is what keeps them apart.
     differs: Mutex<Option<String>>,
 }
@@ -173,6 +177,23 @@ impl Links {
         }
     }
 
+    /// Refuses a request that a peer of an earlier release would neither vote for nor execute.
+    ///
+    /// # Errors
+    /// `key-form` for an `Idempotency-Key` without quotes, while a cluster is being upgraded.
+    pub(crate) fn check_understood(&self, request: &Request) -> Result<(), Refusal> {
+        if !has_bare_key(request) {
+            return Ok(());
+        }
+        let is_earlier = |peer: &Option<Outgoing>| {
+            peer.as_ref().is_some_and(|peer| peer.state.needs_quoted_keys.load(Relaxed))
+        };
+        self.peers.iter().position(is_earlier).map_or(Ok(()), |peer| {
+            let detail = format!("the Idempotency-Key needs quotes until r{peer} is upgraded");
+            Err(KEY_FORM.refusal(detail))
+        })
+    }
+
     /// How all links do, by peer.
     pub(crate) fn states(&self) -> impl Iterator<Item = LinkState> + '_ {
         (0..).map(ReplicaId).zip(self.peers.iter()).filter_map(|(peer, outgoing)| {
@@ -206,6 +227,7 @@ async fn keep_dialling(
             Ok(link) => {
                 info!(peer = %peer.id, address = peer.address, "link up");
                 state.set_differs(None);
+                state.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 tell(true);
                 backoff = BACKOFF.0;
                 let ended = send_all(link, &queue).await;
@@ -232,7 +254,7 @@ async fn keep_dialling(
 async fn dial(
     peer: &Peer,
     connector: &Connector,
-) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
+) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let connecting = async {
         let stream = TcpStream::connect(&peer.address).await?;
         stream.set_nodelay(true)?;

@@ -10,6 +10,9 @@
 //! Before both, it offers `quorate-replica/VERSION/CHAIN/settings`, which releases up to `febc878`
 //! do not know. Two that do show each other their settings first (`settings`), the policy's digest
 //! among them, and refuse who has others by the name of the field.
+//!
+//! First of all it offers `quorate-replica/VERSION/CHAIN/bare-keys/settings`, which says the same,
+//! and that this replica orders requests whose `Idempotency-Key` has no quotes.
 
 use super::settings::{self, POLICY_FIELD, SettingsDiffer};
 use crate::shared::{Difference, SharedSettings};
@@ -45,6 +48,9 @@ const LINK_VERSION: u32 = 4;
 
 /// How the name ends of what shows settings first.
 const SETTINGS: &[u8] = b"/settings";
+
+/// How the name ends of a replica that also takes keys without quotes.
+const BARE_KEYS: &str = "/bare-keys/settings";
 
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
@@ -84,7 +90,9 @@ impl Protocol {
         let with_policy = format!("{any_policy}/{policy}");
         let mut with_settings = any_policy.clone().into_bytes();
         with_settings.extend_from_slice(SETTINGS);
-        let offered = vec![with_settings, with_policy.into_bytes(), any_policy.into_bytes()];
+        let bare_keys = format!("{any_policy}{BARE_KEYS}").into_bytes();
+        let offered =
+            vec![bare_keys, with_settings, with_policy.into_bytes(), any_policy.into_bytes()];
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings) }
     }
@@ -141,7 +149,7 @@ impl Identity {
     pub(crate) fn released(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
         let settings = SharedSettings::default();
         let mut identity = Self::new(chain, policy, settings, key).expect("a key");
-        identity.protocol.offered.remove(0);
+        identity.protocol.offered.drain(..2);
         identity
     }
 
@@ -241,6 +249,11 @@ impl Connector {
         let name = ServerName::try_from("replica.invalid").map_err(io::Error::other)?;
         self.tls.connect(name, stream).await
     }
+}
+
+/// Whether the peer of a link orders requests whose `Idempotency-Key` has no quotes.
+pub(super) fn takes_bare_keys(link: &client::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(BARE_KEYS.as_bytes()))
 }
 
 fn spki(key: &PublicKey) -> Vec<u8> {

@@ -68,6 +68,6 @@ pub fn outcome_of(
     let base = base.map_err(crate::VerifyError::from)?;
     check_bound(policy, &coverage, sent, (&salt, &answered))?;
     let key = asked.field("idempotency-key");
-    let fresh = key.and_then(crate::request_check::quoted_string).is_some();
+    let fresh = key.and_then(crate::idempotency::key_text).is_some();
     Ok((Outcome { place, time, exchange: exchange_digest(&salt, &base) }, fresh))
 }

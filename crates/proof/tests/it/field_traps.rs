@@ -180,10 +180,13 @@ fn a_request_s_own_content_digest_must_be_right() {
     let right = quorate_proof::content_digest(&sealed.sent.body);
     sealed.sent.fields.push(field("Content-Digest", &right));
     assert_eq!(sealed.outcome(), Ok(3));
+    sealed.sent.fields.push(field("Content-Digest", &format!("sha-512=:AAAA:, {right}")));
+    assert_eq!(sealed.outcome(), Ok(3));
+    sealed.sent.fields.remove(sealed.sent.fields.len() - 2);
     for wrong in [
         quorate_proof::content_digest(b""),
         format!("{right};a=1"),
-        format!("sha-512=:AAAA:, {right}"),
+        format!("{right}, {}", quorate_proof::content_digest(b"")),
         right.replace("sha-256", "sha-512"),
     ] {
         sealed.sent.fields.pop();

@@ -80,7 +80,7 @@ fn a_key_is_a_quoted_string_of_at_most_255_bytes() {
     assert_eq!(of(format!("\"{}\"", "k".repeat(254))), Err((400, "key-too-long")));
     assert_eq!(of(format!("\"{}\"", "\\\"".repeat(11))), Ok(()));
     for wrong in [
-        "k".repeat(40),
+        format!("{0} {0}", "k".repeat(20)),
         "\"".to_owned(),
         format!("\"{}\\\"", "k".repeat(30)),
         format!("\"{}\"k\"", "k".repeat(30)),
@@ -90,6 +90,25 @@ fn a_key_is_a_quoted_string_of_at_most_255_bytes() {
         String::new(),
     ] {
         assert_eq!(of(wrong.clone()), Err((400, "key-form")), "{wrong}");
+    }
+}
+
+#[test]
+fn a_key_without_quotes_is_the_same_key() {
+    let with = |value: String| {
+        let fields = vec![field("idempotency-key", &value)];
+        Request { fields, ..request() }
+    };
+    let coverage = Coverage::default();
+    let rules = quorate_proof::FieldRules { chain: Default::default(), coverage: &coverage };
+    let (bare, quoted) = (with("k".repeat(22)), with(format!("\"{}\"", "k".repeat(22))));
+    assert_eq!(rules.check_request(&bare), Ok(()));
+    assert_eq!(rules.whole_fingerprint(&bare), rules.whole_fingerprint(&quoted));
+    let short = with("k".repeat(21));
+    assert_eq!(rules.check_request(&short).unwrap_err().code(), "key-too-short");
+    assert_eq!(rules.check_request_quoted(&quoted), Ok(()));
+    for request in [bare, short] {
+        assert_eq!(rules.check_request_quoted(&request).unwrap_err().code(), "key-form");
     }
 }
 

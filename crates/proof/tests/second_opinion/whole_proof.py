@@ -348,7 +348,8 @@ def judge(policy, request, response):
     need(root_of(sha(b"\x00" + entry), index, size, path) == root, "not in the log")
     signers, replicas = check_note(policy, head, rest[1:])
     key = request.one("idempotency-key")
-    fresh = key is not None and bool(re.fullmatch(rb'"([ !#-\[\]-~]|\\["\\])*"', key))
+    form = rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"'
+    fresh = key is not None and bool(re.fullmatch(form, key))
     return {"signers": signers, "replicas": replicas, "index": index, "fresh": fresh}
 
 

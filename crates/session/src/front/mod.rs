@@ -259,6 +259,14 @@ async fn serve(shared: Arc<Shared>, socket: TcpStream) {
     let _ = server.serve_connection(TokioIo::new(socket), service).await;
 }
 
+/// Whether a request is a WebSocket's handshake. Other offers to upgrade, such as h2c and TLS, come
+/// with ordinary requests and are ignored (RFC 9110, section 7.8).
+fn opens_websocket(headers: &http::HeaderMap) -> bool {
+    let offers = headers.get_all(header::UPGRADE).iter().filter_map(|value| value.to_str().ok());
+    let mut names = offers.flat_map(|value| value.split([',', '/'])).map(str::trim);
+    names.any(|name| name.eq_ignore_ascii_case("websocket"))
+}
+
 /// An answer of our own.
 fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Full<Bytes>> {
     let body = serde_json::json!({
@@ -274,8 +282,8 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Full<Bytes>
 impl Shared {
     async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (head, body) = request.into_parts();
-        if head.headers.contains_key(header::UPGRADE) {
-            let detail = "WebSockets and other protocols cannot be voted on";
+        if opens_websocket(&head.headers) {
+            let detail = "WebSockets cannot be voted on";
             return problem(StatusCode::NOT_IMPLEMENTED, "session-upgrade", detail);
         }
         let body = match Limited::new(body, self.body_bytes_max).collect().await {

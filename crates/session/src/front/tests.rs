@@ -180,3 +180,18 @@ async fn a_door_finds_a_client_side_that_sends_different_requests() {
     assert!(tier.ask(&theirs[4]).await.unwrap_err().contains("chain is broken"));
     assert_eq!(*heard.lock().unwrap(), ["0/a", "2/c"]);
 }
+
+#[tokio::test]
+async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
+    let mut tiers = Vec::new();
+    for _ in 0..3 {
+        tiers.push(tier("right", None).await.0);
+    }
+    let front = Front::open(options(tiers)).await.unwrap();
+    let address = front.address();
+    tokio::spawn(front.run());
+    for (offer, status) in [("TLS/1.2", 200), ("h2c", 200), ("h2c, WebSocket", 501)] {
+        let answer = ask(address, "/a", &format!("a=1\r\nUpgrade: {offer}")).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{offer}: {answer}");
+    }
+}

@@ -369,7 +369,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
     ("request-path", "The path is not raw printable ASCII that begins with a slash."),
     ("request-query", "The query is not raw printable ASCII."),
     ("field-uncovered", "A request holds a field that this service's exchanges do not cover."),
-    ("key-form", "The Idempotency-Key is not a quoted string. Write it in double quotes."),
+    ("key-form", "The Idempotency-Key is malformed, or needs quotes. Write it in double quotes."),
     ("key-too-long", "The Idempotency-Key has more than 255 bytes."),
     (
         "key-too-short",

@@ -137,7 +137,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "No f + 1 middle tiers answered alike in time. The detail says what differs. Values that a \
          program makes, such as times and ids, have to be agreed on, or come from the database.",
     ),
-    ("session-upgrade", "WebSockets and other protocols over HTTP cannot be voted on."),
+    ("session-upgrade", "WebSockets cannot be voted on. Other offers to upgrade are ignored."),
     ("session-too-large", "The request's content is longer than the client side takes."),
     ("session-ended", "The client side is about to end. Ask again in a moment."),
     (

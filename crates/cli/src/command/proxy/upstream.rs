@@ -1,14 +1,18 @@
 //! Gets answers from gateways, and believes proofs alone.
 
-use super::standing::{Outcome, Standing};
+use super::{
+    public_url::ServiceUrl,
+    standing::{Outcome, Standing},
+};
 use crate::command::verify::check_age;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Answer, Call, Client, Endpoint, SendError};
 use quorate_gateway::{Counters, Fetched, Upstream, codes};
+use quorate_proof::PublicUrl;
 use quorate_types::{Proven, Refusal, Request};
 use std::{
     sync::{Arc, OnceLock},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 /// How many keys one request may take, where gateways spend them on other requests.
@@ -20,6 +24,9 @@ pub(super) struct Verified(Arc<Inner>);
 
 struct Inner {
     client: Client,
+    /// How much longer all tries of a request may take for each MiB of its body.
+    per_mebibyte: Duration,
+    url: ServiceUrl,
     standing: Arc<Standing>,
     max_age_s: Option<u64>,
     counters: OnceLock<Counters>,
@@ -27,8 +34,14 @@ struct Inner {
 
 impl Verified {
     /// Asks by this client. Answers that were agreed longer ago than `max_age_s` are not passed on.
-    pub(super) fn new(client: Client, standing: Arc<Standing>, max_age_s: Option<u64>) -> Self {
-        Self(Arc::new(Inner { client, standing, max_age_s, counters: OnceLock::new() }))
+    pub(super) fn new(
+        (client, per_mebibyte): (Client, Duration),
+        standing: Arc<Standing>,
+        url: ServiceUrl,
+        max_age_s: Option<u64>,
+    ) -> Self {
+        let counters = OnceLock::new();
+        Self(Arc::new(Inner { client, per_mebibyte, url, standing, max_age_s, counters }))
     }
 
     /// Shows these counters among the metrics; the first call counts.
@@ -51,6 +64,10 @@ impl Upstream for Verified {
             }
             return self.0.judged(&answer);
         }
+    }
+
+    async fn public_url(&self) -> PublicUrl {
+        self.0.url.get().await
     }
 
     fn page(&self, path: &str) -> Result<Fetched, Refusal> {
@@ -76,7 +93,10 @@ impl Inner {
         let sent = self.client.prepare(call(request, &self.client.policy().origin().name));
         let sent = sent.map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
         let order = self.standing.order(Instant::now());
-        match self.client.ask(&order, sent).await {
+        let mebibytes = u32::try_from(sent.body.len() >> 20).unwrap_or(u32::MAX);
+        let longer = (mebibytes > 0)
+            .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
+        match longer.as_ref().unwrap_or(&self.client).ask(&order, sent).await {
             Ok(answer) => {
                 self.note(&answer.passed_over, true);
                 self.standing.note(&answer.endpoint, Outcome::Verified, Instant::now());

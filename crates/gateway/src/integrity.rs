@@ -1,0 +1,150 @@
+//! A request's `Content-Digest` and signature.
+//!
+//! Both headers are dictionaries (RFC 8941) that may have several members, in one line or in
+//! several: digests by other algorithms (RFC 9530, section 2), and signatures that proxies added
+//! (RFC 9421, section 4.3). The gateway picks the member that is meant for it and ignores the
+//! others. It never ignores one that is meant for it and is wrong.
+
+use crate::{codes, coding};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::HeaderMap;
+use quorate_proof::{
+    SignatureCheck as _, Strict, client_signature::COMPONENTS, content_digest, parse_signature,
+    signature_base,
+};
+use quorate_types::{ClientSignature, Refusal, Request};
+
+/// The label under which our own clients sign.
+const OWN_LABEL: &str = "quorate";
+
+/// How the member begins that holds the digest of a proof.
+const SHA_256: &str = "sha-256=";
+
+/// The members of a request's `Content-Digest`; `None` without that header.
+#[derive(Debug)]
+pub(crate) struct Digests(Option<Vec<String>>);
+
+impl Digests {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// `signature-content-encoding` for a signed request whose digest is of a compressed body.
+    pub(crate) fn of(headers: &HeaderMap, is_signed: bool) -> Result<Self, Refusal> {
+        let digests = members(headers, "content-digest");
+        if is_signed && digests.is_some() && coding::is_zipped(headers)? {
+            let detail = "a signed request cannot have a Content-Encoding; send the body plain";
+            return Err(codes::SIGNATURE_CONTENT_ENCODING.refusal(detail));
+        }
+        Ok(Self(digests))
+    }
+
+    /// Compares them with the body as it came.
+    ///
+    /// # Errors
+    /// `digest-mismatch`, `digest-unsupported`, or `signature-malformed` for a signature over
+    /// several digests: replicas rebuild the signed header from the body, with `sha-256` alone.
+    pub(crate) fn check(&self, request: &Request, authority: &str) -> Result<(), Refusal> {
+        let Some(all) = &self.0 else { return Ok(()) };
+        let stated: Vec<_> = all.iter().filter(|member| member.starts_with(SHA_256)).collect();
+        // `sha-256=:`, 44 characters of base64, and `:`.
+        let is_digest = |member: &&String| member.len() == 54 && member.ends_with(':');
+        if stated.is_empty() || !stated.iter().all(is_digest) {
+            let detail = "the Content-Digest has no digest of the form sha-256=:BASE64:";
+            return Err(codes::DIGEST_UNSUPPORTED.refusal(detail));
+        }
+        let digest = content_digest(&request.body);
+        if stated.iter().any(|member| **member != digest) {
+            return Err(codes::DIGEST_MISMATCH.refusal("the Content-Digest is not the body's"));
+        }
+        let verifies = |signature: &ClientSignature| {
+            signature_base(request, authority, signature).is_ok_and(|base| {
+                Strict.check(&signature.key, base.as_bytes(), &signature.signature)
+            })
+        };
+        if all.len() > 1 && !request.signature.as_ref().is_none_or(verifies) {
+            let detail = "the signature must cover a Content-Digest with sha-256 alone";
+            return Err(codes::SIGNATURE_MALFORMED.refusal(detail));
+        }
+        Ok(())
+    }
+}
+
+/// The client's signature: the one labelled `quorate`, else the first in our profile.
+///
+/// # Errors
+/// `signature-malformed` where a signature is meant for us and none can be used.
+pub(crate) fn signature(headers: &HeaderMap) -> Result<Option<ClientSignature>, Refusal> {
+    let malformed = |detail: String| codes::SIGNATURE_MALFORMED.refusal(detail);
+    let (inputs, values) = (members(headers, "signature-input"), members(headers, "signature"));
+    let (inputs, values) = match (inputs, values) {
+        (None, None) => return Ok(None),
+        (Some(inputs), Some(values)) => (inputs, values),
+        _ => return Err(malformed("Signature-Input and Signature need each other".to_owned())),
+    };
+    let is_labelled = inputs.iter().any(|input| label(input) == OWN_LABEL);
+    let is_ours = |input: &&String| match is_labelled {
+        true => label(input) == OWN_LABEL,
+        false => !is_foreign(input),
+    };
+    let mut first_error = None;
+    for input in inputs.iter().filter(is_ours) {
+        let mut same = values.iter().filter(|value| label(value) == label(input));
+        let value = same.next().filter(|_| same.next().is_none());
+        match parse_signature(input, value.map_or("", String::as_str)) {
+            Ok(signature) => return Ok(Some(signature)),
+            Err(error) => _ = first_error.get_or_insert(error),
+        }
+    }
+    first_error.map_or(Ok(None), |error| Err(malformed(error.to_string())))
+}
+
+/// Whether a signature is for another verifier: it names its key in a way of its own, and covers
+/// other components than ours must.
+fn is_foreign(input: &str) -> bool {
+    let Some((components, parameters)) = input.split_once(')') else { return false };
+    let key = parameters.split_once(";keyid=\"").and_then(|(_, rest)| rest.split_once('"'));
+    let is_raw_key = |key: &str| STANDARD.decode(key).is_ok_and(|key| key.len() == 32);
+    let covers = |name: &&str| components.contains(&format!("\"{name}\""));
+    key.is_some_and(|(key, _)| !is_raw_key(key)) && !COMPONENTS.iter().all(covers)
+}
+
+fn label(member: &str) -> &str {
+    member.split_once('=').map_or(member, |(label, _)| label)
+}
+
+/// The members of all lines of a header; `None` where there is no line.
+fn members(headers: &HeaderMap, name: &str) -> Option<Vec<String>> {
+    let lines = headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+    let members: Vec<_> = lines.flat_map(|line| split_members(&line)).collect();
+    (!members.is_empty()).then_some(members)
+}
+
+/// Splits a line at the commas outside quoted strings.
+fn split_members(line: &str) -> Vec<String> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let is_separator = |character: char| {
+        match character {
+            _ if is_escaped => is_escaped = false,
+            '\\' if is_quoted => is_escaped = true,
+            '"' => is_quoted = !is_quoted,
+            _ => return character == ',' && !is_quoted,
+        }
+        false
+    };
+    line.split(is_separator).map(|member| member.trim_matches([' ', '\t']).to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_with_any_short_quoted_string_are_split_as_they_were_joined() {
+        const PIECES: [&str; 5] = ["a", ",", "\\\"", "\\\\", " "];
+        for number in 0..5_usize.pow(5) {
+            let text: String = (0..5).map(|at| PIECES[number / 5_usize.pow(at) % 5]).collect();
+            let members = [format!("a=();nonce=\"{text}\""), format!("b=(\"{text}\")")];
+            assert_eq!(split_members(&members.join(" ,\t")), members);
+        }
+    }
+}

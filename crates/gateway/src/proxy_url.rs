@@ -1,0 +1,144 @@
+//! A relay's URL in place of the service's, and the reverse.
+//!
+//! A client of a relay knows the relay's URL, and the service knows its public one. A service that
+//! protects its forms compares `Origin` or `Referer` with its own URL, and a redirect may name that
+//! URL. So a relay translates these headers, as any reverse proxy does. It translates only a URL
+//! whose origin is exactly its own or the service's: a foreign origin stays foreign.
+
+use http::{
+    header::{HOST, ORIGIN, REFERER},
+    request::Parts,
+    uri::Authority,
+};
+use quorate_proof::{PublicUrl, idempotency};
+use quorate_types::{Request, Response};
+
+/// The URL under which one request reached the relay.
+#[derive(Debug)]
+pub(crate) struct ProxyUrl(PublicUrl);
+
+impl ProxyUrl {
+    /// The URL of a request whose host was checked; `None` where it names no host. The scheme is
+    /// `https` where the request shows that a TLS front end is before the relay.
+    pub(crate) fn of(head: &Parts) -> Option<Self> {
+        let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
+        let host = head.uri.authority().map(Authority::as_str).or(header(HOST.as_str()))?;
+        let by_tls = PublicUrl::new(true, host)?;
+        let names_it = |name| header(name).is_some_and(|url| below(url, &by_tls).is_some());
+        let is_by_tls = header("x-forwarded-proto") == Some("https")
+            || names_it(ORIGIN.as_str())
+            || !head.headers.contains_key(ORIGIN) && names_it(REFERER.as_str());
+        PublicUrl::new(is_by_tls, host).map(Self)
+    }
+
+    /// Whether an `Origin` is the relay's own.
+    pub(crate) fn is_origin(&self, origin: &str) -> bool {
+        below(origin, &self.0) == Some("")
+    }
+
+    /// Replaces the relay's URL in `Origin` and `Referer`, unless the client signed the header.
+    /// `service` is asked only if there is something to replace.
+    pub(crate) async fn translate_request(
+        &self,
+        request: &mut Request,
+        service: impl Future<Output = PublicUrl>,
+    ) {
+        let signed = request.signature.as_ref().map_or("", |signature| &signature.params);
+        let is_own = |(name, value): &&mut (String, String)| {
+            matches!(name.as_str(), "origin" | "referer")
+                && !signed.contains(&format!("\"{name}\""))
+                && below(value, &self.0).is_some()
+        };
+        let own: Vec<_> = request.fields.iter_mut().filter(is_own).collect();
+        if !own.is_empty() {
+            let service = service.await;
+            own.into_iter().for_each(|(_, value)| replace(value, &self.0, &service));
+        }
+    }
+
+    /// Replaces the service's URL in `Location` and `Content-Location`, so that a client that
+    /// follows them stays behind the relay. `service` is asked only for an absolute URL.
+    pub(crate) async fn translate_response(
+        &self,
+        head: &Parts,
+        response: &mut Response,
+        service: impl Future<Output = PublicUrl>,
+    ) {
+        // A client with a key of its own can verify the answer, which must then be unchanged.
+        if head.headers.contains_key(idempotency::HEADER) {
+            return;
+        }
+        let is_absolute = |(name, value): &&mut (String, String)| {
+            matches!(name.as_str(), "location" | "content-location") && value.contains("//")
+        };
+        let absolute: Vec<_> = response.fields.iter_mut().filter(is_absolute).collect();
+        if !absolute.is_empty() {
+            let service = service.await;
+            absolute.into_iter().for_each(|(_, value)| replace(value, &service, &self.0));
+        }
+    }
+}
+
+/// What follows the origin in a URL, if the URL has this origin. `//HOST` has any scheme.
+fn below<'a>(url: &'a str, origin: &PublicUrl) -> Option<&'a str> {
+    let (scheme, rest) = url.split_once("//")?;
+    let is_scheme = |scheme: &str| scheme.eq_ignore_ascii_case(origin.scheme());
+    let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let fits = scheme.is_empty() || scheme.strip_suffix(':').is_some_and(is_scheme);
+    (fits && origin.is_host(authority)).then_some(rest)
+}
+
+fn replace(url: &mut String, from: &PublicUrl, to: &PublicUrl) {
+    if let Some(rest) = below(url, from) {
+        *url = format!("{}://{}{rest}", to.scheme(), to.authority);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_replaced_only_where_its_whole_origin_is_equal() {
+        let from = PublicUrl::parse("https://shop.example").unwrap();
+        let to = PublicUrl::parse("http://127.0.0.1:8400").unwrap();
+        let replaced = |url: &str| {
+            let mut url = url.to_owned();
+            replace(&mut url, &from, &to);
+            url
+        };
+        for origin in ["https://shop.example", "HTTPS://Shop.Example:443", "//shop.example"] {
+            for rest in ["", "/", "/a?b=https://shop.example", "?a", "#a", "//other.example"] {
+                let expected = format!("http://127.0.0.1:8400{rest}");
+                assert_eq!(replaced(&format!("{origin}{rest}")), expected);
+            }
+        }
+        for foreign in [
+            "null",
+            "http://shop.example/",
+            "https://shop.example:8443/",
+            "https://shop.example.other.example/",
+            "https://shop.example@other.example/",
+            "https://other.example/https://shop.example",
+            "/a?next=https://shop.example/",
+            "/a//shop.example/",
+        ] {
+            assert_eq!(replaced(foreign), foreign);
+        }
+    }
+
+    #[test]
+    fn a_request_shows_whether_it_came_through_a_tls_front_end() {
+        for (name, value, scheme) in [
+            ("origin", "http://proxy.example", "http"),
+            ("origin", "https://proxy.example", "https"),
+            ("origin", "https://other.example", "http"),
+            ("referer", "https://proxy.example/a", "https"),
+            ("x-forwarded-proto", "https", "https"),
+        ] {
+            let request = http::Request::get("/").header(HOST, "proxy.example").header(name, value);
+            let (head, ()) = request.body(()).unwrap().into_parts();
+            assert_eq!(ProxyUrl::of(&head).unwrap().0.scheme(), scheme, "{name}: {value}");
+        }
+    }
+}
