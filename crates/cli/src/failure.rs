@@ -73,8 +73,24 @@ impl Failure {
         }
     }
 
+    /// Blames a setting, if one was changed, for a log that did not replay.
+    pub(crate) fn or_setting(self, changed: Option<String>) -> Self {
+        let is_replay = matches!(&*self.code, "halted" | "audit-state" | "config-data-differs");
+        match changed.filter(|changed| is_replay && !self.message.contains(changed)) {
+            Some(changed) => {
+                Self::failed("config-data-differs", format!("{changed}: {}", self.message))
+                    .hint("put the setting back; the data need not be touched")
+            }
+            None => self,
+        }
+    }
+
     /// A file could not be read or written: exit 1.
     pub(crate) fn file(path: &std::path::Path, error: &std::io::Error) -> Self {
-        Self::failed("file", format!("{}: {error}", path.display()))
+        let failure = Self::failed("file", format!("{}: {error}", path.display()));
+        match path.starts_with("http:") || path.starts_with("https:") {
+            true => failure.hint("this argument takes a path on this machine, not a URL"),
+            false => failure,
+        }
     }
 }

@@ -1,8 +1,13 @@
-//! Text files that commands are given.
+//! Files that commands are given or write, and paths that are mistaken for URLs.
 
 use crate::failure::Failure;
+use quorate_node::files::{self, Staging};
 use quorate_types::plain_text;
-use std::{fs, path::Path};
+use std::{
+    fs, io,
+    net::{Ipv4Addr, ToSocketAddrs as _},
+    path::Path,
+};
 
 /// The text of a file, however an editor saved it.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
@@ -10,4 +15,112 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     plain_text(&bytes).map_err(|error| {
         Failure::usage("file-encoding", format_args!("{} is {error}", path.display()))
     })
+}
+
+/// Writes a file. After a failure, a file that was there is unchanged.
+pub(crate) fn write(path: &Path, bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
+    write_all(&[(path, bytes.as_ref())])
+}
+
+/// Writes files that belong together. After a failure, files that were there are unchanged.
+pub(crate) fn write_all(all: &[(&Path, &[u8])]) -> Result<(), Failure> {
+    files::replace(all).map_err(|(path, error)| Failure::file(path, &error))
+}
+
+/// Has `make` write into a hidden folder, and moves the result into `dir` if it succeeds.
+pub(crate) fn create<T>(
+    dir: &Path,
+    label: &str,
+    make: impl FnOnce(&Path) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let failed = |error| Failure::file(dir, &error);
+    let staging = Staging::begin(dir, label).map_err(failed)?;
+    let made = make(staging.path())?;
+    staging.commit().map_err(failed)?;
+    Ok(made)
+}
+
+/// As [`create`], for one file or folder in a folder that exists. `make` gets the path to write.
+pub(crate) fn create_one<T>(
+    path: &Path,
+    make: impl FnOnce(&Path) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
+    check_exists(parent)?;
+    let invalid = || Failure::file(path, &io::ErrorKind::InvalidFilename.into());
+    let name = path.file_name().ok_or_else(invalid)?;
+    create(parent, &name.to_string_lossy(), |folder| make(&folder.join(name)))
+}
+
+/// Makes a folder, and checks that files can be written to it.
+pub(crate) fn prepare_folder(dir: &Path) -> Result<(), Failure> {
+    let failed = |error| Failure::file(dir, &error);
+    fs::create_dir_all(dir).map_err(failed)?;
+    Staging::begin(dir, &format!("probe-{}", std::process::id())).map(drop).map_err(failed)
+}
+
+/// Names a path that does not exist as such, before anything is said about what it holds.
+pub(crate) fn check_exists(path: &Path) -> Result<(), Failure> {
+    path.metadata().map(drop).map_err(|error| Failure::file(path, &error))
+}
+
+/// Whether an argument that must be a URL is a path. A URL may lack its scheme.
+pub(crate) fn is_path(text: &str) -> bool {
+    let Some((first, _)) = possible_host(text) else { return false };
+    let is_there = Path::new(text).exists() || Path::new(first).is_dir();
+    cannot_be_host(first) || Path::new(text).is_file() || is_there && !resolves(first)
+}
+
+/// Refuses an argument that may be a folder or a URL, names no folder, and is no URL either.
+pub(crate) fn check_is_url(text: &str) -> Result<(), Failure> {
+    if !is_meant_as_path(text, resolves) {
+        return Ok(());
+    }
+    let error = Path::new(text).metadata().err().unwrap_or(io::ErrorKind::NotADirectory.into());
+    Err(Failure::file(Path::new(text), &error)
+        .hint("a gateway's URL begins with http:// or https://"))
+}
+
+fn is_meant_as_path(text: &str, resolves: impl Fn(&str) -> bool) -> bool {
+    possible_host(text).is_some_and(|(first, rest)| {
+        cannot_be_host(first) || !rest.is_empty() || Path::new(text).exists() || !resolves(first)
+    })
+}
+
+/// The part before the first slash and the rest, unless the text is plainly a URL: one with a
+/// scheme, a port, an IP address or `localhost`.
+fn possible_host(text: &str) -> Option<(&str, &str)> {
+    let (first, rest) = text.split_once('/').unwrap_or((text, ""));
+    let has_port = first.rsplit_once(':').is_some_and(|(host, port)| {
+        port.parse::<u32>().is_ok() && (!host.contains(':') || host.starts_with('['))
+    });
+    let is_address = first.starts_with('[') || first.parse::<Ipv4Addr>().is_ok();
+    (!text.contains("://") && !has_port && !is_address && first != "localhost")
+        .then_some((first, rest))
+}
+
+fn cannot_be_host(first: &str) -> bool {
+    first.is_empty() || first.starts_with(['.', '~'])
+}
+
+fn resolves(host: &str) -> bool {
+    (host, 80).to_socket_addrs().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_path_is_told_from_a_url_without_a_scheme() {
+        let is_path = |text| is_meant_as_path(text, |host| host == "shop.example");
+        for path in ["r0/dta", "backup", "backup.old", "./a", "/a", "~/a", "b-2026-01-01T10:00:00"]
+        {
+            assert!(is_path(path), "{path}");
+        }
+        for url in ["http://a", "a:7400/", "127.0.0.1", "[::1]:1", "localhost", "shop.example/"] {
+            assert!(!is_path(url), "{url}");
+        }
+    }
 }

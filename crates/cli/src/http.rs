@@ -2,7 +2,7 @@
 
 use crate::{failure::Failure, trust::way_out};
 use bytes::Bytes;
-use quorate_client::{Call, Endpoint, plain};
+use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_proof::ReceivedResponse;
 use std::time::Duration;
 
@@ -11,15 +11,28 @@ use std::time::Duration;
 pub(crate) const PER_MEBIBYTE: Duration = Duration::from_secs(2);
 
 /// Sends a request as it is, once.
-pub(crate) async fn request(endpoint: &Endpoint, call: Call) -> Result<ReceivedResponse, Failure> {
-    plain(endpoint, call, Duration::from_secs(10)).await.map_err(|error| {
+pub(crate) async fn request(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+    call: Call,
+) -> Result<ReceivedResponse, Failure> {
+    plain_with(authorities, endpoint, call, Duration::from_secs(10)).await.map_err(|error| {
         Failure::failed(error.code(), format!("{endpoint}: {error}")).hint(way_out(&error))
     })
 }
 
-/// Reads a path.
+/// Reads a path of a listener that this command started, which has no certificate.
 pub(crate) async fn get(endpoint: &Endpoint, path: &str) -> Result<ReceivedResponse, Failure> {
-    request(endpoint, Call::get(path, "?")).await
+    get_with(&Authorities::of_system(), endpoint, path).await
+}
+
+/// Reads a path of a listener that the caller named.
+pub(crate) async fn get_with(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Result<ReceivedResponse, Failure> {
+    request(authorities, endpoint, Call::get(path, "?")).await
 }
 
 /// A request with JSON content.

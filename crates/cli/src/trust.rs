@@ -25,6 +25,22 @@ pub(crate) struct PolicyArgument {
     pub(crate) cacert: Option<PathBuf>,
 }
 
+/// The argument of commands that reach gateways and verify no proof.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct CacertArgument {
+    /// The certificate authorities to trust for https URLs, in PEM; else those of $SSL_CERT_FILE,
+    /// else the system's
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+}
+
+impl CacertArgument {
+    /// The certificate authorities to trust.
+    pub(crate) fn authorities(&self) -> Authorities {
+        self.cacert.as_ref().map_or_else(Authorities::of_system, Authorities::of_file)
+    }
+}
+
 impl PolicyArgument {
     /// The file that the caller named, by argument or environment.
     pub(crate) fn given(&self) -> Option<PathBuf> {
@@ -85,7 +101,9 @@ pub(crate) fn pin_failure(error: PinError) -> Failure {
         PinError::NoHome | PinError::Io { .. } => Failure::failed(error.code(), &error),
     };
     match error {
-        PinError::NoHome => failure.hint("name the policy by --policy or $QUORATE_POLICY"),
+        PinError::NoHome => {
+            failure.hint("set $HOME; a command that verifies can use $QUORATE_POLICY instead")
+        }
         _ => failure,
     }
 }
@@ -105,7 +123,8 @@ pub(crate) fn trust_failure(error: TrustError) -> Failure {
     }
 }
 
-/// What a person can do about a gateway that is out of reach.
+/// What a person can do about a gateway that is out of reach. Every command that says this has
+/// `--cacert`.
 pub(crate) fn way_out(error: &TransportError) -> &'static str {
     match error {
         TransportError::Untrusted(_) => {

@@ -10,11 +10,17 @@
 //! finds none knows that its disk was lost (rule 28a): it neither votes, cosigns nor leads before
 //! it has rejoined. What the backup spares it is to fetch what it holds.
 //!
-//! A restore that is interrupted leaves less of the log, every part of which is certified, and no
-//! votes either: that is a lost disk, too.
+//! A restore that is interrupted leaves an empty data folder, and can be run again.
 
-use crate::{config::Config, data::DataFolder, run::load_keys};
-use quorate_ledger::{Disk, DiskError, Log, LogError, LogReader, Owner, SnapshotError, Snapshots};
+use crate::{
+    config::Config,
+    data::{self, DataFolder, RESTORE},
+    files::Staging,
+    run::load_keys,
+};
+use quorate_ledger::{
+    Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
+};
 use quorate_proof::{Entry, Policy, Strict, state_digest, verify_stable};
 use quorate_replica::{Signatures, Snapshot, entries::lacks_exchange, signatures::record_of};
 use quorate_types::{Index, LogItem, Slot, StableCertificate, UnixMillis};
@@ -67,7 +73,7 @@ pub enum BackupError {
     /// There is something where a data folder is to be made.
     #[error("{0} is there already; restore never overwrites")]
     Exists(String),
-    /// The keys of the replica cannot be used, or the replica runs.
+    /// The replica's keys or its `data` setting cannot be used, or the replica runs.
     #[error("{message}")]
     Keys {
         /// A stable word.
@@ -268,22 +274,23 @@ impl Opened {
 ///
 /// # Errors
 /// [`BackupError`]; [`BackupError::Exists`] where there is any data, [`BackupError::Keys`] while
-/// the replica runs. When it fails half-way, what it wrote is removed again as far as possible.
+/// the replica runs. Nothing is left of a restore that fails.
 pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, BackupError> {
     // Held until the end, so that nobody starts the replica meanwhile.
     let (_, _lock) = load_keys(config)
         .map_err(|error| BackupError::Keys { code: error.code, message: error.message })?;
     let data = config.data();
+    let unwritable = |error| DiskError::from_io("write", &data.display().to_string(), error);
+    data::check_not_left_behind(config)
+        .map_err(|error| BackupError::Keys { code: error.code, message: error.message })?;
     check_empty(&data)?;
-    let (log, snapshots) = DataFolder::without_votes(&data)?;
-    let to = Folders { log, snapshots, owner: config.owner() };
-    let copied = copy(from, &to, config.policy());
-    if copied.is_err() {
-        for path in [to.log.path(), to.snapshots.path()] {
-            let _ = fs::remove_dir_all(path);
-        }
-    }
-    copied
+    // This makes a missing data folder for its owner alone.
+    FileDisk::open(&data)?;
+    let staging = Staging::begin(&data, RESTORE).map_err(unwritable)?;
+    let (log, snapshots) = DataFolder::without_votes(staging.path())?;
+    let copied = copy(from, &Folders { log, snapshots, owner: config.owner() }, config.policy())?;
+    staging.commit().map_err(unwritable)?;
+    Ok(copied)
 }
 
 /// Refuses a folder in which anything lies.
@@ -299,7 +306,7 @@ pub fn check_empty(folder: &Path) -> Result<(), BackupError> {
     };
     for entry in entries {
         let entry = entry.map_err(unreadable)?;
-        if entry.file_name() != OF_THE_SYSTEM {
+        if entry.file_name() != OF_THE_SYSTEM && entry.file_name() != *Staging::name(RESTORE) {
             return Err(BackupError::Exists(entry.path().display().to_string()));
         }
     }

@@ -439,6 +439,17 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     ),
     ("panic", "An invariant of the program is broken. Keep the log and report it."),
     ("log-gap", "The log of entries does not end where the replica goes on."),
+    (
+        "config-data-moved",
+        "`data` in quorate.toml was changed, and the new path does not lead to the replica's data. \
+         Nothing was written. Correct the setting, or move the folder there. If the disk was \
+         lost, rename the old folder if it exists, and create the new one empty.",
+    ),
+    (
+        "config-data-differs",
+        "The data is intact, but was written under other settings than quorate.toml has now, such \
+         as another `service` or `engine`. Put the setting back. Do not remove the data.",
+    ),
     ("disk-lost", "The vote log is gone. The replica neither votes nor leads before it rejoined."),
     (
         "log-needed",

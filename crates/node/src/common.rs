@@ -5,12 +5,11 @@
 //! each has shown who it is. It checks them against their hashes, and keeps the secret that they
 //! make with its keys. `quorate init` for one folder writes the secret itself: nobody asks then.
 
-use crate::{config::Config, link::Links};
+use crate::{config::Config, files::Staging, link::Links};
 use bytes::Bytes;
 use quorate_crypto::{CommonSecret, KeyError, Share};
 use quorate_types::{Digest, ReplicaId};
 use std::{
-    fs::File,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
@@ -32,9 +31,10 @@ type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
 /// Writes the secret to a replica's keys.
 pub(crate) fn save(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
-    common.create(keys)?;
-    let synced = File::open(keys).and_then(|folder| folder.sync_all());
-    synced.map_err(|source| KeyError::Io { path: keys.to_owned(), source })
+    let failed = |source| KeyError::Io { path: keys.to_owned(), source };
+    let staging = Staging::begin(keys, "common").map_err(failed)?;
+    common.create(staging.path())?;
+    staging.commit().map_err(failed)
 }
 
 /// A replica's share, and those of the others that came so far.

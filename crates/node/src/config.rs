@@ -564,6 +564,11 @@ impl Config {
         })
     }
 
+    /// The folder that relative paths begin in.
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
     /// The folder of the private keys.
     #[must_use]
     pub fn keys(&self) -> PathBuf {

@@ -1,9 +1,19 @@
 //! The data folder of a replica: `wal/`, `log/` and `snapshots/`, each a [`FileDisk`]; and `copy/`,
 //! where the instance of the service is saved.
 
-use crate::config::Config;
+mod notes;
+
+pub use notes::changed_settings;
+pub(crate) use notes::{
+    check_engine, check_location, check_not_left_behind, note_location, note_settings,
+};
+
+use crate::{config::Config, files::Staging};
 use quorate_ledger::{Disk, DiskError, FileDisk, Wal, WalError};
 use std::path::Path;
+
+/// The label under which a restore stages its folders.
+pub(crate) const RESTORE: &str = "restore";
 
 /// The three folders.
 #[derive(Clone, Debug)]
@@ -31,6 +41,8 @@ impl DataFolder {
     /// # Errors
     /// [`DiskError`]: full, read-only, or worse.
     pub(crate) fn open(config: &Config) -> Result<Self, DiskError> {
+        // What a killed restore left only takes room, so the replica starts even if that stays.
+        let _ = Staging::settle(&config.data(), RESTORE);
         let folder = Self::at(&config.data())?;
         for disk in [&folder.wal, &folder.log, &folder.snapshots] {
             probe(disk)?;

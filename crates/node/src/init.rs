@@ -16,7 +16,7 @@ use crate::{
     common,
     config::{self, Config, ConfigError, ConfigFile, InstanceTable, Listen, Ordering, Snapshots},
     data::DataFolder,
-    files,
+    files::{self, Staging},
     host::program::{FilesError, copy_files},
     joint::JointError,
     member::MemberFile,
@@ -41,11 +41,14 @@ pub const PORT_STEP: u16 = 100;
 /// The policy's file, in the cluster's folder and in each replica's.
 pub(crate) const POLICY: &str = "policy.txt";
 
+/// The label under which a cluster's files are staged.
+pub const STAGING: &str = "cluster";
+
 /// What stands for the replica's number in the address of its instance of the service.
 pub const NUMBER: &str = "{i}";
 
 /// The folder of a program's files in a replica's folder.
-const FILES: &str = "program";
+pub(crate) const FILES: &str = "program";
 
 /// `copy.call_timeout_ms` of a program that the replicas run. Where all of them share a machine, a
 /// log in that checks a password by a slow hash takes seconds, and none of them would answer.
@@ -200,8 +203,7 @@ fn clone_kind(error: &io::Error) -> io::Error {
 /// Makes a cluster.
 ///
 /// # Errors
-/// [`InitError`]. Nothing is written before everything was checked; what was written before a disk
-/// failed stays, and is never overwritten.
+/// [`InitError`]. Nothing is left then, and nothing is ever overwritten.
 pub fn init(plan: &Plan) -> Result<Made, InitError> {
     init_with_layer2(plan, &[])
 }
@@ -223,7 +225,8 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
     for file in &mut files {
         (file.layer2, file.sequencers) = (layer2.to_vec(), sequencers.clone());
     }
-    let folder = |i: u16| plan.dir.join(ReplicaId(i).to_string());
+    let staging = begin(&plan.dir)?;
+    let folder = |i: u16| staging.path().join(ReplicaId(i).to_string());
     let configs = files
         .iter()
         .map(|file| Config::check(file.clone(), folder(file.replica)))
@@ -239,10 +242,11 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
         write_new(&folder(file.replica).join(POLICY), config.policy().text())?;
         write_new(&folder(file.replica).join("quorate.toml"), &config_text(file))?;
     }
-    let policy = plan.dir.join(POLICY);
     let text = configs.first().map(|config| config.policy().text()).unwrap_or_default();
-    write_new(&policy, text)?;
-    let path = |config: &Config| folder(config.me().0).join("quorate.toml");
+    write_new(&staging.path().join(POLICY), text)?;
+    commit(staging, &plan.dir)?;
+    let policy = plan.dir.join(POLICY);
+    let path = |config: &Config| plan.dir.join(config.me().to_string()).join("quorate.toml");
     let exposed = configs.iter().filter(|config| config.is_exposed()).map(path).collect();
     Ok(Made { policy, configs: configs.iter().map(path).collect(), exposed })
 }
@@ -252,9 +256,14 @@ pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> 
     let program = plan.program.as_ref().filter(|program| program.with_files);
     let Some(files) = program.and_then(|program| program.files.as_ref()) else { return Ok(()) };
     let to = folder.join(FILES);
-    if to.symlink_metadata().is_ok() {
-        // Copied by this very command before, and perhaps changed since.
-        return Ok(());
+    if let (Ok(dir), Ok(files)) = (plan.dir.canonicalize(), files.canonicalize())
+        && dir.starts_with(&files)
+    {
+        let reason = format!(
+            "these files hold {}, whose keys would be copied with them; keep the two apart",
+            plan.dir.display()
+        );
+        return Err(FilesError::System { path: files, reason }.into());
     }
     make_folder(&to)?;
     Ok(copy_files(files, &to)?)
@@ -279,6 +288,7 @@ fn check(plan: &Plan) -> Result<Vec<String>, InitError> {
     if plan.replicas > 1 && is_outside && !plan.service.contains(NUMBER) {
         return Err(InitError::OneInstance(plan.service.clone()));
     }
+    settle(&plan.dir)?;
     let parts = (0..plan.replicas).map(|i| plan.dir.join(ReplicaId(i).to_string()));
     for path in parts.chain([plan.dir.join(POLICY)]) {
         if path.symlink_metadata().is_ok() {
@@ -466,8 +476,24 @@ pub(crate) fn config_text(file: &ConfigFile) -> String {
     format!("{head}{}", toml::to_string(file).unwrap_or_default())
 }
 
-pub(crate) fn make_folder(path: &Path) -> Result<(), InitError> {
-    files::make_folder(path).map_err(|source| InitError::Write { path: path.to_owned(), source })
+pub(crate) fn begin(dir: &Path) -> Result<Staging, InitError> {
+    Staging::begin(dir, STAGING).map_err(unwritable(dir))
+}
+
+pub(crate) fn settle(dir: &Path) -> Result<(), InitError> {
+    Staging::settle(dir, STAGING).map_err(unwritable(dir))
+}
+
+pub(crate) fn commit(staging: Staging, dir: &Path) -> Result<(), InitError> {
+    staging.commit().map_err(unwritable(dir))
+}
+
+fn unwritable(path: &Path) -> impl FnOnce(io::Error) -> InitError {
+    move |source| InitError::Write { path: path.to_owned(), source }
+}
+
+fn make_folder(path: &Path) -> Result<(), InitError> {
+    files::make_folder(path).map_err(unwritable(path))
 }
 
 pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), InitError> {

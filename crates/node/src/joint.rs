@@ -22,10 +22,9 @@ pub use public::PublicMember;
 
 use crate::{
     config::{Config, ConfigFile},
-    files,
     init::{
-        InitError, NewCluster, POLICY, PORT_STEP, Plan, config_file, config_text, copy_program,
-        make_folder, write_new,
+        FILES, InitError, NewCluster, POLICY, PORT_STEP, Plan, begin, commit, config_file,
+        config_text, copy_program, settle, write_new,
     },
     secrets::Secrets,
     shared::{Difference, SharedSettings},
@@ -140,12 +139,13 @@ pub struct Joined {
 /// Makes an organisation's keys and its public file; gives that file's path.
 ///
 /// # Errors
-/// [`InitError`]; nothing is ever overwritten.
+/// [`InitError`]; nothing is left then, and nothing is ever overwritten.
 pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
     if member.port == 0 || member.port > u16::MAX - 2 * PORT_STEP {
         return Err(InitError::Ports { replicas: 1, port: member.port });
     }
     let (keys, path) = (member.dir.join("keys"), member.dir.join(MEMBER));
+    settle(&member.dir)?;
     for there in [&keys, &path, &member.dir.join("quorate.toml")] {
         if there.symlink_metadata().is_ok() {
             return Err(InitError::Exists(there.clone()));
@@ -154,11 +154,10 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
     let secrets = Secrets::generate()?;
     let public = PublicMember::new(member, &secrets, now());
     public.check(&path)?;
-    make_folder(&member.dir)?;
-    secrets.save(&keys)?;
-    let failed = |source: io::Error| InitError::Write { path: keys.clone(), source };
-    files::sync_parent(&keys).map_err(failed)?;
-    write_new(&path, &public.text())?;
+    let staging = begin(&member.dir)?;
+    secrets.save(&staging.path().join("keys"))?;
+    write_new(&staging.path().join(MEMBER), &public.text())?;
+    commit(staging, &member.dir)?;
     Ok(path)
 }
 
@@ -179,15 +178,20 @@ pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     let mine = mine.ok_or_else(|| JointError::NotListed(keys.clone()))?;
     let (file, agreement) = agree(plan, &members, mine);
     let config = Config::check(file.clone(), plan.dir.clone())?;
-    use_keys(plan, &keys, &agreement)?;
-    copy_program(plan, &plan.dir)?;
+    let staging = begin(&plan.dir)?;
+    // What is there was made by this very command before, and may have been edited since.
+    let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
+    if is_missing(FILES) {
+        copy_program(plan, staging.path())?;
+    }
     for (name, text) in [(POLICY, config.policy().text()), ("quorate.toml", &config_text(&file))] {
-        match write_new(&plan.dir.join(name), text) {
-            // It was made by this very command before, and may have been edited since.
-            Err(InitError::Exists(_)) => {}
-            other => other?,
+        if is_missing(name) {
+            write_new(&staging.path().join(name), text)?;
         }
     }
+    // This comes last, so that a run that fails does not bind the keys to its settings.
+    use_keys(plan, &keys, &agreement)?;
+    commit(staging, &plan.dir)?;
     Ok(Joined {
         fingerprint: spoken(&sha256(agreement.as_bytes())),
         replica: config.me(),

@@ -13,7 +13,7 @@
 //! | [`config`], [`member`] | `quorate.toml` |
 //! | [`mod@init`] | what makes a cluster's files |
 //! | [`joint`], `shared` | a cluster of several organisations, and what all members have alike |
-//! | `files`, `secrets` | files that are whole and stay, and those of `keys/` |
+//! | [`files`], `secrets` | files that are whole and stay, and those of `keys/` |
 //! | [`mod@run`] | one replica, from its configuration to its end |
 //! | [`answers`] | what proofs cover of answers, as the policy says it |
 //! | [`backup`] | what is certified, copied out of a data folder and into a new one |
@@ -62,7 +62,7 @@ mod evidence;
 mod exposition;
 mod fatal;
 mod faults;
-mod files;
+pub mod files;
 pub mod host;
 mod inbox;
 pub mod init;
@@ -88,6 +88,7 @@ mod standing;
 
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{Config, ConfigError, ConfigFile};
+pub use data::changed_settings;
 pub use deploy::sign_version;
 pub use evidence::{EvidenceFile, evidence_in};
 pub use init::{InitError, Made, Plan, init, init_with_layer2};

@@ -1,6 +1,10 @@
 //! What the disk held at start.
 
-use crate::{config::Config, data::DataFolder, run::RunError};
+use crate::{
+    config::Config,
+    data::{self, DataFolder},
+    run::RunError,
+};
 use quorate_ledger::{
     FileDisk, Log, LogError, LogReader, Snapshots, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
 };
@@ -24,6 +28,7 @@ pub(crate) struct Opened<R> {
 
 /// Opens the data folder, repairs what a crash left, and reads what the replica starts from.
 pub(crate) fn open<R: Wire>(config: &Config) -> Result<Opened<R>, RunError> {
+    data::check_location(config)?;
     let folder = DataFolder::open(config).map_err(|error| {
         RunError::new(error.code(), format!("{}: {error}", config.data().display()))
     })?;
@@ -46,6 +51,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<Opened<R>, RunError> {
     }
     let reader = log.reader();
     check_genesis(config, &reader)?;
+    check_settings(config, reader.size())?;
     // A log that was lost, or cut below the snapshot, is fetched again from the others.
     let snapshot = newest_snapshot(&mut snapshots)?.filter(|snapshot| {
         let reached = snapshot.frontier.size() <= reader.size();
@@ -77,6 +83,17 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<Opened<R>, RunError> {
     let (records, items) = (recovered.records.len(), recovered.items.len());
     info!(records, items, size = reader.size(), "read the disk");
     Ok(Opened { wal: wal.wal, log, snapshots, recovered })
+}
+
+/// Notes the settings while nothing depends on them yet, and compares them from then on.
+fn check_settings(config: &Config, log_size: u64) -> Result<(), RunError> {
+    if log_size > 1 {
+        data::check_engine(config)?;
+    } else {
+        data::note_settings(config);
+    }
+    data::note_location(config);
+    Ok(())
 }
 
 /// Votes on the order are CometBFT's, in a log of its own. So one that is missing here tells of no
@@ -112,7 +129,12 @@ fn check_genesis(config: &Config, reader: &LogReader<FileDisk>) -> Result<(), Ru
 fn records<R: Wire>(records: Vec<WalRecord>) -> Result<Vec<Record<R>>, RunError> {
     let decode = |record: WalRecord| {
         Record::from_wire(&record.bytes, RECORD_BYTES_MAX).map_err(|error| {
-            RunError::new("corrupt-log", format!("a record of the write-ahead log: {error}"))
+            // Its checksum is right, so it is as it was written.
+            let message = format!(
+                "the vote log is intact, and was written under another `engine` or by a later \
+                 release: {error}"
+            );
+            RunError::new("config-data-differs", message)
         })
     };
     records.into_iter().map(decode).collect()

@@ -25,6 +25,10 @@ use std::{sync::Arc, time::Duration};
 /// most, and who asks for more than it can use is not served.
 const SERVED_MAX: u32 = 256;
 
+/// The ledger has checked every record's checksum, so the likely cause is not the disk.
+const REPLAYS_DIFFERENTLY: &str =
+    "the log replays differently (was `service`, its code or another setting changed?)";
+
 impl<P: Protocol<Command = Batch>> Replica<P> {
     // --- from the own disk ---------------------------------------------------------------------
 
@@ -55,7 +59,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let deep = slots.len().saturating_sub(self.certifier.recovered_max());
         for (place, slot) in slots.into_iter().enumerate() {
             let execution = self.execution.as_mut().ok_or("no state")?;
-            let executed = execution.repeat(&slot).map_err(|e| format!("own log corrupt: {e}"))?;
+            let executed =
+                execution.repeat(&slot).map_err(|e| format!("{REPLAYS_DIFFERENTLY}: {e}"))?;
             let recorded = self.recorder.record(executed);
             size = recorded.head.size;
             if size > certified && place >= deep {
@@ -64,7 +69,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             } else if let Some(certificate) = certificate.as_ref().filter(|c| c.head.size == size)
                 && (certificate.head != recorded.head || certificate.record != recorded.record)
             {
-                return Err("own log corrupt: it does not lead to its certified head".to_owned());
+                return Err(format!("{REPLAYS_DIFFERENTLY}: it misses its certified head"));
             }
         }
         match certificate {

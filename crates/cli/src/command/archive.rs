@@ -56,6 +56,7 @@ impl Archive {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
+        crate::files::check_exists(&config.data())?;
         let wrong = |error: ArchiveError| failure(&self.out, &error);
         let log = open_log(&config).map_err(wrong)?;
         // What the replica has pruned went to its own archive, if it has one.

@@ -145,7 +145,11 @@ impl Audit {
                     json["index"] = index.map_or(serde_json::Value::Null, |index| index.0.into());
                     console.json(&json);
                 }
-                Err(failure.hint(format!("`quorate explain {code}` tells more")))
+                let check = match code {
+                    "audit-state" => "check that --service or --config is what made this log; ",
+                    _ => "",
+                };
+                Err(failure.hint(format!("{check}`quorate explain {code}` tells more")))
             }
         }
     }
@@ -194,6 +198,7 @@ impl Audit {
             let folder = Folder::open(PathBuf::from(path), &policy)?;
             return Ok((policy, Source::Folder(Box::new(folder))));
         }
+        crate::files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
         let trusted = self.policy.find(&endpoint).await?;
         let source = Source::gateway(endpoint, &trusted.policy, self.policy.authorities());

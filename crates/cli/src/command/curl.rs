@@ -6,6 +6,7 @@ use super::{block_on, verify::check_age, verify::unverified};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     http::PER_MEBIBYTE,
     keys, trust, verdict,
 };
@@ -112,6 +113,8 @@ impl Curl {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let url = parse_url(&self.url)?;
         let call = self.call(&url)?;
+        // A request must not take effect if its answer cannot be saved.
+        self.save.as_deref().map(files::prepare_folder).transpose()?;
         block_on(self.request(&url, call, console))?
     }
 
@@ -299,13 +302,10 @@ impl Curl {
         endpoint: &Endpoint,
     ) -> Result<(), Failure> {
         let Some(dir) = &self.save else { return Ok(()) };
-        fs::create_dir_all(dir).map_err(|error| Failure::file(dir, &error))?;
-        let write = |name: &str, bytes: Vec<u8>| {
-            let path = dir.join(name);
-            fs::write(&path, bytes).map_err(|error| Failure::file(&path, &error))
-        };
-        write("request.http", write_request(sent, endpoint.authority()))?;
-        write("response.http", write_response(response, &sent.method))
+        files::write_all(&[
+            (&dir.join("request.http"), &write_request(sent, endpoint.authority())),
+            (&dir.join("response.http"), &write_response(response, &sent.method)),
+        ])
     }
 
     fn call(&self, url: &Url) -> Result<Call, Failure> {
@@ -388,5 +388,9 @@ pub(crate) fn parse_instance(text: &str) -> Result<Url, Failure> {
 
 /// Reads a URL argument.
 pub(crate) fn parse_url(text: &str) -> Result<Url, Failure> {
+    if files::is_path(text) {
+        return Err(Failure::usage("url-authority", format!("`{text}` is a path, not a URL"))
+            .hint("this argument takes a URL, such as http://127.0.0.1:7400"));
+    }
     Url::parse(text).map_err(|error| Failure::usage(error.code(), &error))
 }

@@ -5,9 +5,9 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
     http,
-    trust::way_out,
+    trust::{CacertArgument, way_out},
 };
-use quorate_client::{Endpoint, plain};
+use quorate_client::{Authorities, Endpoint, plain};
 use quorate_gateway::{DeploymentStatus, NewVersion, Status, TakenVersion};
 use quorate_node::{Config, sign_version};
 use quorate_types::{Committee, FaultModel};
@@ -49,6 +49,8 @@ pub(crate) struct Deploy {
     /// The quorate.toml of this organisation's replica, which runs on this machine
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    cacert: CacertArgument,
     /// A gateway of a cluster on this machine
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
@@ -79,7 +81,7 @@ impl Deploy {
         block_on(async {
             let target = match &self.config {
                 Some(path) => Target::of_config(path)?,
-                None => Target::of_cluster(&self.url).await?,
+                None => Target::of_cluster(&self.cacert.authorities(), &self.url).await?,
             };
             let here = target.keys.is_none().then_some(Path::new("."));
             let new = NewVersion {
@@ -119,8 +121,8 @@ impl Target {
         })
     }
 
-    async fn of_cluster(url: &str) -> Result<Self, Failure> {
-        let status = status::of(&parse_url(url)?.endpoint).await?;
+    async fn of_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
+        let status = status::of(authorities, &parse_url(url)?.endpoint).await?;
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
         let Some(all) = all.filter(|_| status.development) else {
@@ -208,7 +210,7 @@ async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress
     loop {
         let (mut behind, mut is_away, mut decided) = (None, false, 0);
         for endpoint in told {
-            let status = match status::of(endpoint).await {
+            let status = match status::of(&Authorities::of_system(), endpoint).await {
                 Ok(status) => status,
                 // It may be on its way back.
                 Err(_) if Instant::now() < until => {

@@ -14,16 +14,22 @@ mod instances;
 mod layer2;
 mod probe;
 mod session;
+mod unused;
 
 use super::{block_on, init};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     program::Program,
 };
 use cluster::{Cluster, Event, Replica};
 use quorate_client::{HeldPin, Pins, Url};
-use quorate_node::{AnswerRules, Config, Plan, cometbft, init::NUMBER};
+use quorate_node::{
+    AnswerRules, Config, Plan, cometbft,
+    files::Staging,
+    init::{NUMBER, STAGING},
+};
 use quorate_protocol::EngineKind;
 use quorate_types::FaultModel;
 use rustix::fs::{FlockOperation, flock};
@@ -96,6 +102,9 @@ struct Folder {
     _lock: File,
 }
 
+/// The replicas and the sequencers of a cluster.
+type Processes = (Vec<Replica>, Vec<layer2::Member>);
+
 impl Dev {
     /// Runs the cluster until it is told to stop.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
@@ -111,19 +120,12 @@ impl Dev {
     }
 
     fn run_in(&self, folder: &Folder, program: &Program, console: &Console) -> Result<(), Failure> {
-        let replicas = self.replicas(&folder.path, program)?;
-        for replica in &replicas {
-            let listen = replica.config.file().listen;
-            for address in [listen.gateway, listen.operations, listen.replica] {
-                probe::port_is_free(address)?;
-            }
-        }
+        let (replicas, members) = self.cluster(&folder.path, program)?;
         for address in instances::absent(&replicas) {
             console.note(format_args!("nothing listens at {address}: start that instance"));
         }
         let cometbft = self.find_cometbft(&replicas)?;
         let policy = folder.path.join("policy.txt");
-        let members = self.layer2.members(&folder.path, &replicas)?;
         // Kept as long as the cluster runs.
         let _pins = pin(&replicas, &members, console);
         let restart = !self.no_restart;
@@ -134,6 +136,7 @@ impl Dev {
             let mut cluster = Cluster::start(replicas, restart, cometbft)?;
             let ended = cluster.run(|event| match event {
                 Event::Ready(replicas) => {
+                    unused::unmark(&folder.path);
                     let told = Ready::new(program, folder, &policy, &replicas, &sequencers);
                     // Received as long as the cluster runs.
                     let _ = tell.send(told);
@@ -164,24 +167,59 @@ impl Dev {
         found.map_err(|error| Failure::failed(error.code(), &error))
     }
 
-    /// The replicas of the folder, made now where there are none.
-    fn replicas(&self, dir: &Path, program: &Program) -> Result<Vec<Replica>, Failure> {
-        if !dir.join("policy.txt").exists() {
-            let plan = Plan {
-                replicas: self.replicas.unwrap_or_else(|| self.replicas_least()),
-                dir: dir.to_owned(),
-                engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
-                service: init::service_for(program, self.service.clone())?,
-                program: self.program.choice(Some(Path::new(".")))?,
-                port: self.port.unwrap_or(7400),
-                hosts: Vec::new(),
-                name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
-                answers: self.answers.rules(),
-            };
-            let layer2 = self.layer2.make_keys(dir)?;
-            let made = quorate_node::init_with_layer2(&plan, &layer2);
-            made.map_err(|error| init::failure(&error))?;
+    /// The replicas and sequencers of the folder, made now where there are none.
+    fn cluster(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
+        Staging::settle(dir, STAGING).map_err(|error| Failure::file(dir, &error))?;
+        if dir.join("policy.txt").exists() {
+            match self.resume(dir, program) {
+                Err(failure) if failure.code == "dev-other-settings" && unused::discard(dir)? => {}
+                Err(failure) if failure.code == "port-in-use" && !unused::is_marked(dir) => {
+                    return Err(failure.hint("a cluster keeps its ports; stop what listens there"));
+                }
+                resumed => return resumed,
+            }
         }
+        unused::discard(dir)?;
+        files::create(dir, STAGING, |staged| {
+            self.make(staged, program)?;
+            // Ports that are taken must not become the cluster's own.
+            self.resume(staged, program)?;
+            unused::mark(staged)
+        })?;
+        self.resume(dir, program)
+    }
+
+    fn make(&self, dir: &Path, program: &Program) -> Result<(), Failure> {
+        let plan = Plan {
+            replicas: self.replicas.unwrap_or_else(|| self.replicas_least()),
+            dir: dir.to_owned(),
+            engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
+            service: init::service_for(program, self.service.clone())?,
+            program: self.program.choice(Some(Path::new(".")))?,
+            port: self.port.unwrap_or(7400),
+            hosts: Vec::new(),
+            name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
+            answers: self.answers.rules(),
+        };
+        let layer2 = self.layer2.make_keys(dir)?;
+        let made = quorate_node::init_with_layer2(&plan, &layer2);
+        made.map(drop).map_err(|error| init::failure(&error))
+    }
+
+    /// The processes of a cluster that is there, if its ports are free.
+    fn resume(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
+        let replicas = self.replicas(dir, program)?;
+        for replica in &replicas {
+            let listen = replica.config.file().listen;
+            for address in [listen.gateway, listen.operations, listen.replica] {
+                probe::port_is_free(address)?;
+            }
+        }
+        let members = self.layer2.members(dir, &replicas)?;
+        Ok((replicas, members))
+    }
+
+    fn replicas(&self, dir: &Path, program: &Program) -> Result<Vec<Replica>, Failure> {
         let load = |id: u16| {
             let path = dir.join(format!("r{id}")).join("quorate.toml");
             let config = Config::load(&path).map_err(|error| Failure::config(&path, &error))?;

@@ -50,6 +50,8 @@ struct Target {
     /// The operations listener of any replica of the cluster
     #[arg(long, default_value = "http://127.0.0.1:7500")]
     url: String,
+    #[command(flatten)]
+    cacert: crate::trust::CacertArgument,
 }
 
 #[derive(clap::Args)]
@@ -114,7 +116,7 @@ impl Kind {
 impl Target {
     async fn send(&self, call: Call) -> Result<(), Failure> {
         let endpoint = self.operations().await?;
-        let response = http::request(&endpoint, call).await?;
+        let response = http::request(&self.cacert.authorities(), &endpoint, call).await?;
         match response.status {
             200..=299 => Ok(()),
             _ => Err(http::unexpected(&endpoint, &response)),
@@ -124,7 +126,7 @@ impl Target {
     /// The operations listener of the replica itself, learnt from the one that was named.
     async fn operations(&self) -> Result<Endpoint, Failure> {
         let asked = parse_url(&self.url)?.endpoint;
-        let status = status::of(&asked).await?;
+        let status = status::of(&self.cacert.authorities(), &asked).await?;
         if self.replica == status.replica {
             let own = status.operations.as_deref().map(parse_url).transpose()?;
             return Ok(own.map_or(asked, |url| url.endpoint));

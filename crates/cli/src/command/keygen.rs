@@ -3,11 +3,17 @@
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     keys::key_failure,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_crypto::{PublicKeys, ReplicaKeys, Role, SecretKey};
-use std::{collections::BTreeMap, path::PathBuf};
+use quorate_crypto::{KeyError, PublicKeys, ReplicaKeys, Role, SecretKey};
+use std::{
+    collections::BTreeMap,
+    fs::DirBuilder,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -38,7 +44,9 @@ impl Keygen {
         }
         let role = if self.counter { Role::Counter } else { Role::Client };
         let key = SecretKey::generate(role).map_err(key_failure)?;
-        key.create(&self.file).map_err(key_failure)?;
+        check_absent(&self.file)?;
+        files::create_one(&self.file, |path| key.create(path).map_err(key_failure))
+            .map_err(as_key_io)?;
         let public =
             if self.counter { key.public().to_string() } else { STANDARD.encode(key.public().0) };
         if console.is_json() {
@@ -51,7 +59,15 @@ impl Keygen {
 
     fn replica(&self, console: &Console) -> Result<Exit, Failure> {
         let keys = ReplicaKeys::generate().map_err(key_failure)?;
-        keys.save(&self.file).map_err(key_failure)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.file);
+        made.map_err(|source| key_failure(KeyError::Io { path: self.file.clone(), source }))?;
+        let save = |folder: &Path| {
+            for key in [&keys.vote, &keys.cosign, &keys.log, &keys.tls] {
+                check_absent(&self.file.join(key.role().file_name()))?;
+            }
+            keys.save(folder).map_err(key_failure)
+        };
+        files::create(&self.file, "keys", save).map_err(as_key_io)?;
         let PublicKeys { vote, cosign, log, tls } = keys.public();
         let named = [("vote", vote), ("cosign", cosign), ("log", log), ("tls", tls)];
         if console.is_json() {
@@ -65,4 +81,16 @@ impl Keygen {
         }
         Ok(Exit::Done)
     }
+}
+
+fn check_absent(path: &Path) -> Result<(), Failure> {
+    match path.symlink_metadata() {
+        Ok(_) => Err(key_failure(KeyError::Exists { path: path.to_owned() })),
+        Err(_) => Ok(()),
+    }
+}
+
+/// A key that cannot be written has one code, whichever step failed.
+fn as_key_io(failure: Failure) -> Failure {
+    if failure.code == "file" { Failure { code: "key-io".into(), ..failure } } else { failure }
 }

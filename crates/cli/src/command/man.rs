@@ -3,6 +3,7 @@
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     program::Program,
 };
 use clap_mangen::Man as Page;
@@ -58,7 +59,7 @@ fn write(command: clap::Command, dir: &Path, written: &mut Vec<String>) -> Resul
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
     let file = format!("{name}.1");
     let path = dir.join(&file);
-    fs::write(&path, rendered(command)?).map_err(|error| Failure::file(&path, &error))?;
+    files::write(&path, rendered(command)?)?;
     written.push(file);
     Ok(())
 }

@@ -62,6 +62,7 @@ impl Receipt {
     async fn fetch(&self, console: &Console) -> Result<Exit, Failure> {
         let from = self.from.iter().map(|url| Ok(parse_url(url)?.endpoint));
         let from = from.collect::<Result<Vec<_>, Failure>>()?;
+        self.save.as_deref().map(crate::files::check_exists).transpose()?;
         let (endpoint, text) = self.text(&from).await?;
         let trusted = self.policy.find(&endpoint).await?;
         let wrong = |error: quorate_proof::receipt::ReceiptError| {
@@ -88,11 +89,12 @@ impl Receipt {
     /// Waits until a sequencer has it.
     async fn text(&self, from: &[Endpoint]) -> Result<(Endpoint, String), Failure> {
         let until = Instant::now() + Duration::from_secs(self.max_time);
+        let authorities = self.policy.authorities();
         let path = format!("/.well-known/quorate/receipt/{}", self.id);
         loop {
             let (mut pending, mut last) = (false, None);
             for endpoint in from {
-                match http::get(endpoint, &path).await {
+                match http::get_with(&authorities, endpoint, &path).await {
                     Ok(page) if page.status == 200 => {
                         let text = String::from_utf8_lossy(&page.body).into_owned();
                         return Ok((endpoint.clone(), text));
@@ -139,8 +141,7 @@ fn add_to(
     received.fields.retain(|(name, _)| !name.eq_ignore_ascii_case("quorate-final"));
     let value = format!(":{}:", STANDARD.encode(receipt.text()));
     received.fields.push(("quorate-final".to_owned(), value));
-    fs::write(&response, write_response(&received, &sent.method))
-        .map_err(|error| Failure::file(&response, &error))?;
+    crate::files::write(&response, write_response(&received, &sent.method))?;
     Ok(verdict)
 }
 

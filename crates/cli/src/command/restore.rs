@@ -7,6 +7,7 @@ use super::{
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     program::Program,
 };
 use quorate_ledger::Owner;
@@ -42,6 +43,8 @@ impl Restore {
         // Before a long audit.
         let data = config.data();
         backup::check_empty(&data).map_err(|error| failure(&error))?;
+        files::check_exists(&self.backup)
+            .map_err(|failure| Failure::usage("backup-format", failure.message))?;
         let manifest = Manifest::checked(&self.backup)?;
         let origin = config.policy().origin_text();
         if manifest.origin != origin {
@@ -49,7 +52,12 @@ impl Restore {
             return Err(Failure::usage("backup-other-cluster", message));
         }
         let service = (program.services(), Some(config.file().service.as_str()));
-        block_on(audit::of_folder(&self.backup, config.policy(), service, console))??;
+        let (configured, saved) = (&config.file().service, &manifest.service);
+        let changed = (configured != saved).then(|| {
+            format!("`service` is {configured:?} in the configuration, and {saved:?} in the backup")
+        });
+        block_on(audit::of_folder(&self.backup, config.policy(), service, console))?
+            .map_err(|failure| failure.or_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = audit::read_only(&self.backup, owner)
             .map_err(backup::BackupError::from)

@@ -172,8 +172,7 @@ impl Session {
                 options.keys = client_keys(path)?;
             }
             if let Some(folder) = &self.save {
-                let made = std::fs::create_dir_all(folder);
-                made.map_err(|error| Failure::file(folder, &error))?;
+                crate::files::prepare_folder(folder)?;
             }
             options.save.clone_from(&self.save);
             options.votes = !self.without_votes;

@@ -20,6 +20,7 @@ use super::{audit, block_on};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     program::Program,
 };
 use manifest::{FORMAT, Manifest, file_names};
@@ -27,11 +28,11 @@ use quorate_ledger::FileDisk;
 use quorate_node::{
     Config,
     backup::{self, BackupError, Folders},
+    changed_settings,
 };
 use serde::Serialize;
 use std::{
     fs,
-    io::{self, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     thread,
@@ -76,12 +77,15 @@ impl Snapshot {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
-        let unfinished = self.unfinished()?;
-        let made = self.make(&config, &unfinished, program, console);
-        if made.is_err() {
-            let _ = fs::remove_dir_all(&unfinished);
+        if self.backup.symlink_metadata().is_ok() {
+            let message = format!("{} is there already", self.backup.display());
+            return Err(
+                Failure::usage("backup-exists", message).hint("a backup is never overwritten")
+            );
         }
-        let manifest = made?;
+        files::check_exists(&config.data())?;
+        let manifest =
+            files::create_one(&self.backup, |dir| self.make(&config, dir, program, console))?;
         if console.is_json() {
             let audited = !self.no_audit;
             console.json(&Told { backup: &self.backup, manifest: &manifest, audited });
@@ -92,35 +96,6 @@ impl Snapshot {
         Ok(Exit::Done)
     }
 
-    /// The new folder, beside the place where it is to be.
-    fn unfinished(&self) -> Result<PathBuf, Failure> {
-        let exists = || {
-            let message = format!("{} is there already", self.backup.display());
-            Failure::usage("backup-exists", message).hint("a backup is never overwritten")
-        };
-        if self.backup.symlink_metadata().is_ok() {
-            return Err(exists());
-        }
-        let Some(name) = self.backup.file_name() else { return Err(exists()) };
-        let mut name = name.to_owned();
-        name.push(".unfinished");
-        let unfinished = self.backup.with_file_name(name);
-        // Requests and answers are nobody else's business.
-        let made = fs::DirBuilder::new().mode(0o700).create(&unfinished);
-        made.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => Failure::usage(
-                "backup-exists",
-                format_args!(
-                    "{} is there: a backup under way, or broken off",
-                    unfinished.display()
-                ),
-            )
-            .hint("remove it unless another one runs"),
-            _ => Failure::file(&unfinished, &error),
-        })?;
-        Ok(unfinished)
-    }
-
     fn make(
         &self,
         config: &Config,
@@ -128,8 +103,11 @@ impl Snapshot {
         program: &Program,
         console: &Console,
     ) -> Result<Manifest, Failure> {
+        // Requests and answers are nobody else's business.
+        let made = fs::DirBuilder::new().mode(0o700).create(dir);
+        made.map_err(|error| Failure::file(&self.backup, &error))?;
         let copied = copy(config, dir)?;
-        write_policy(&dir.join("policy.txt"), config.policy().text())?;
+        files::write(&dir.join("policy.txt"), config.policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
         let manifest = Manifest {
             format: FORMAT.to_owned(),
@@ -146,21 +124,12 @@ impl Snapshot {
         };
         if !self.no_audit {
             let service = (program.services(), Some(config.file().service.as_str()));
-            block_on(audit::of_folder(dir, config.policy(), service, console))??;
+            let audited = block_on(audit::of_folder(dir, config.policy(), service, console))?;
+            audited.map_err(|failure| failure.or_setting(changed_settings(config)))?;
         }
         manifest.write(dir)?;
-        let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        fs::rename(dir, &self.backup)
-            .and_then(|()| fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all())
-            .map_err(|error| Failure::file(&self.backup, &error))?;
         Ok(manifest)
     }
-}
-
-fn write_policy(path: &Path, text: &str) -> Result<(), Failure> {
-    fs::File::create(path)
-        .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-        .map_err(|error| Failure::file(path, &error))
 }
 
 /// Copies what is certified; once more where the folder was changed under the copy in a way that

@@ -6,7 +6,7 @@ use crate::{
     log::LogArgument,
     program::Program,
 };
-use quorate_node::{Config, RunOptions};
+use quorate_node::{Config, RunOptions, changed_settings};
 use std::path::PathBuf;
 
 /// Arguments.
@@ -49,8 +49,9 @@ impl Start {
         }
         let _log = self.log.start(console.is_json())?;
         let options = RunOptions { with_parent: self.with_parent };
-        let ended = quorate_node::run(config, service, &options)
-            .map_err(|error| Failure::failed(error.code, error.message));
+        let ended = quorate_node::run(config.clone(), service, &options).map_err(|error| {
+            Failure::failed(error.code, error.message).or_setting(changed_settings(&config))
+        });
         ended.inspect_err(|failure| self.log.tell(failure)).map(|()| Exit::Done)
     }
 }

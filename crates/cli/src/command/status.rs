@@ -5,8 +5,9 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
     http,
+    trust::CacertArgument,
 };
-use quorate_client::Endpoint;
+use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{
     DeploymentStatus, InstanceStatus, Lane, Layer2Status, LogStatus, SequencerStatus, Status,
 };
@@ -25,6 +26,8 @@ const AHEAD_MS_TOLD: u64 = 5_000;
     quorate status --output json http://127.0.0.1:7500\n\n\
     A status is one replica's word about itself and the others; nothing proves it.")]
 pub(crate) struct StatusCommand {
+    #[command(flatten)]
+    cacert: CacertArgument,
     /// A gateway, or an operations listener
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
@@ -34,18 +37,19 @@ impl StatusCommand {
     /// Shows it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoint = parse_url(&self.url)?.endpoint;
+        let authorities = self.cacert.authorities();
         if console.is_json() {
-            console.json(&block_on(document(&endpoint))??);
+            console.json(&block_on(document(&authorities, &endpoint))??);
         } else {
-            console.line(text(&block_on(of(&endpoint))??).trim_end());
+            console.line(text(&block_on(of(&authorities, &endpoint))??).trim_end());
         }
         Ok(Exit::Done)
     }
 }
 
 /// The status that a gateway or an operations listener tells.
-pub(crate) async fn of(endpoint: &Endpoint) -> Result<Status, Failure> {
-    serde_json::from_value(document(endpoint).await?)
+pub(crate) async fn of(authorities: &Authorities, endpoint: &Endpoint) -> Result<Status, Failure> {
+    serde_json::from_value(document(authorities, endpoint).await?)
         .map_err(|error| Failure::failed("status-malformed", format!("{endpoint}: {error}")))
 }
 
@@ -53,10 +57,13 @@ pub(crate) async fn of(endpoint: &Endpoint) -> Result<Status, Failure> {
 ///
 /// The gateway's place is asked first: on a gateway, `/status` is the service's and would be
 /// ordered.
-pub(crate) async fn document(endpoint: &Endpoint) -> Result<Value, Failure> {
-    let mut response = http::get(endpoint, "/.well-known/quorate/status").await?;
+pub(crate) async fn document(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+) -> Result<Value, Failure> {
+    let mut response = http::get_with(authorities, endpoint, "/.well-known/quorate/status").await?;
     if response.status == 404 {
-        response = http::get(endpoint, "/status").await?;
+        response = http::get_with(authorities, endpoint, "/status").await?;
     }
     if response.status != 200 {
         return Err(http::unexpected(endpoint, &response));

@@ -15,9 +15,10 @@ use super::{bench::duration, block_on, curl::parse_url, status};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    trust::CacertArgument,
 };
 use board::{Board, Heard, Picture};
-use quorate_client::Endpoint;
+use quorate_client::{Authorities, Endpoint};
 use screen::Screen;
 use std::{
     io::IsTerminal as _,
@@ -30,7 +31,7 @@ use tokio::{
 };
 
 /// How long one question may go without its answer before it is asked anew.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first picture waits for those that have not answered yet.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -55,6 +56,8 @@ pub(crate) struct Top {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
+    #[command(flatten)]
+    cacert: CacertArgument,
     /// Gateways or operations listeners of one cluster
     #[arg(value_name = "URL", default_value = "http://127.0.0.1:7400")]
     urls: Vec<String>,
@@ -78,7 +81,7 @@ impl Top {
             .collect::<Result<Vec<_>, Failure>>()?;
         let draws = !console.is_json() && std::io::stdout().is_terminal();
         block_on(async {
-            let mut watch = Watch::of(endpoints, self.interval)?;
+            let mut watch = Watch::of(endpoints, self.cacert.authorities(), self.interval)?;
             watch.hear_all(FIRST_WAIT.max(self.interval)).await?;
             let output = match draws {
                 true => Output::Screen(Screen::take(&watch.keys)?),
@@ -113,6 +116,7 @@ impl Output {
 /// Everything that the loop listens to.
 struct Watch {
     board: Board,
+    authorities: Authorities,
     interval: Duration,
     heard: UnboundedReceiver<Heard>,
     tell: UnboundedSender<Heard>,
@@ -123,12 +127,17 @@ struct Watch {
 }
 
 impl Watch {
-    fn of(endpoints: Vec<Endpoint>, interval: Duration) -> Result<Self, Failure> {
+    fn of(
+        endpoints: Vec<Endpoint>,
+        authorities: Authorities,
+        interval: Duration,
+    ) -> Result<Self, Failure> {
         let listen = |kind| signal(kind).map_err(|error| Failure::failed("signals", error));
         let (tell, heard) = unbounded_channel();
         let (keys, pressed) = unbounded_channel();
         let watch = Self {
             board: Board::of(endpoints, interval),
+            authorities,
             interval,
             heard,
             tell,
@@ -150,10 +159,12 @@ impl Watch {
     /// Asks a replica over and over, whatever the others do.
     fn ask(&self, place: usize, endpoint: Endpoint) {
         let (tell, interval) = (self.tell.clone(), self.interval);
+        let authorities = self.authorities.clone();
         tokio::spawn(async move {
             loop {
                 let asked = Instant::now();
-                let said = match timeout(PATIENCE, status::of(&endpoint)).await {
+                let said = match timeout(ANSWER_TIMEOUT, status::of(&authorities, &endpoint)).await
+                {
                     Ok(Ok(status)) => Ok(Box::new(status)),
                     Ok(Err(failure)) => Err(failure),
                     Err(_) => Err(Failure::failed("no-answer", "no answer in time")),

@@ -1,5 +1,8 @@
 //! The small commands.
 
+mod interrupted;
+mod mistyped;
+
 use crate::binary::{Person, example};
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -228,3 +228,24 @@ fn clients_reach_a_gateway_by_tls_where_they_believe_who_issued_its_certificate(
     person.run(&["audit", "--cacert", one, &by_tls]).exits(0);
     assert_eq!(dev.stop(), Some(0));
 }
+
+#[test]
+fn every_command_that_advises_cacert_uses_it() {
+    let person = Person::new();
+    // The file is read before anything is sent, so a complaint about it shows that it is used.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    for command in [
+        &["status"][..],
+        &["top"],
+        &["curl"],
+        &["audit"],
+        &["policy", "show"],
+        &["deploy", "--run", "app"],
+        &["fault", "clear", "r0", "--url"],
+        &["receipt", "00", "--from"],
+    ] {
+        let run = person.run(&[command, &[&url, "--cacert", "missing.pem"]].concat());
+        assert!(run.fails(1, "tls-authorities").stderr.contains("missing.pem"), "{command:?}");
+    }
+}

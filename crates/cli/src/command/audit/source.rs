@@ -1,7 +1,7 @@
 //! Where an audited log is read from.
 
 use super::{Finding, Stop, folder::Folder};
-use crate::{command::status, failure::Failure, http::PER_MEBIBYTE};
+use crate::{failure::Failure, http::PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};
@@ -75,7 +75,8 @@ impl Source {
     pub(super) async fn service(&mut self) -> Option<String> {
         match self {
             Self::Gateway(gateway) => {
-                let document = status::document(&gateway.endpoint).await.ok()?;
+                let page = gateway.client.fetch(&gateway.endpoint, "status").await.ok()?;
+                let document: serde_json::Value = serde_json::from_slice(&page.body).ok()?;
                 document.get("service")?.as_str().map(str::to_owned)
             }
             Self::Folder(folder) => folder.service(),

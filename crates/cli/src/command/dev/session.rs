@@ -222,8 +222,10 @@ fn instances(
     let keys = folder.join("keys");
     fs::create_dir_all(&keys).map_err(|error| Failure::file(&keys, &error))?;
     if CommonSecret::read(&keys).is_err() {
-        let made = Share::generate().and_then(|share| CommonSecret::of([&share]).create(&keys));
-        made.map_err(|error| Failure::failed(error.code(), error))?;
+        crate::files::create(&keys, "common", |folder| {
+            let made = Share::generate().and_then(|it| CommonSecret::of([&it]).create(folder));
+            made.map_err(|error| Failure::failed(error.code(), error))
+        })?;
     }
     let modules = folder.join("modules");
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -6,7 +6,7 @@ use crate::{
     failure::{Exit, Failure},
     http, trust,
 };
-use quorate_client::{Authorities, Endpoint};
+use quorate_client::Endpoint;
 use quorate_proof::{Policy, receipt::layer_members};
 use quorate_rollup::{
     accusation::{Accusation, Computed, Contradiction, Statement, Tie, Unfounded},
@@ -15,7 +15,6 @@ use quorate_rollup::{
 use quorate_types::Wire as _;
 use serde_json::json;
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -41,6 +40,8 @@ pub(super) struct Accuse {
     /// The policy to believe; else $QUORATE_POLICY
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
+    #[command(flatten)]
+    cacert: trust::CacertArgument,
     /// Sequencers to ask for the quorum's outcome, separated by commas; one honest one is enough
     #[arg(long, value_name = "URL,..", value_delimiter = ',')]
     #[arg(default_value = "http://127.0.0.1:7404,http://127.0.0.1:7405")]
@@ -68,7 +69,7 @@ impl Accuse {
         let policy = Arc::new(trust::read_policy(&path)?);
         block_on(async {
             let gateways = endpoints(&self.gateways)?;
-            let base = Base::new(Arc::clone(&policy), gateways, Authorities::of_system());
+            let base = Base::new(Arc::clone(&policy), gateways, self.cacert.authorities());
             let mut accusations = self.accusations(&policy, &base).await?;
             let reason = accusations.first().and_then(|it| it.check(&policy).err());
             accusations.retain(|it| it.check(&policy).is_ok());
@@ -122,10 +123,11 @@ impl Accuse {
     /// Waits until a sequencer proves the quorum's outcome at a place.
     async fn computed(&self, place: u64, policy: &Policy) -> Result<Computed, Failure> {
         let (from, until) = (endpoints(&self.from)?, Instant::now() + self.patience());
+        let authorities = self.cacert.authorities();
         let path = format!("/.well-known/quorate/outcome/{place}");
         loop {
             for endpoint in &from {
-                if let Ok(page) = http::get(endpoint, &path).await
+                if let Ok(page) = http::get_with(&authorities, endpoint, &path).await
                     && let Ok(computed) = Computed::from_wire(&page.body, 1 << 20)
                     && computed.check(place, policy).is_ok()
                 {
@@ -150,7 +152,7 @@ impl Accuse {
         let members = layer_members(policy.text()).unwrap_or_default();
         let name = members.get(usize::from(accusation.member)).map_or("", |it| &it.name);
         let file = self.answer.join(format!("evidence-{name}.json"));
-        fs::write(&file, accusation.json()).map_err(|error| Failure::file(&file, &error))?;
+        crate::files::write(&file, accusation.json())?;
         let (charge, struck) = (accusation.charge(), self.submit);
         if struck && timeout(self.patience(), base.accuse(accusation)).await != Ok(true) {
             let message = format!("the replicas did not take {}", file.display());

@@ -9,6 +9,7 @@ use crate::{
     },
     console::Console,
     failure::{Exit, Failure},
+    files,
 };
 use quorate_client::Endpoint;
 use quorate_crypto::{CommonSecret, Share};
@@ -21,6 +22,7 @@ use quorate_session::{
 use serde_json::json;
 use std::{
     fs,
+    io::ErrorKind,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::{SystemTime, UNIX_EPOCH},
@@ -88,7 +90,18 @@ impl Arguments {
         console: &Console,
     ) -> Result<Exit, Failure> {
         if let Some(folder) = &self.make_keys {
-            make_folders(folder, self.replicas)?;
+            files::create(folder, "keys", |staged| {
+                let taken = folder.join(CLIENT_KEYS);
+                if taken.symlink_metadata().is_ok() {
+                    let (path, reason) =
+                        (taken.display().to_string(), ErrorKind::AlreadyExists.into());
+                    let error = KeysError::File { path, reason };
+                    return Err(
+                        Failure::usage(error.code(), error).hint("keys are never overwritten")
+                    );
+                }
+                make_folders(staged, self.replicas)
+            })?;
             console.line(format_args!(
                 "{0}/r0 and so on: a folder for each middle tier\n\
                  {0}/{CLIENT_KEYS}: for the client side",

@@ -17,7 +17,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use experiments::Experiment;
 use quorate_protocol::EngineKind;
 use quorate_sim::fleet::Setting;
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf};
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -58,7 +58,7 @@ impl Figure {
     /// Runs it.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let settings = self.settings()?;
-        fs::create_dir_all(&self.out).map_err(|error| Failure::file(&self.out, &error))?;
+        crate::files::prepare_folder(&self.out)?;
         let (columns, mut rows) = (self.name.columns(), Vec::new());
         let mut table = format!("engine,{}\n", columns.join(","));
         console.line(format_args!("{:<14}  {}", "engine", columns.join("  ")));
@@ -100,6 +100,6 @@ impl Figure {
 
     fn write(&self, extension: &str, text: &str) -> Result<(), Failure> {
         let path = self.out.join(self.name.name()).with_extension(extension);
-        fs::write(&path, text).map_err(|error| Failure::file(&path, &error))
+        crate::files::write(&path, text)
     }
 }

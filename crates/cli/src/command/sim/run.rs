@@ -23,10 +23,7 @@ use quorate_sim::{
 };
 use quorate_types::Time;
 use serde_json::{Value, json};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 /// How many lines of a trace stand on the terminal when a run failed.
 const TRACE_LINES: usize = 40;
@@ -185,7 +182,7 @@ impl Run {
             chatter: self.drawing.chatter,
             ..View::new(format!("{name}, seed {seed}, {n} replicas"))
         };
-        fs::write(path, diagram::draw(journal, &view)).map_err(|error| Failure::file(path, &error))
+        crate::files::write(path, diagram::draw(journal, &view))
     }
 
     fn drawn(&self) -> Result<Plan, Failure> {
@@ -276,7 +273,7 @@ fn write(console: &Console, path: &Path, text: &str) -> Result<(), Failure> {
         console.bytes(text.as_bytes());
         return Ok(());
     }
-    fs::write(path, text).map_err(|error| Failure::file(path, &error))
+    crate::files::write(path, text)
 }
 
 fn read_plan(path: &Path) -> Result<Plan, Failure> {

@@ -20,6 +20,7 @@ pub(super) fn run(
     entry: Option<u64>,
 ) -> Result<Exit, Failure> {
     let policy = policy.read()?;
+    crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
     let found = Files::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
             let message = format!("{} holds no file of an archive", path.display());

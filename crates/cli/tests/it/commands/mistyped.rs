@@ -1,0 +1,70 @@
+//! A mistyped path or setting is named as such.
+
+use super::interrupted::survives;
+use crate::{
+    binary::{Person, example},
+    running::{Dev, free_ports},
+};
+use std::fs;
+
+#[test]
+fn a_path_is_never_taken_for_a_url() {
+    let person = Person::new();
+    person.run(&["init", "--dir", "c"]).exits(0);
+    let policy = example("policy.txt");
+    for arguments in [
+        &["audit", "--policy", &policy, "c/r0/missing"][..],
+        &["audit", "--policy", &policy, "./missing"],
+        &["verify", "--policy", &policy, "--archive", "missing"],
+        &["restore", "--config", "c/r0/missing.toml", "c"],
+        &["snapshot", "--config", "c/r0/quorate.toml", "missing/backup"],
+        &["receipt", "--save", "missing", "--from", "http://127.0.0.1:1", "00"],
+        &["keygen", "missing/me.key"],
+    ] {
+        let run = person.run(arguments);
+        assert!(run.stderr.contains("missing") && run.stderr.contains("No such file"), "{run:?}");
+    }
+    for command in [&["status"][..], &["top"], &["curl"], &["proxy"], &["policy", "show"]] {
+        let run = person.run(&[command, &["c/policy.txt"]].concat()).fails(2, "url-authority");
+        assert!(run.stderr.contains("is a path"), "{run:?}");
+    }
+}
+
+#[test]
+fn a_changed_setting_is_neither_a_corrupt_log_nor_a_lost_disk() {
+    let (person, port) = (Person::new(), free_ports());
+    let mut dev = Dev::start(&person, &["--dir", "c", "--port", &port.to_string()]);
+    dev.event("ready");
+    let url = format!("http://127.0.0.1:{port}/kv/a");
+    for value in ["1", "2", "3"] {
+        person.run(&["curl", "-X", "PUT", "-d", value, &url]).exits(0);
+    }
+    assert_eq!(dev.stop(), Some(0));
+    let config = "c/r0/quorate.toml";
+    let text = fs::read_to_string(person.path(config)).unwrap();
+    let change = |name: &str, from: &str, to: &str| {
+        let line = |value| format!("\n{name} = \"{value}\"");
+        person.write(config, text.replace(&line(from), &line(to)));
+    };
+    for (name, from, to, code) in [
+        ("data", "data", "dta", "config-data-moved"),
+        ("engine", "pbft", "dqpbft", "config-data-differs"),
+        ("service", "kv", "cart", "config-data-differs"),
+    ] {
+        change(name, from, to);
+        let said = person.run(&["start", "--config", config]).fails(1, code).stderr;
+        assert!([name, from, to].iter().all(|word| said.contains(word)), "{said}");
+        assert!(!said.contains("corrupt") && !said.contains("disk-lost"), "{said}");
+    }
+    person.run(&["snapshot", "--config", config, "backup"]).fails(1, "config-data-differs");
+    person.write(config, &text);
+    survives(&person, 1, &format!("snapshot --config {config} backup"));
+    survives(&person, 1, &format!("archive --config {config} --out archive"));
+    change("data", "data", "dta");
+    person.run(&["restore", "--config", config, "backup"]).fails(1, "config-data-moved");
+    fs::remove_dir_all(person.path("c/r0/data")).unwrap();
+    change("service", "kv", "cart");
+    person.run(&["restore", "--config", config, "backup"]).fails(1, "config-data-differs");
+    person.write(config, &text);
+    survives(&person, 1, &format!("restore --config {config} backup"));
+}
