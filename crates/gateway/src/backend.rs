@@ -265,6 +265,38 @@ pub struct InstanceStatus {
     /// The version of its program, where the replica runs that itself: 64 hex digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// What the sandbox of that program enforces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sandbox: Option<SandboxStatus>,
+}
+
+/// What the sandbox of a replica's program enforces on its system.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct SandboxStatus {
+    /// The kernel's Landlock ABI; 0 without Landlock.
+    pub landlock_abi: u8,
+    /// Whether the program's system calls are filtered.
+    pub seccomp: bool,
+    /// Whether the program has a root and a `/tmp` of its own.
+    pub namespaces: bool,
+    /// Why not, when not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespaces_reason: Option<String>,
+    /// The names of the protections that hold.
+    pub enforced: Vec<String>,
+    /// Those that do not.
+    pub not_enforced: Vec<SandboxGap>,
+    /// What the program cannot do here that it can do with namespaces.
+    pub restrictions: Vec<String>,
+}
+
+/// A protection that does not hold.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct SandboxGap {
+    /// Its name.
+    pub name: String,
+    /// What follows from that, and what it would take.
+    pub reason: String,
 }
 
 /// Which version of the service's program the replicas agreed on, and who accepts the next one.

@@ -61,8 +61,8 @@ mod well_known;
 
 pub use backend::{
     AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, Divergent, Fetch, Fetched,
-    InstanceStatus, Lane, LastHead, Layer2Status, LogStatus, NewVersion, Peer, SequencerStatus,
-    Status, Submitted, TakenVersion, Timing,
+    InstanceStatus, Lane, LastHead, Layer2Status, LogStatus, NewVersion, Peer, SandboxGap,
+    SandboxStatus, SequencerStatus, Status, Submitted, TakenVersion, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::unpack;

@@ -304,7 +304,8 @@ impl<M> Node<M> {
         let (code, reason) = figures.trouble().map(|it| (it.code.to_owned(), it.reason)).unzip();
         let (standing, version) = (standing.word().to_owned(), figures.version());
         let version = version.map(|version| version.to_string());
-        Some(InstanceStatus { url, standing, next, reason, code, version })
+        let sandbox = self.0.config.sandbox().ok().flatten();
+        Some(InstanceStatus { url, standing, next, reason, code, version, sandbox })
     }
 
     fn log(&self) -> Option<LogStatus> {

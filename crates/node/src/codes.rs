@@ -39,7 +39,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
         "counter-start",
         "The trusted counter, a small process beside the replica, does not start or does not answer. \
          The message says what the system said. It is the same program as the replica, and listens \
-         at `counter.sock` in the data folder.",
+         at `counter.sock` in the data folder. With `counter_socket` it runs on its own: start \
+         `quorate counter --socket PATH --replica-user USER`, and name the replica's user there.",
     ),
     (
         "counter-lost",
@@ -274,7 +275,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
         "The service's program ended by itself. The message has its last lines, and \
          `data/program/output.log` in the replica's folder has more. It is started again, after \
          pauses of up to 30 s, and executes the requests of the log again. It must run in the \
-         foreground, and finds its files in a copy of the folder that `--files` names.",
+         foreground, and finds its files in a copy of the folder that `--files` names. If it misses \
+         a file outside that folder, the sandbox hides it: add the path to `open` in `[copy]`, or \
+         to the variable QUORATE_PROGRAM_OPEN (docs/sandbox.md).",
     ),
     (
         "program-not-listening",
@@ -302,9 +305,16 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     (
         "program-unconfined",
         "The service's program would run beside the replica's private keys, and this system cannot \
-         keep it away from them: that takes Linux 5.13 or later with Landlock. For development, \
+         keep it away from them: that takes Linux 5.13 or later with Landlock, and a system \
+         call filter that allows it, as the example unit for systemd has. For development, \
          under a NAME that ends in .localhost, it runs all the same. Else run the instance as \
          another user or on another machine, and name it by `service = \"http://HOST:PORT\"`.",
+    ),
+    (
+        "sandbox-gap",
+        "This system cannot enforce a part of the program's sandbox, or does so by taking \
+         something from the program. `quorate status` lists these parts. Most need a newer Linux, \
+         or user namespaces, which containers and some distributions forbid (docs/sandbox.md).",
     ),
     (
         "share-differs",

@@ -117,6 +117,10 @@ pub struct ConfigFile {
     /// root starts it through `sudo` (docs/trusted-counters.md). Each operator's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_user: Option<String>,
+    /// The socket of a trusted counter that runs on its own (`quorate counter --socket`), relative
+    /// to this file. The replica then starts none. Each operator's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counter_socket: Option<PathBuf>,
     /// The key file of that counter's identity (`quorate keygen --counter`), which its user alone
     /// should be able to read; relative to this file. Each operator's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]

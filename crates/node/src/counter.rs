@@ -5,6 +5,9 @@
 //! when nobody was connected for [`LINGER`], when its file `counter.lock` is gone, or when it is
 //! told to. `launch` says as which user it runs.
 //!
+//! With `counter_socket` a service manager runs it instead, and the replica only connects. In both
+//! cases it serves its replica alone (`peer`).
+//!
 //! The key is made in the process and is written nowhere. So a counter that was started again is
 //! another one, whatever anybody copied; `quorate_protocol::pbft::hybster` says what the replicas
 //! do then. What keeps the operator of this machine from reading the process's memory is the
@@ -14,33 +17,24 @@
 //! process made, so that peers can tell that from one which a replica made up.
 
 mod launch;
+mod peer;
+mod server;
 
-use crate::run::RunError;
+pub use server::{serve, serve_alone};
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use launch::Handles;
-use quorate_crypto::{
-    Counter, Domain, Role, SecretKey,
-    counter::{Backend, Certified, CounterError, Request},
-};
+use quorate_crypto::counter::{Backend, Certified, CounterError, Request};
 use quorate_types::{Digest, PublicKey, Signature, Wire};
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
-    ffi::OsStr,
     fs::File,
     io::{self, Read as _, Write as _},
     os::{
-        fd::{AsFd as _, AsRawFd as _},
-        unix::{
-            ffi::OsStrExt as _,
-            fs::MetadataExt as _,
-            net::{UnixListener, UnixStream},
-        },
+        fd::AsRawFd as _,
+        unix::{ffi::OsStrExt as _, net::UnixStream},
     },
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
-    },
+    sync::{Arc, Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
@@ -54,10 +48,8 @@ const LOCK: &str = "counter.lock";
 
 /// For how long a counter waits for its replica.
 pub const LINGER: Duration = Duration::from_secs(600);
-/// How often it looks whether it is still wanted.
-const LOOK: Duration = Duration::from_millis(500);
 /// For how long a replica waits until its counter runs, and for each answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// A vote takes less than a tenth of this.
 const FRAME_BYTES_MAX: usize = 4_096;
 
@@ -70,6 +62,8 @@ enum Order {
     End,
     /// Endorse the key with the identity in the file of this path.
     Endorse(Vec<u8>),
+    /// Serve the chain of this origin, unless another one was named before.
+    Open(String),
 }
 
 /// What is answered.
@@ -79,6 +73,8 @@ enum Answer {
     Certified(Result<Certified, CounterError>),
     Ended,
     Endorsed(Result<(PublicKey, Signature), String>),
+    /// The origin of the chain that it serves.
+    Serves(String),
 }
 
 /// A path to the socket that is short enough, however deep the folder lies: by way of the open
@@ -87,10 +83,30 @@ fn socket_in(folder: &File) -> PathBuf {
     format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into()
 }
 
-fn write(stream: &mut UnixStream, value: &impl Wire) -> io::Result<()> {
+/// The `counter.lock` of the counter that listens at a socket.
+pub(crate) fn lock_beside(socket: &Path) -> PathBuf {
+    socket.with_extension("lock")
+}
+
+/// Whether an error shows that no counter runs.
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+}
+
+fn frame(value: &impl Wire) -> Vec<u8> {
     let bytes = value.to_wire();
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-    stream.write_all(&[&length.to_le_bytes()[..], &bytes].concat())
+    [&length.to_le_bytes()[..], &bytes].concat()
+}
+
+fn write(stream: &mut UnixStream, value: &impl Wire) -> io::Result<()> {
+    stream.write_all(&frame(value))
+}
+
+/// Connects to a counter. Also opens its lock, which shows that this is not a confined program.
+fn connect(socket: &Path) -> io::Result<(UnixStream, File)> {
+    let lock = File::open(lock_beside(socket))?;
+    Ok((UnixStream::connect(socket)?, lock))
 }
 
 fn read<T: Wire>(stream: &mut UnixStream) -> io::Result<T> {
@@ -110,7 +126,8 @@ fn read<T: Wire>(stream: &mut UnixStream) -> io::Result<T> {
 #[derive(Clone, Debug)]
 pub struct CounterProcess {
     stream: Arc<Mutex<UnixStream>>,
-    socket: PathBuf,
+    /// `None` where a service manager runs the counter.
+    socket: Option<PathBuf>,
     uid: u32,
 }
 
@@ -122,22 +139,62 @@ impl CounterProcess {
     pub fn open(data: &Path, origin: &str, user: Option<&str>) -> Result<Self, String> {
         let failed = |error: io::Error| format!("{}: {error}", data.display());
         let folder = File::open(data).map_err(failed)?;
-        let connect = || UnixStream::connect(socket_in(&folder));
-        let stream = connect().or_else(|error| {
+        let connect = || connect(&socket_in(&folder));
+        let connected = connect().or_else(|error| {
             // After any other error a counter may still run, and a new one would cost its key.
-            if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) {
+            if !is_absent(&error) {
                 return Err(failed(error));
             }
             let handles = Handles::new(data, &folder).map_err(failed)?;
             launch::wait_for(launch::spawn(&handles, origin, user)?, connect)
         })?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(failed)?;
-        let peer = rustix::net::sockopt::socket_peercred(&stream);
-        let uid = peer.map_err(|error| failed(error.into()))?.uid.as_raw();
+        let (counter, _) = Self::greet(connected, &Order::Key, user).map_err(failed)?;
+        Ok(Self { socket: Some(data.join(SOCKET)), ..counter })
+    }
+
+    /// Connects to a counter that a service manager runs, and waits a while if that is not up yet.
+    ///
+    /// # Errors
+    /// Why there is none for this chain.
+    pub fn reach(socket: &Path, origin: &str, user: Option<&str>) -> Result<Self, String> {
+        let failed = |reason: String| format!("counter_socket {}: {reason}", socket.display());
+        let since = Instant::now();
+        let connected = loop {
+            match connect(socket) {
+                Err(error) if !is_absent(&error) => return Err(failed(error.to_string())),
+                Err(_) if since.elapsed() < TIMEOUT => thread::sleep(Duration::from_millis(20)),
+                Err(_) => return Err(failed("nothing listens; start `quorate counter`".into())),
+                Ok(connected) => break connected,
+            }
+        };
+        match Self::greet(connected, &Order::Open(origin.to_owned()), user) {
+            Ok((counter, Answer::Serves(served))) if served == origin => Ok(counter),
+            Ok((_, Answer::Serves(other))) => Err(failed(format!(
+                "it serves the chain {other}; restart it if that chain is no longer in use"
+            ))),
+            Ok(_) => Err(failed("it answers something else".to_owned())),
+            Err(error) => Err(failed(error.to_string())),
+        }
+    }
+
+    /// Sends the first order of a connection.
+    fn greet(
+        (mut stream, lock): (UnixStream, File),
+        order: &Order,
+        user: Option<&str>,
+    ) -> io::Result<(Self, Answer)> {
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let uid = rustix::net::sockopt::socket_peercred(&stream)?.uid.as_raw();
         if user.is_some_and(|user| launch::ids_of(user).is_none_or(|ids| ids.0 != uid)) {
             tracing::warn!(uid, "the trusted counter runs as another user than counter_user");
         }
-        Ok(Self { stream: Arc::new(Mutex::new(stream)), socket: data.join(SOCKET), uid })
+        let answer =
+            peer::introduce(&stream, &lock, &frame(order)).and_then(|()| read(&mut stream));
+        let answer = answer.map_err(|error| {
+            let own = rustix::process::geteuid().as_raw();
+            io::Error::other(format!("the counter does not serve the user {own}: {error}"))
+        })?;
+        Ok((Self { stream: Arc::new(Mutex::new(stream)), socket: None, uid }, answer))
     }
 
     /// The user as which the process runs, by the kernel's word.
@@ -157,11 +214,12 @@ impl CounterProcess {
         }
     }
 
-    /// Ends the process: for clusters that leave nothing behind.
+    /// Ends the process if a replica started it: for clusters that leave nothing behind.
     pub fn end(&self) {
-        // Who is gone has ended.
-        if self.ask(&Order::End).is_ok() {
-            let _ = std::fs::remove_file(&self.socket);
+        if let Some(socket) = &self.socket
+            && self.ask(&Order::End).is_ok()
+        {
+            let _ = std::fs::remove_file(socket);
         }
     }
 
@@ -205,106 +263,11 @@ impl Backend for CounterProcess {
     }
 }
 
-/// Runs a counter until nobody needs it any more. Standard input is its socket, and standard output
-/// its `counter.lock`.
-///
-/// # Errors
-/// [`RunError`] when it cannot start.
-pub fn serve(origin: &str) -> Result<(), RunError> {
-    // Neither a core dump nor another process of this user is to show the key.
-    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        return Err(RunError::new("counter-start", format!("its memory is open: {error}")));
-    }
-    let socket = io::stdin().as_fd().try_clone_to_owned().map_err(without_socket)?;
-    let lock = io::stdout().as_fd().try_clone_to_owned().map_err(without_socket)?.into();
-    serve_at(Handles { socket, lock }, origin)
-}
-
-fn without_socket(error: impl std::fmt::Display) -> RunError {
-    RunError::new("counter-start", format!("no replica handed it a socket: {error}"))
-}
-
-fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Result<(), RunError> {
-    rustix::net::listen(&socket, 16).map_err(without_socket)?;
-    let listener = UnixListener::from(socket);
-    let mut seed = zeroize::Zeroizing::new([0; 32]);
-    getrandom::fill(&mut *seed)
-        .map_err(|error| RunError::new("counter-start", format!("no randomness: {error}")))?;
-    let served = Arc::new(Served {
-        counter: Mutex::new(Counter::new(origin, &seed)),
-        domain: Domain::new(origin),
-        connected: AtomicU64::new(0),
-        ended: AtomicBool::new(false),
-    });
-    let accepting = Arc::clone(&served);
-    thread::spawn(move || accepting.accept(&listener));
-    let mut last = Instant::now();
-    while !served.ended.load(SeqCst)
-        && lock.metadata().is_ok_and(|lock| lock.nlink() > 0)
-        && last.elapsed() < LINGER
-    {
-        thread::sleep(LOOK);
-        if served.connected.load(SeqCst) > 0 {
-            last = Instant::now();
-        }
-    }
-    Ok(())
-}
-
-struct Served {
-    counter: Mutex<Counter>,
-    domain: Domain,
-    connected: AtomicU64,
-    ended: AtomicBool,
-}
-
-impl Served {
-    fn accept(self: Arc<Self>, listener: &UnixListener) {
-        for stream in listener.incoming() {
-            let Ok(mut stream) = stream else { continue };
-            let served = Arc::clone(&self);
-            served.connected.fetch_add(1, SeqCst);
-            thread::spawn(move || {
-                while let Ok(order) = read(&mut stream)
-                    && write(&mut stream, &served.answer(&order)).is_ok()
-                {}
-                served.connected.fetch_sub(1, SeqCst);
-            });
-        }
-    }
-
-    fn answer(&self, order: &Order) -> Answer {
-        let mut counter = self.lock();
-        match order {
-            Order::Key => Answer::Key(counter.key()),
-            Order::Certify(request) => Answer::Certified(counter.certify(request)),
-            Order::AdvanceEpoch(anchor) => match counter.advance_epoch(anchor) {
-                Ok(key) => Answer::Key(key),
-                Err(error) => Answer::Certified(Err(error)),
-            },
-            Order::Endorse(path) => {
-                let identity = SecretKey::read(Path::new(OsStr::from_bytes(path)), Role::Counter);
-                let bytes = self.domain.endorsement(&counter.key());
-                let endorsed = identity.map(|identity| (identity.public(), identity.sign(&bytes)));
-                Answer::Endorsed(endorsed.map_err(|error| error.to_string()))
-            }
-            Order::End => {
-                self.ended.store(true, SeqCst);
-                Answer::Ended
-            }
-        }
-    }
-
-    // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Counter> {
-        self.counter.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{server::serve_at, *};
     use quorate_crypto::counter::conformance;
+    use rustix::fs::{Mode, OFlags};
 
     /// Serves in a thread, and connects.
     fn served(origin: &str) -> CounterProcess {
@@ -340,6 +303,28 @@ mod tests {
         let (_connected, serving) = served_in(data.path(), "a");
         drop(data);
         assert!(serving.join().is_ok());
+    }
+
+    #[test]
+    fn only_a_peer_that_can_read_the_lock_is_served() {
+        let data = tempfile::tempdir().unwrap();
+        let (counter, _) = served_in(data.path(), "a");
+        let is_served = |file: Option<File>| {
+            let mut stream = UnixStream::connect(data.path().join(SOCKET)).unwrap();
+            match file {
+                Some(file) => peer::introduce(&stream, &file, &frame(&Order::Key)).unwrap(),
+                None => write(&mut stream, &Order::Key).unwrap(),
+            }
+            read::<Answer>(&mut stream).is_ok()
+        };
+        let lock = |flags| rustix::fs::open(data.path().join(LOCK), flags, Mode::empty());
+        assert!(!is_served(None));
+        assert!(!is_served(Some(tempfile::tempfile().unwrap())));
+        for without_access in [OFlags::PATH, OFlags::from_bits_retain(3)] {
+            assert!(!is_served(Some(lock(without_access).unwrap().into())), "{without_access:?}");
+        }
+        assert!(is_served(Some(lock(OFlags::RDONLY).unwrap().into())));
+        counter.end();
     }
 
     #[test]

@@ -358,6 +358,7 @@ pub(crate) fn config_file(
         aliases: cluster.aliases.clone(),
         cors_origins: config::default_cors_origins(),
         counter_user: None,
+        counter_socket: None,
         counter_identity: None,
         counter_identities: Vec::new(),
         policy: Some(POLICY.into()),

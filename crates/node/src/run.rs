@@ -15,7 +15,7 @@ use crate::{
     evidence::Evidence,
     fatal::{Fatal, Reason},
     faults::Faults,
-    host::{self, Host, Past, Reset, Saves, ServiceInstance, program::can_confine},
+    host::{self, Host, Past, Reset, Saves, ServiceInstance},
     inbox::{Inbox, Notice},
     link::{Links, Peer, tls::Identity},
     outlet::{Attested, LogWriter, Outlet},
@@ -472,9 +472,10 @@ fn start_host(
 /// The service's program is kept away from the replica's keys, or does not run beside them.
 fn check_confinement(config: &Config) -> Result<(), RunError> {
     let code = "program-unconfined";
-    let message = "this system has no Landlock, so the service's program could read the replica's \
-                   private keys";
-    if can_confine() {
+    let message = "this system has no Landlock or forbids it, so the service's program could read \
+                   the replica's private keys";
+    let sandbox = config.sandbox().map_err(|error| RunError::new("program-start", error))?;
+    if sandbox.is_none_or(|sandbox| sandbox.landlock_abi > 0) {
         return Ok(());
     }
     if !is_development_name(&config.file().name) {
@@ -551,8 +552,7 @@ impl Trust {
             let message = format!("the trusted counter does not start: {reason}");
             RunError::new("counter-start", message)
         };
-        let user = config.file().counter_user.as_deref();
-        let mut counter = CounterProcess::open(&config.data(), origin, user).map_err(failed)?;
+        let mut counter = config.counter().map_err(failed)?;
         let key = counter.public().map_err(|error| failed(error.to_string()))?;
         info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
         let endorsement = Self::endorsement(config, &counter).map_err(failed)?;

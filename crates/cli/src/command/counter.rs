@@ -1,22 +1,34 @@
-//! `quorate counter`: the trusted counter beside a replica, which starts it. Nobody types it.
+//! `quorate counter`: the trusted counter beside a replica. The replica starts it, or a service
+//! manager does.
 
 use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
+use quorate_node::counter::{serve, serve_alone};
+use std::path::PathBuf;
 
 /// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct Counter {
-    /// The chain's origin
-    #[arg(long)]
-    origin: String,
+    /// The chain's origin, where a replica starts the counter
+    #[arg(long, required_unless_present = "socket", conflicts_with = "socket")]
+    origin: Option<String>,
+    /// Run on its own, and listen here: `counter_socket` in the replica's quorate.toml
+    #[arg(long, value_name = "PATH", requires = "replica_user")]
+    socket: Option<PathBuf>,
+    /// The user as which the replica runs, by name or id; no other may connect
+    #[arg(long, value_name = "USER", requires = "socket")]
+    replica_user: Option<String>,
 }
 
 impl Counter {
     /// Serves until nobody needs it any more.
     pub(crate) fn run(self, _: &Console) -> Result<Exit, Failure> {
-        let served = quorate_node::counter::serve(&self.origin);
+        let served = match self.socket.zip(self.replica_user) {
+            Some((socket, user)) => serve_alone(&socket, &user),
+            None => serve(&self.origin.unwrap_or_default()),
+        };
         served.map(|()| Exit::Done).map_err(|error| Failure::failed(error.code, error.message))
     }
 }

@@ -1,5 +1,7 @@
 //! `quorate status URL`.
 
+mod sandbox;
+
 use super::{block_on, curl::parse_url};
 use crate::{
     console::Console,
@@ -130,6 +132,7 @@ fn text(status: &Status) -> String {
             line("", reason.to_owned());
         }
     }
+    sandbox::lines(status).into_iter().for_each(|(name, value)| line(name, value));
     let layer2 = |it| [("layer 2", leader_text(it)), ("", heights_text(it))];
     let layer2 = status.layer2.iter().flat_map(layer2);
     for (name, value) in status.deployment.iter().flat_map(deployment).chain(layer2) {

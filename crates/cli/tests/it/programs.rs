@@ -1,5 +1,7 @@
 //! A program that the replicas run themselves: `quorate dev --run`.
 
+mod sandbox;
+
 use crate::{
     binary::Person,
     running::{Dev, free_ports, gateway, pid, wait_for},
@@ -199,7 +201,7 @@ fn a_program_comes_near_no_key_and_no_operator() {
         let path = cluster.join(secret).canonicalize().unwrap();
         // Own files of instance 1 are closed to the three others alone.
         let said = scene.ask(0, "GET", &format!("/read/%2F{}", &path.to_str().unwrap()[1..]));
-        assert_eq!(said, "PermissionError", "{secret}");
+        assert!(["PermissionError", "FileNotFoundError"].contains(&&said[..]), "{secret}: {said}");
     }
     for operations in scene.ready["operations"].as_array().unwrap() {
         let port = operations.as_str().unwrap().rsplit(':').next().unwrap();

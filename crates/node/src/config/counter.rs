@@ -1,12 +1,21 @@
 //! What the configuration says of trusted counters.
 
 use super::{Config, ConfigError, ConfigFile, value};
-use crate::member::parse_key;
+use crate::{counter::CounterProcess, member::parse_key};
 use quorate_protocol::EngineKind;
 use quorate_types::{FaultModel, PublicKey};
 use std::path::PathBuf;
 
 impl Config {
+    /// Connects to this replica's counter. Starts it first, unless a service manager runs it.
+    pub(crate) fn counter(&self) -> Result<CounterProcess, String> {
+        let (origin, user) = (self.policy().origin_text(), self.file.counter_user.as_deref());
+        match &self.file.counter_socket {
+            Some(socket) => CounterProcess::reach(&self.folder.join(socket), origin, user),
+            None => CounterProcess::open(&self.data(), origin, user),
+        }
+    }
+
     /// The key file of this replica's counter, if that has an identity.
     pub(crate) fn counter_identity(&self) -> Option<PathBuf> {
         self.file.counter_identity.as_ref().map(|path| self.folder.join(path))

@@ -1,15 +1,21 @@
 //! The service as an HTTP program of which an instance runs beside each replica.
 
-use super::{ConfigError, ConfigFile, read_text, value};
+use super::{Config, ConfigError, ConfigFile, read_text, value};
 use crate::{
     answers::AnswerRules,
-    host::{Reset, SavePlan, agreed::Agreed, program::ProgramPlan},
+    counter,
+    host::{
+        Reset, SavePlan,
+        agreed::Agreed,
+        program::{Allowance, Exceptions, Kernel, ProgramPlan},
+    },
 };
 use quorate_client::{Endpoint, Url};
+use quorate_gateway::SandboxStatus;
 use quorate_service::Elsewhere;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs,
+    fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -17,6 +23,9 @@ use std::{
 
 /// What a replica's folder is known by.
 const CONFIG: &str = "quorate.toml";
+
+/// Where the example unit keeps backups.
+const BACKUPS: &str = "/var/lib/quorate-backups";
 
 /// The most arguments of a command.
 const LIST_MAX: usize = 32;
@@ -45,6 +54,14 @@ pub struct InstanceTable {
     /// at all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_entries: Option<u64>,
+    /// With `run`: further files and folders that the program may read, and sockets that it may
+    /// connect to, relative to this file (docs/sandbox.md). Keys and data of replicas stay closed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub open: Vec<PathBuf>,
+    /// With `run`, on a system without namespaces: what the program may do although the sandbox
+    /// cannot limit it to its own folder there, of `file-modes` and `unix-sockets`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<Allowance>,
     /// Milliseconds that the instance has for one request; after them it gave no answer.
     pub call_timeout_ms: u64,
     /// What becomes of an instance of which it is not known what it holds. `fence`: this replica
@@ -108,6 +125,8 @@ impl Default for InstanceTable {
             files: None,
             start_timeout_ms: 30_000,
             checkpoint_entries: None,
+            open: Vec::new(),
+            allow: Vec::new(),
             call_timeout_ms: 2_000,
             restore: Restore::Fence,
             reset_url: None,
@@ -161,6 +180,16 @@ pub(crate) struct InstancePlan {
     pub(crate) own_paths: Vec<String>,
 }
 
+impl Config {
+    /// What the sandbox of this replica's program enforces; `None` where it runs no program.
+    pub(crate) fn sandbox(&self) -> io::Result<Option<SandboxStatus>> {
+        let Some(Reset::Program(plan)) = self.instance().and_then(|it| it.reset.as_ref()) else {
+            return Ok(None);
+        };
+        Ok(Some(Kernel::get()?.status(&plan.exceptions.with_environment()?)))
+    }
+}
+
 /// Whether a service's name says that it runs outside, as instances.
 #[must_use]
 pub fn is_outside(service: &str) -> bool {
@@ -185,6 +214,10 @@ pub(super) fn plan(file: &ConfigFile, folder: &Path) -> Result<Option<InstancePl
     } else {
         if table.run.is_some() || table.files.is_some() || table.checkpoint_entries.is_some() {
             let reason = "`program` where [copy] has `run`, `files` or `checkpoint_entries`";
+            return Err(value("service", &file.service, reason));
+        }
+        if !table.open.is_empty() || !table.allow.is_empty() {
+            let reason = "`program` where [copy] has `open` or `allow`";
             return Err(value("service", &file.service, reason));
         }
         (endpoint(&file.service)?, reset(table, folder)?, saves(table)?)
@@ -229,6 +262,11 @@ fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError>
     let agreed = has_secret.then(|| Agreed::at_the_beginning(keys.clone(), file.genesis_ms));
     let mut closed = vec![keys, data.clone()];
     closed.extend(file.tls.iter().map(|tls| folder.join(&tls.key)));
+    let others = [&file.log.archive, &file.counter_identity, &file.counter_socket];
+    closed.extend(others.into_iter().flatten().map(|path| folder.join(path)));
+    closed.extend(file.counter_socket.iter().map(|it| counter::lock_beside(&folder.join(it))));
+    closed.push(BACKUPS.into());
+    let open = table.open.iter().map(|path| folder.join(path)).collect();
     let beside = replicas_beside(folder);
     let ports: Vec<_> = beside.iter().filter_map(|other| operations_port(other)).collect();
     closed.extend(beside);
@@ -240,6 +278,7 @@ fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError>
         home: data.join("program"),
         closed,
         closed_ports: [&ports[..], &[file.listen.operations.port()]].concat(),
+        exceptions: Exceptions { open, allow: table.allow.clone() },
         variables: Vec::new(),
         agreed,
         start_timeout: Duration::from_millis(table.start_timeout_ms),

@@ -127,6 +127,8 @@ fn plain(kind: &str) -> String {
         "PathBuf" | "Option<PathBuf>" => "path",
         "SocketAddr" => "IP:PORT",
         "Vec<String>" => "list of texts",
+        "Vec<PathBuf>" => "list of paths",
+        "Vec<Allowance>" => "list of texts",
         "Vec<MemberFile>" => "list of tables",
         _ => "table",
     }

@@ -7,7 +7,7 @@
 //!
 //! The replica opens all that the counter needs, so that user has no access to the data folder.
 
-use super::{COMMAND, LOCK, PATIENCE, SOCKET, socket_in};
+use super::{COMMAND, LOCK, SOCKET, TIMEOUT, socket_in};
 use rustix::{
     net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType},
     process::geteuid,
@@ -17,7 +17,7 @@ use std::{
     io,
     os::{
         fd::OwnedFd,
-        unix::{fs::PermissionsExt as _, net::UnixStream, process::CommandExt as _},
+        unix::{fs::PermissionsExt as _, process::CommandExt as _},
     },
     path::Path,
     process::{Child, Command, Stdio},
@@ -75,10 +75,10 @@ pub(super) fn spawn(handles: &Handles, origin: &str, user: Option<&str>) -> Resu
 }
 
 /// Connects as soon as the process listens, or says why it ended.
-pub(super) fn wait_for(
+pub(super) fn wait_for<T>(
     mut child: Child,
-    connect: impl Fn() -> io::Result<UnixStream>,
-) -> Result<UnixStream, String> {
+    connect: impl Fn() -> io::Result<T>,
+) -> Result<T, String> {
     let since = Instant::now();
     let connected = loop {
         if let Ok(Some(status)) = child.try_wait() {
@@ -86,7 +86,7 @@ pub(super) fn wait_for(
             return Err(format!("it ended with {status}: {}", said.unwrap_or_default().trim()));
         }
         match connect() {
-            Err(_) if since.elapsed() < PATIENCE => thread::sleep(Duration::from_millis(5)),
+            Err(_) if since.elapsed() < TIMEOUT => thread::sleep(Duration::from_millis(5)),
             connected => break connected,
         }
     };

@@ -4,12 +4,8 @@
 //! Process and folder belong to the replica, so it always knows what it may do with them. To put
 //! the instance back to its beginning it starts the program anew in a fresh folder.
 //!
-//! ```text
-//! replica --pipe--> guard (this binary, confined) --> sh -c LINE, and what that starts
-//! ```
-//!
-//! The guard ends everything that the program started as soon as the pipe ends, so nothing outlives
-//! a replica that was killed.
+//! The program runs in a sandbox, below a guard that ends everything that it started. So nothing
+//! outlives a replica that was killed.
 //!
 //! | file | holds |
 //! |---|---|
@@ -21,17 +17,19 @@
 //! | `states` | the same in one file, which replicas compare, and fetch from each other |
 //! | `packed` | what stands in that file |
 //! | `output` | what it writes, kept within bounds |
-//! | `guard` | the process between replica and program |
+//! | `guard` | the processes between replica and program |
+//! | `descendants` | how they find and kill all that it started |
 //! | `written` | the times of the files that it writes |
-//! | `confinement` | what the program may reach |
+//! | `sandbox` | what the program may reach |
 
-mod confinement;
+mod descendants;
 mod environment;
 mod files;
 mod guard;
 mod output;
 mod packed;
 mod port;
+mod sandbox;
 pub(crate) mod states;
 pub(crate) mod versions;
 mod written;
@@ -39,22 +37,22 @@ mod written;
 pub use files::{FilesError, copy_files};
 pub use guard::run_program;
 pub use port::Port;
+pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS};
 pub use versions::Inheritance;
 
-pub(crate) use confinement::is_possible as can_confine;
 pub(crate) use guard::guarded;
 pub(crate) use output::Output;
+pub(crate) use sandbox::Kernel;
 
 use super::agreed::{Agreed, AgreedError, Prepared};
-use confinement::Confinement;
-use guard::Order;
+use guard::{Job, Order};
 use quorate_client::Endpoint;
 use quorate_types::UnixMillis;
 use rustix::process::{Pid, Signal, kill_process_group};
+use sandbox::Sandbox;
 use std::{
     io,
     path::{Path, PathBuf},
-    process::Stdio,
     time::{Duration, SystemTime},
 };
 use thiserror::Error;
@@ -91,10 +89,12 @@ pub struct ProgramPlan {
     pub inherits: Option<Inheritance>,
     /// The folder of everything that the program writes. Nobody else uses it.
     pub home: PathBuf,
-    /// Files and folders that the program may not read.
+    /// Files and folders that the program may not read, even inside a folder that is open.
     pub closed: Vec<PathBuf>,
     /// TCP ports that the program may not connect to.
     pub closed_ports: Vec<u16>,
+    /// What the operator opens to it beside the usual list.
+    pub exceptions: Exceptions,
     /// Variables beside the usual ones, which they replace.
     pub variables: Vec<(String, String)>,
     /// Time and randomness that it has in common with the other instances; none in clusters without
@@ -216,7 +216,7 @@ pub struct Program {
 struct Running {
     line: String,
     guard: Child,
-    /// The group of all its processes.
+    /// The guard's process group.
     group: Option<Pid>,
     /// The guard ends the program when this is closed.
     leash: Option<ChildStdin>,
@@ -282,7 +282,7 @@ impl Program {
         let Some(mut running) = self.running.take() else { return };
         running.leash = None;
         let _ = timeout(END_MAX, running.guard.wait()).await;
-        // What is left where the guard was killed before the program.
+        // A guard that hangs is killed. The sandbox's init then ends the program.
         running.kill();
     }
 
@@ -293,29 +293,18 @@ impl Program {
     fn spawn(&self, prepared: &Prepared, claimed: Port) -> io::Result<Running> {
         let (plan, port) = (&self.plan, claimed.number());
         let work = files::work(&plan.home);
-        let confinement = can_confine().then(|| Confinement {
-            own: plan.home.clone(),
-            closed: plan.closed.clone(),
-            closed_ports: plan.closed_ports.clone(),
-            port,
-        });
-        let lock = files::lock(&plan.home);
-        let order = Order { line: plan.fill(&prepared.line, port), lock, confinement };
-        let order = serde_json::to_string(&order).map_err(io::Error::other)?;
+        let job = Job { line: plan.fill(&prepared.line, port), lock: files::lock(&plan.home) };
+        let order = Order::Guard(job, Sandbox::of(plan, port)?);
         let start = plan.agreed.as_ref().map(Agreed::start_time);
         let written = Written::watch(&plan.home, start);
         let written = written.inspect_err(|error| info!(%error, "files keep their own times")).ok();
         let (reader, writer) = io::pipe()?;
-        let mut guard = Command::new(THIS_BINARY)
-            .arg0("quorate")
-            .arg(GUARD_COMMAND)
-            .arg(order)
+        let mut guard = Command::from(order.command()?)
             .env_clear()
             .envs(environment::variables(&plan.home, port))
             .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(&work)
-            .stdin(Stdio::piped())
             .stdout(writer.try_clone()?)
             .stderr(writer)
             .process_group(0)
@@ -359,7 +348,7 @@ impl Running {
         ProgramError::Ended { line: self.line.clone(), said: self.output.all_last_words() }
     }
 
-    /// Kills whatever is left of the program's group.
+    /// Kills whatever is left of the guard's group.
     fn kill(&self) {
         if let Some(group) = self.group {
             let _ = kill_process_group(group, Signal::KILL);

@@ -15,7 +15,7 @@ use quorate_node::{
     host::{
         Rules, ServiceInstance,
         agreed::Agreed,
-        program::{Port, Program as Own, ProgramPlan},
+        program::{Exceptions, Port, Program as Own, ProgramPlan},
     },
     init::{PROGRAM_CALL_TIMEOUT_MS, ProgramChoice},
 };
@@ -188,6 +188,7 @@ impl Surroundings {
             home: self.folder.join(NAMES[number]),
             closed: Vec::new(),
             closed_ports: Vec::new(),
+            exceptions: Exceptions::default(),
             variables: left
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))
                 .collect(),

@@ -5,7 +5,7 @@ use quorate_client::Endpoint;
 use quorate_node::{
     host::{
         agreed::Agreed,
-        program::{Program, ProgramError, ProgramPlan},
+        program::{Exceptions, POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan},
     },
     init::ProgramChoice,
 };
@@ -70,6 +70,7 @@ impl Instance {
         let typed = choice.run.replace("{database}", url);
         let line = quorate_session::program::prepare(modules, &typed);
         let line = line.map_err(|error| Failure::file(modules, &error))?;
+        let absolute = std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?;
         let loading = line.strip_suffix(&typed).unwrap_or_default().to_owned();
         let variables = [
             ("PGHOST", host),
@@ -85,8 +86,10 @@ impl Instance {
             files: choice.files.clone(),
             inherits: None,
             home,
-            closed: closed.paths,
+            // The gate is the program's only way to the database.
+            closed: closed.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
             closed_ports: closed.ports,
+            exceptions: Exceptions { open: vec![absolute], allow: Vec::new() },
             variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
             agreed: Some(agreed),
             start_timeout: START_MAX,

@@ -4,6 +4,7 @@
 //! HOME/work/        what it works in: a copy of its files
 //! HOME/home/        its user's folder
 //! HOME/tmp/         its temporary files
+//! HOME/private/     what it sees as `/tmp` and `/var/tmp`
 //! HOME/agreed/      what gives it agreed time and randomness; it only reads that
 //! HOME/output.log   what it wrote last; not its own
 //! HOME/lock         held as long as anything of it runs; not its own
@@ -11,9 +12,9 @@
 
 use rustix::fs::{AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, utimensat};
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io,
-    os::unix::fs::symlink,
+    os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     thread::sleep,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -98,6 +99,11 @@ pub(super) fn temporary(home: &Path) -> PathBuf {
     home.join("tmp")
 }
 
+/// What it sees in the place of the folders that all users share.
+pub(super) fn private(home: &Path) -> PathBuf {
+    home.join("private")
+}
+
 /// What gives it agreed time and randomness.
 pub(super) fn agreed(home: &Path) -> PathBuf {
     home.join("agreed")
@@ -129,8 +135,12 @@ pub(super) fn make(
         |path: &Path| fs::create_dir_all(path).map_err(|error| FilesError::system(path, &error));
     made(home)?;
     wait_for_the_old(home)?;
-    for folder in own(home) {
-        match fs::remove_dir_all(&folder) {
+    for folder in own(home).into_iter().chain([private(home)]) {
+        let removed = fs::remove_dir_all(&folder).or_else(|_| {
+            reclaim_folders(&folder);
+            fs::remove_dir_all(&folder)
+        });
+        match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(FilesError::system(&folder, &error));
             }
@@ -143,6 +153,9 @@ pub(super) fn make(
 /// A replica that was killed leaves the end of its program to the guard, which takes a moment.
 pub(super) fn wait_for_the_old(home: &Path) -> Result<(), FilesError> {
     let path = lock(home);
+    reclaim(home, 0o700);
+    reclaim(&path, 0o600);
+    reclaim(&log(home), 0o600);
     let file = File::create(&path).map_err(|error| FilesError::system(&path, &error))?;
     let until = Instant::now() + OLD_END_MAX;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -152,6 +165,28 @@ pub(super) fn wait_for_the_old(home: &Path) -> Result<(), FilesError> {
         sleep(Duration::from_millis(20));
     }
     Ok(())
+}
+
+/// Gives the owner back the rights that a program took away, or it could never be started again.
+fn reclaim(path: &Path, rights: u32) {
+    let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
+    if let Some(mode) =
+        metadata.map(|it| it.permissions().mode()).filter(|it| it & rights != rights)
+    {
+        // What follows fails with the reason.
+        let _ = fs::set_permissions(path, Permissions::from_mode(mode | rights));
+    }
+}
+
+/// The same for a folder and all folders in it.
+fn reclaim_folders(folder: &Path) {
+    let mut folders = vec![folder.to_owned()];
+    while let Some(folder) = folders.pop() {
+        reclaim(&folder, 0o700);
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let inner = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        folders.extend(inner.map(|entry| entry.path()));
+    }
 }
 
 /// Copies a folder into one that is there. What programs only read, and is large, is linked. The
@@ -208,7 +243,8 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
     Ok(())
 }
 
-fn is_only_read(folder: &Path) -> bool {
+/// Whether a folder is linked instead of copied.
+pub(super) fn is_only_read(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| LINKED.iter().any(|linked| name == *linked))
         || folder.join(ENVIRONMENT).exists()
 }
@@ -277,6 +313,20 @@ mod tests {
         assert!(!is_link("src") && is_link("src/self"));
         assert_eq!(fs::read_link(to.path().join("src/self")).unwrap(), Path::new("../src"));
         assert!(!to.path().join("cluster/r0").exists());
+    }
+
+    #[test]
+    fn a_program_cannot_lock_its_replica_out_of_its_folder() {
+        let home = tempfile::tempdir().unwrap();
+        let home = home.path();
+        make(home, None, None).unwrap();
+        fs::create_dir_all(private(home).join("a/b")).unwrap();
+        for path in [private(home).join("a"), work(home), lock(home), home.to_owned()] {
+            fs::set_permissions(path, Permissions::from_mode(0o000)).unwrap();
+        }
+        make(home, None, None).unwrap();
+        assert_eq!(home.metadata().unwrap().permissions().mode() & 0o700, 0o700);
+        assert!(!private(home).join("a").exists());
     }
 
     #[test]

@@ -1,52 +1,81 @@
-//! The process between a replica and its program.
+//! The processes between a replica and its program.
 //!
-//! It confines itself, and with that everything that it starts. It leads a group of processes,
-//! which it kills as a whole, itself included: when the program ends, and when the replica does,
-//! however that happens.
+//! ```text
+//! replica --pipe--> guard --pipe--> init (in the sandbox) --> sh -c LINE, and what that starts
+//! ```
+//!
+//! Each of the two kills all its descendants when its child ends, and when its pipe does, which the
+//! death of the process before it causes too. So whichever process is killed, nothing of the program
+//! is left. A program without a sandbox is the guard's own child, in the guard's process group.
 
-use super::{GUARD_COMMAND, THIS_BINARY, confinement::Confinement};
+use super::{
+    GUARD_COMMAND, THIS_BINARY, descendants,
+    sandbox::{Sandbox, Trial},
+};
 use rustix::{
     fs::{FlockOperation, flock},
-    process::{Signal, kill_current_process_group, setpgid},
+    process::{Pid, Signal, kill_current_process_group, setpgid, setsid},
 };
 use serde::{Deserialize, Serialize};
 use std::{
     convert::Infallible,
     fs::File,
-    io::{self, Read as _, Write as _},
+    io::{self, Write as _},
+    os::{fd::AsFd as _, unix::process::CommandExt as _},
     path::PathBuf,
-    process::Stdio,
+    process::{Command, ExitStatus, Stdio, exit},
     time::Duration,
 };
 use tokio::{
-    process::Command,
+    io::{copy, sink},
+    net::unix::pipe::Receiver,
     runtime::Builder,
     signal::unix::{SignalKind, signal},
-    sync::oneshot,
     time::timeout,
 };
 
 /// How long a program may take to end by itself.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What the replica asks of the guard.
+/// How much longer the guard waits for init.
+const INIT_GRACE: Duration = Duration::from_millis(500);
+
+/// What a process of this very binary is asked to be.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Order {
+pub(super) enum Order {
+    /// The guard. There is no sandbox where the system cannot confine a program.
+    Guard(Job, Option<Sandbox>),
+    /// The first process in a sandbox.
+    Init(Job, Sandbox),
+    /// A trial of what the system offers.
+    Try(Trial),
+}
+
+/// What is run.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Job {
     /// For `sh -c`.
     pub(super) line: String,
     /// The file that is locked as long as anything of it runs.
     pub(super) lock: PathBuf,
-    /// None where the system cannot confine a program.
-    pub(super) confinement: Option<Confinement>,
+}
+
+impl Order {
+    /// The command that carries it out. The process ends when its standard input is closed.
+    pub(super) fn command(&self) -> io::Result<Command> {
+        let mut command = Command::new(THIS_BINARY);
+        command.arg0("quorate").arg(GUARD_COMMAND).arg(serde_json::to_string(self)?);
+        command.stdin(Stdio::piped());
+        Ok(command)
+    }
 }
 
 /// A command of this very binary that runs `line` unconfined, and ends all that it started when the
 /// other end of the command's standard input is closed. `lock` is a file for it alone.
-pub(crate) fn guarded(line: String, lock: PathBuf) -> io::Result<Command> {
-    let order = serde_json::to_string(&Order { line, lock, confinement: None })?;
-    let mut command = Command::new(THIS_BINARY);
-    command.arg0("quorate").arg(GUARD_COMMAND).arg(order).stdin(Stdio::piped()).process_group(0);
-    Ok(command)
+pub(crate) fn guarded(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
+    let mut command = Order::Guard(Job { line, lock }, None).command()?;
+    command.process_group(0);
+    Ok(command.into())
 }
 
 /// Runs a program as a replica ordered it. Does not come back: it ends with the program.
@@ -54,56 +83,109 @@ pub(crate) fn guarded(line: String, lock: PathBuf) -> io::Result<Command> {
 /// # Errors
 /// Why the program was not started.
 pub fn run_program(order: &str) -> Result<Infallible, String> {
-    let order: Order = serde_json::from_str(order).map_err(|error| error.to_string())?;
-    // Somebody who types this command may have it in another's group.
-    let _ = setpgid(None, None);
-    let lock = File::create(&order.lock).map_err(|error| error.to_string())?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive)
-        .map_err(|error| format!("{}: {error}", order.lock.display()))?;
-    // Before any other thread is there: each confines itself alone.
-    if let Some(confinement) = &order.confinement {
-        confinement.apply().map_err(|error| format!("the program cannot be confined: {error}"))?;
-    }
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let ended = runtime.and_then(|runtime| runtime.block_on(watch(&order.line)));
-    if let Err(error) = ended {
-        return Err(error.to_string());
-    }
-    let _ = kill_current_process_group(Signal::KILL);
-    Err("the program's processes cannot be killed".to_owned())
+    let done = match serde_json::from_str(order).map_err(|error| error.to_string())? {
+        Order::Guard(job, sandbox) => guard(job, sandbox),
+        Order::Init(job, sandbox) => init(&job, &sandbox),
+        Order::Try(trial) => {
+            let found = trial.run();
+            let code = i32::from(found.is_err());
+            say(&found.unwrap_or_else(|error| error.to_string()));
+            exit(code)
+        }
+    };
+    done.map_err(|error| error.to_string())
 }
 
-async fn watch(line: &str) -> io::Result<()> {
-    // A signal for the whole group is the program's; the guard stays to see it end.
+fn guard(job: Job, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
+    // Somebody who types this command may have it in another's group.
+    let _ = setpgid(None, None);
+    let lock = File::create(&job.lock)?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive)
+        .map_err(|error| io::Error::other(format!("{}: {error}", job.lock.display())))?;
+    // Init holds it too, since either may be the last.
+    flock(&lock, FlockOperation::LockShared)?;
+    match sandbox {
+        Some(sandbox) => {
+            sandbox.prepare().map_err(unconfined)?;
+            let ended = watch(Order::Init(job, sandbox).command()?, GRACE + INIT_GRACE)?;
+            // Otherwise init has said how the program ended.
+            say_end(ended.filter(|status| status.code().is_none()));
+        }
+        None => say_end(watch(shell(&job.line), GRACE)?),
+    }
+    kill_current_process_group(Signal::KILL)?;
+    Err(io::Error::other("the program's processes cannot be killed"))
+}
+
+fn init(job: &Job, sandbox: &Sandbox) -> io::Result<Infallible> {
+    // The program gets neither the guard's process group nor the operator's terminal.
+    setsid()?;
+    let lock = File::open(&job.lock)?;
+    flock(&lock, FlockOperation::LockShared)?;
+    sandbox.enter(&job.line).map_err(unconfined)?;
+    say_end(watch(shell(&job.line), GRACE)?);
+    exit(0)
+}
+
+fn unconfined(error: io::Error) -> io::Error {
+    io::Error::other(format!("the program cannot be confined: {error}"))
+}
+
+fn shell(line: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.arg("-c").arg(line).stdin(Stdio::null());
+    command
+}
+
+/// Writes into the program's own output, where a person looks.
+fn say(text: &str) {
+    let _ = writeln!(io::stdout().lock(), "{text}");
+}
+
+fn say_end(status: Option<ExitStatus>) {
+    status.into_iter().for_each(|status| say(&format!("(ended with {status})")));
+}
+
+/// Runs a command, and leaves nothing of it behind. Tells how it ended, if it did so by itself.
+/// Starts no thread, which a process cannot do after it made a PID namespace.
+fn watch(command: Command, grace: Duration) -> io::Result<Option<ExitStatus>> {
+    descendants::adopt()?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let ended = runtime.block_on(until_the_end(command, grace));
+    descendants::kill_all();
+    ended
+}
+
+async fn until_the_end(mut command: Command, grace: Duration) -> io::Result<Option<ExitStatus>> {
+    // A signal for the whole group is the program's; this process stays to see it end.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut program = Command::new("sh").arg("-c").arg(line).stdin(Stdio::null()).spawn()?;
-    tokio::select! {
-        status = program.wait() => {
-            // Into the program's own output, where a person looks.
-            let _ = writeln!(io::stdout().lock(), "(ended with {})", status?);
-            return Ok(());
+    let mut child_ended = signal(SignalKind::child())?;
+    let mut parent = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
+    let mut child = command.spawn().map_err(|error| {
+        let name = command.get_program().display();
+        io::Error::other(format!("`{name}` cannot be run: {error}"))
+    })?;
+    let id = Pid::from_child(&child);
+    let mut end = std::pin::pin!(async {
+        loop {
+            child_ended.recv().await;
+            if let Some(status) = descendants::reap(id) {
+                return status;
+            }
         }
-        () = replica_ends()? => {}
+    });
+    let mut nowhere = sink();
+    tokio::select! {
+        status = &mut end => return Ok(Some(status)),
+        _ = copy(&mut parent, &mut nowhere) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         _ = hangup.recv() => {}
     }
+    drop(child.stdin.take());
     let _ = kill_current_process_group(Signal::TERM);
-    let _ = timeout(GRACE, program.wait()).await;
-    Ok(())
-}
-
-/// Completes when the other end of standard input is closed, which a dead process does too.
-fn replica_ends() -> io::Result<impl Future<Output = ()>> {
-    let (sender, ended) = oneshot::channel::<()>();
-    std::thread::Builder::new().name("replica".into()).spawn(move || {
-        let mut bytes = [0; 64];
-        while matches!(io::stdin().lock().read(&mut bytes), Ok(1..)) {}
-        drop(sender);
-    })?;
-    Ok(async move {
-        let _ = ended.await;
-    })
+    let _ = timeout(grace, end).await;
+    Ok(None)
 }

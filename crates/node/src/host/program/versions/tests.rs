@@ -23,6 +23,7 @@ impl Scene {
             home: folder.path().join("data/program"),
             closed: Vec::new(),
             closed_ports: Vec::new(),
+            exceptions: super::super::Exceptions::default(),
             variables: Vec::new(),
             agreed: None,
             start_timeout: Duration::from_secs(1),

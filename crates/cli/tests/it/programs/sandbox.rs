@@ -1,0 +1,355 @@
+//! The sandbox holds what `quorate status` says, on this system and on older ones.
+//!
+//! One replica runs `probe.py`, which aims only at files, sockets and processes of its test. Where
+//! the tests run as root, each also runs as a user without privileges.
+
+use crate::running::{free_ports, pid, wait_for};
+use rustix::process::{Signal, geteuid, kill_process};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::{
+            fs::{PermissionsExt as _, lchown},
+            net::{SocketAddr, UnixDatagram, UnixListener},
+            process::CommandExt as _,
+        },
+    },
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+/// The system's own, which every user can run.
+const PYTHON: &str = "/usr/bin/python3";
+
+const NOBODY: u32 = 65_534;
+
+/// A folder in the shared `/tmp`, with a cluster whose commands run as one user.
+struct Site {
+    children: Vec<Child>,
+    folder: tempfile::TempDir,
+    /// The binary, opened: the other user may be kept out of its folder.
+    binary: fs::File,
+    user: Option<u32>,
+    base: u16,
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+impl Site {
+    /// One for each user that the tests can run as.
+    fn for_each_user() -> impl Iterator<Item = Self> {
+        let may_change = Command::new("true").uid(NOBODY).gid(NOBODY).status().is_ok();
+        let other = (geteuid().is_root() && may_change).then_some(Some(NOBODY));
+        [None].into_iter().chain(other).map(|user| Self {
+            children: Vec::new(),
+            folder: tempfile::tempdir_in("/tmp").unwrap(),
+            binary: fs::File::open(env!("CARGO_BIN_EXE_quorate")).unwrap(),
+            user,
+            base: free_ports(),
+        })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), text).unwrap();
+        fs::set_permissions(self.path(name), Permissions::from_mode(0o600)).unwrap();
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
+        if let Some(user) = self.user {
+            give(self.folder.path(), user);
+            command.uid(user).gid(user);
+        }
+        command
+    }
+
+    fn quorate(&self, arguments: &str) -> Command {
+        let mut command = self.command("/proc/self/fd/0");
+        command.args(arguments.split(' ')).stdin(self.binary.try_clone().unwrap());
+        command
+    }
+
+    fn spawn(&mut self, command: &mut Command) -> u32 {
+        let log = fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
+        self.children.push(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        self.children.last().unwrap().id()
+    }
+
+    fn status(&self, format: &str) -> String {
+        let url = format!("http://127.0.0.1:{}", self.base + 100);
+        let said = self.quorate(&format!("--output {format} status {url}")).output().unwrap();
+        String::from_utf8(said.stdout).unwrap()
+    }
+
+    fn init(&self, more: &[&str]) {
+        let init = format!("init --dir cluster --engine hybster --replicas 3 --port {}", self.base);
+        let done = self.quorate(&init).args(more).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+    }
+
+    fn configure(&self, change: impl FnOnce(String) -> String) {
+        let path = self.path("cluster/r0/quorate.toml");
+        fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
+    }
+
+    fn log(&self) -> String {
+        let read = |name| fs::read_to_string(self.path(name)).unwrap_or_default();
+        read("log") + &read("cluster/r0/data/program/output.log")
+    }
+}
+
+fn give(path: &Path, user: u32) {
+    // A replica that runs may remove a file meanwhile.
+    let _ = lchown(path, Some(user), Some(user));
+    if !path.is_symlink() {
+        fs::read_dir(path).into_iter().flatten().flatten().for_each(|it| give(&it.path(), user));
+    }
+}
+
+/// A replica whose program has tried everything.
+struct Probed {
+    site: Site,
+    replica: u32,
+    worked: BTreeMap<String, bool>,
+    sandbox: Value,
+    _sockets: (UnixListener, UnixListener, UnixDatagram),
+}
+
+impl Probed {
+    /// `limit` makes the system older, and `settings` go into `[copy]`.
+    fn start(mut site: Site, limit: &str, settings: &str) -> Self {
+        let name = site.folder.path().file_name().unwrap().to_str().unwrap().to_owned();
+        let sockets = (
+            UnixListener::bind(site.path("database.sock")).unwrap(),
+            UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap(),
+            UnixDatagram::bind(site.path("datagrams.sock")).unwrap(),
+        );
+        for file in ["secret", "named", "opened/file", "opened/archive/file"] {
+            site.write(file, "text");
+        }
+        site.write("opened/backup/log/log-exchanges", "QRTE");
+        let bystander = site.spawn(site.command("sleep").arg("600"));
+        let facts = json!({
+            "key": site.path("cluster/r0/keys/vote.key"),
+            "counter": site.path("cluster/r0/data/counter.sock"),
+            "secret": site.path("secret"),
+            "named": site.path("named"),
+            "opened": site.path("opened/file"),
+            "archive": site.path("opened/archive/file"),
+            "backup": site.path("opened/backup/log/log-exchanges"),
+            "database": site.path("database.sock"),
+            "datagrams": site.path("datagrams.sock"),
+            "through": format!("/proc/{bystander}/root"),
+            "scratch": format!("/tmp/{name}-scratch"),
+            "worker": format!("worker{name}"),
+            "abstract": name,
+            "operations": site.base + 100,
+            "bystander": bystander,
+        });
+        site.write("files/facts.json", &facts.to_string());
+        site.write("files/probe.py", include_str!("probe.py"));
+        let (named, database) = (&facts["named"], &facts["database"]);
+        let line = format!("DATABASE={database} {PYTHON} probe.py {{port}} {named}");
+        site.init(&["--files", "files", "--run", &line]);
+        let tables = "[log]\narchive = \"../../opened/archive\"\nkeep_days = 9\n\
+                      [copy]\nopen = [\"../../opened\", \"/tmp\"]\n";
+        site.configure(|text| text.replace("[copy]\n", &format!("{tables}{settings}\n")));
+        let mut start = site.quorate("start --config cluster/r0/quorate.toml");
+        let replica = site.spawn(start.env("QUORATE_SANDBOX_LIMIT", limit));
+        let result = site.path("cluster/r0/data/program/work/result.json");
+        wait_for("the program's result", || {
+            let log = site.log();
+            assert!(!log.contains("error[") && !log.contains("program-ended"), "{limit}: {log}");
+            result.exists()
+        });
+        let worked = serde_json::from_slice(&fs::read(result).unwrap()).unwrap();
+        let mut status = String::new();
+        wait_for("a status", || {
+            status = site.status("json");
+            !status.is_empty()
+        });
+        let sandbox = serde_json::from_str::<Value>(&status).unwrap()["copy"]["sandbox"].take();
+        Self { site, replica, worked, sandbox, _sockets: sockets }
+    }
+
+    fn enforces(&self, protection: &str) -> bool {
+        self.sandbox["enforced"].as_array().unwrap().contains(&protection.into())
+    }
+
+    /// Compares what the program could do with what the status says.
+    fn check(&self) {
+        let Self { site, sandbox, .. } = self;
+        let context = format!("as {:?} with {sandbox:#}\n{}", site.user, site.log());
+        for (attempt, worked) in &self.worked {
+            let expected = match attempt.split_once(": ").unwrap().0 {
+                "unseen" => continue,
+                "filter" => false,
+                "needs" => true,
+                "needs rename" => sandbox["landlock_abi"] != 1,
+                "needs /tmp" => self.enforces("private-tmp"),
+                kind => match kind.strip_prefix("needs ") {
+                    Some(what) => !sandbox["restrictions"].to_string().contains(what),
+                    None => !self.enforces(kind),
+                },
+            };
+            assert_eq!(*worked, expected, "{attempt}, {context}");
+        }
+        for file in ["cluster/r0/keys/vote.key", "named"] {
+            let metadata = site.path(file).metadata().unwrap();
+            let is_private = metadata.permissions().mode() & 0o777 == 0o600;
+            assert_eq!(is_private, self.enforces("file-modes"), "{file}, {context}");
+            assert!(metadata.len() > 0, "{file}, {context}");
+        }
+        assert!(!Path::new(&format!("{}-scratch", site.folder.path().display())).exists());
+        let text = site.status("text");
+        for gap in sandbox["not_enforced"].as_array().unwrap() {
+            let line = format!("NOT ENFORCED: {}: ", gap["name"].as_str().unwrap());
+            assert!(text.contains(&line), "{text}");
+        }
+        assert!(text.contains("enforced: files, truncation, "), "{text}");
+    }
+
+    /// The program's detached worker, if it runs.
+    fn worker(&self) -> Option<u32> {
+        let name = format!("worker{}\0", self.site.folder.path().file_name()?.to_str()?);
+        processes().find(|id| {
+            fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|it| it.ends_with(name.as_bytes()))
+        })
+    }
+}
+
+fn processes() -> impl Iterator<Item = u32> {
+    fs::read_dir("/proc").unwrap().flatten().filter_map(|it| it.file_name().to_str()?.parse().ok())
+}
+
+fn parent_of(process: u32) -> Option<u32> {
+    let text = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    text.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
+}
+
+fn kill(process: u32) {
+    kill_process(pid(process.into()), Signal::KILL).unwrap();
+}
+
+fn sites_with_python() -> impl Iterator<Item = Site> {
+    let has_python = Path::new(PYTHON).exists();
+    if !has_python {
+        eprintln!("skipped: there is no {PYTHON}");
+    }
+    Site::for_each_user().filter(move |_| has_python)
+}
+
+/// Checks each of these systems, and that a replica's death leaves nothing of its program.
+fn holds_on(limits: &[&str], settings: &str, more: impl Fn(&Probed)) {
+    for limit in limits {
+        for site in sites_with_python() {
+            let probed = Probed::start(site, limit, settings);
+            probed.check();
+            more(&probed);
+            wait_for("the worker to run", || probed.worker().is_some());
+            kill(probed.replica);
+            wait_for("the worker to end", || probed.worker().is_none());
+        }
+    }
+}
+
+#[test]
+fn the_sandbox_holds_what_the_status_says_on_this_kernel_and_older_ones() {
+    holds_on(&["", "landlock=6", "landlock=1"], "", |probed| {
+        assert!(probed.enforces("file-modes") && probed.enforces("unix-sockets"));
+        let has_namespaces = probed.site.command("unshare").args(["-Urm", "true"]).status();
+        if has_namespaces.is_ok_and(|status| status.success()) {
+            assert!(probed.enforces("private-tmp"), "{}", probed.sandbox);
+            assert_eq!(probed.sandbox["restrictions"], json!([]));
+        }
+    });
+}
+
+#[test]
+fn without_namespaces_seccomp_closes_the_gaps_and_the_status_says_so() {
+    holds_on(&["no-namespaces", "landlock=2,no-namespaces"], "", |probed| {
+        assert!(probed.enforces("file-modes") && probed.enforces("unix-sockets"));
+        assert!(probed.site.status("text").contains("no namespaces ("));
+    });
+}
+
+#[test]
+fn a_program_that_may_use_all_sockets_still_gets_nothing_from_the_counter() {
+    let allow = "allow = [\"unix-sockets\", \"file-modes\"]";
+    holds_on(&["landlock=6,no-namespaces"], allow, |probed| {
+        assert!(probed.worked["unix-sockets: the counter's"]);
+        assert!(!probed.worked["files: ask the counter"]);
+    });
+}
+
+#[test]
+fn a_detached_worker_ends_whichever_process_above_it_is_killed() {
+    for generations in 1..=2 {
+        let Some(site) = sites_with_python().last() else { return };
+        let probed = Probed::start(site, "", "");
+        wait_for("the worker to run", || probed.worker().is_some());
+        // The worker's parent is init, and init's parent is the guard.
+        let worker = probed.worker().unwrap();
+        kill((0..generations).fold(worker, |process, _| parent_of(process).unwrap()));
+        wait_for("the worker to end", || parent_of(worker).is_none());
+    }
+}
+
+#[test]
+fn a_counter_on_its_own_outlives_its_replica_and_serves_no_other_user_or_chain() {
+    let mut site = Site::for_each_user().last().unwrap();
+    let user = site.user.unwrap_or(geteuid().as_raw()).to_string();
+    let folder = tempfile::tempdir_in("/tmp").unwrap();
+    fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
+    let socket = folder.path().join("counter.sock");
+    let counter = |user: &str, socket: &Path| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(["counter", "--replica-user", user, "--socket"]).arg(socket);
+        command
+    };
+    let refusal =
+        |mut command: Command| String::from_utf8(command.output().unwrap().stderr).unwrap();
+    site.spawn(&mut counter(&user, &socket));
+    site.init(&[]);
+    site.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
+    let start = "start --config cluster/r0/quorate.toml";
+    for signal in [Signal::TERM, Signal::KILL, Signal::TERM] {
+        let replica = site.spawn(&mut site.quorate(start));
+        wait_for("a status", || !site.status("json").is_empty());
+        kill_process(pid(replica.into()), signal).unwrap();
+        site.children.pop().unwrap().wait().unwrap();
+    }
+    let log = site.log();
+    let keys: Vec<_> = log.split(" key=").skip(1).map(|rest| &rest[..64]).collect();
+    assert_eq!(keys, [keys[0]; 3], "{log}");
+    assert!(refusal(counter(&user, &socket)).contains("a counter already listens"));
+
+    fs::remove_dir_all(site.path("cluster")).unwrap();
+    site.init(&[]);
+    site.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
+    assert!(refusal(site.quorate(start)).contains("it serves the chain"));
+
+    // Root is always served.
+    if user != "0" {
+        let other = folder.path().join("other.sock");
+        site.spawn(&mut counter("61001", &other));
+        site.configure(|text| text.replace("counter.sock", "other.sock"));
+        assert!(refusal(site.quorate(start)).contains("does not serve the user"));
+    }
+}

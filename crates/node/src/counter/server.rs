@@ -1,0 +1,212 @@
+//! The counter's own process.
+
+use super::{
+    Answer, LINGER, Order, TIMEOUT,
+    launch::{self, Handles},
+    lock_beside, peer, read, write,
+};
+use crate::run::RunError;
+use quorate_crypto::{Counter, Domain, Role, SecretKey, counter::Backend as _};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use std::{
+    ffi::OsStr,
+    fmt::Display,
+    fs::{self, File, Permissions},
+    io,
+    os::{
+        fd::AsFd as _,
+        unix::{
+            ffi::OsStrExt as _,
+            fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _},
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::Path,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+/// How often a counter checks whether it is still wanted.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// The most connections at once. A replica has one.
+const CONNECTIONS_MAX: u64 = 64;
+
+/// Runs the counter that a replica started, until nobody needs it any more. Standard input is its
+/// socket, and standard output its `counter.lock`.
+///
+/// # Errors
+/// [`RunError`] when it cannot start.
+pub fn serve(origin: &str) -> Result<(), RunError> {
+    hide_memory()?;
+    let socket = io::stdin().as_fd().try_clone_to_owned().map_err(without_socket)?;
+    let lock = io::stdout().as_fd().try_clone_to_owned().map_err(without_socket)?.into();
+    serve_at(Handles { socket, lock }, origin)
+}
+
+/// Runs a counter that a service manager started, for the replica that runs as `replica_user`. It
+/// serves the chain that this replica names first, and ends only when its `counter.lock` is removed.
+///
+/// # Errors
+/// [`RunError`] when it cannot start.
+pub fn serve_alone(socket: &Path, replica_user: &str) -> Result<(), RunError> {
+    hide_memory()?;
+    let user = replica_user.parse().ok().or_else(|| Some(launch::ids_of(replica_user)?.0));
+    let user = user.ok_or_else(|| failed(format_args!("there is no user {replica_user:?}")))?;
+    let (listener, lock) =
+        listen(socket).map_err(|error| failed(format_args!("{}: {error}", socket.display())))?;
+    Served::new(None, lock, user).run(listener);
+    Ok(())
+}
+
+pub(super) fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Result<(), RunError> {
+    rustix::net::listen(&socket, 16).map_err(without_socket)?;
+    let user = lock.metadata().map_err(without_socket)?.uid();
+    let chain = Chain::new(origin).map_err(failed)?;
+    Served::new(Some(chain), lock, user).run(socket.into());
+    Ok(())
+}
+
+/// Neither a core dump nor another process of this user may show the key.
+fn hide_memory() -> Result<(), RunError> {
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .map_err(|error| failed(format_args!("its memory is open: {error}")))
+}
+
+fn failed(reason: impl Display) -> RunError {
+    RunError::new("counter-start", reason)
+}
+
+fn without_socket(error: impl Display) -> RunError {
+    failed(format_args!("no replica handed it a socket: {error}"))
+}
+
+/// Makes the socket and its lock. All users may open them, because the counter checks each peer.
+fn listen(socket: &Path) -> io::Result<(UnixListener, File)> {
+    if socket.symlink_metadata().is_ok_and(|it| !it.file_type().is_socket()) {
+        return Err(io::Error::other("it exists, and is not a socket"));
+    }
+    match UnixStream::connect(socket) {
+        Ok(_) => return Err(io::Error::other("a counter already listens there")),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(socket)?,
+        Err(_) => {}
+    }
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, Permissions::from_mode(0o666))?;
+    let lock = File::create(lock_beside(socket))?;
+    lock.set_permissions(Permissions::from_mode(0o644))?;
+    Ok((listener, lock))
+}
+
+/// The counter of one chain.
+struct Chain {
+    origin: String,
+    counter: Counter,
+}
+
+impl Chain {
+    fn new(origin: &str) -> Result<Self, String> {
+        let mut seed = zeroize::Zeroizing::new([0; 32]);
+        getrandom::fill(&mut *seed).map_err(|error| format!("no randomness: {error}"))?;
+        Ok(Self { origin: origin.to_owned(), counter: Counter::new(origin, &seed) })
+    }
+}
+
+struct Served {
+    /// `None` until the replica has named its chain.
+    chain: Mutex<Option<Chain>>,
+    /// Whether a service manager decides when it ends.
+    is_alone: bool,
+    lock: File,
+    /// The replica's user.
+    user: u32,
+    connected: AtomicU64,
+    ended: AtomicBool,
+}
+
+impl Served {
+    fn new(chain: Option<Chain>, lock: File, user: u32) -> Arc<Self> {
+        let (is_alone, (connected, ended)) = (chain.is_none(), Default::default());
+        Arc::new(Self { chain: Mutex::new(chain), is_alone, lock, user, connected, ended })
+    }
+
+    fn run(self: Arc<Self>, listener: UnixListener) {
+        let accepting = Arc::clone(&self);
+        thread::spawn(move || accepting.accept(&listener));
+        let mut last = Instant::now();
+        while !self.ended.load(SeqCst)
+            && self.lock.metadata().is_ok_and(|lock| lock.nlink() > 0)
+            && last.elapsed() < LINGER
+        {
+            thread::sleep(LOOK);
+            if self.is_alone || self.connected.load(SeqCst) > 0 {
+                last = Instant::now();
+            }
+        }
+    }
+
+    fn accept(self: Arc<Self>, listener: &UnixListener) {
+        for stream in listener.incoming().flatten() {
+            if !peer::is_user(&stream, self.user) || self.connected.load(SeqCst) >= CONNECTIONS_MAX
+            {
+                continue;
+            }
+            self.connected.fetch_add(1, SeqCst);
+            let served = Arc::clone(&self);
+            let spawned = thread::Builder::new().spawn(move || {
+                // Every connection ends with an error, at the latest when its replica does.
+                let _ = served.converse(stream);
+                served.connected.fetch_sub(1, SeqCst);
+            });
+            if spawned.is_err() {
+                self.connected.fetch_sub(1, SeqCst);
+            }
+        }
+    }
+
+    fn converse(&self, mut stream: UnixStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        if !peer::has_opened(&stream, &self.lock)? {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        stream.set_read_timeout(None)?;
+        loop {
+            let answer = self.answer(&read(&mut stream)?).ok_or(io::ErrorKind::InvalidInput)?;
+            write(&mut stream, &answer)?;
+        }
+    }
+
+    /// `None` for an order that must not come, or not yet.
+    fn answer(&self, order: &Order) -> Option<Answer> {
+        // Nothing that holds the lock can panic half-way through a change.
+        let mut chain = self.chain.lock().unwrap_or_else(PoisonError::into_inner);
+        if let (Order::Open(origin), None) = (order, &*chain) {
+            *chain = Chain::new(origin).ok();
+        }
+        let Chain { origin, counter } = chain.as_mut()?;
+        Some(match order {
+            Order::Open(_) => Answer::Serves(origin.clone()),
+            Order::Key => Answer::Key(counter.key()),
+            Order::Certify(request) => Answer::Certified(counter.certify(request)),
+            Order::AdvanceEpoch(anchor) => match counter.advance_epoch(anchor) {
+                Ok(key) => Answer::Key(key),
+                Err(error) => Answer::Certified(Err(error)),
+            },
+            Order::Endorse(path) => {
+                let identity = SecretKey::read(Path::new(OsStr::from_bytes(path)), Role::Counter);
+                let bytes = Domain::new(origin).endorsement(&counter.key());
+                let endorsed = identity.map(|identity| (identity.public(), identity.sign(&bytes)));
+                Answer::Endorsed(endorsed.map_err(|error| error.to_string()))
+            }
+            Order::End if self.is_alone => return None,
+            Order::End => {
+                self.ended.store(true, SeqCst);
+                Answer::Ended
+            }
+        })
+    }
+}

@@ -1,0 +1,243 @@
+//! The short list of what a program may read: the system's software and settings, the tools that
+//! it needs, and what its operator named. `needs` finds the last two.
+//!
+//! Landlock knows permissions and no prohibitions. So where a listed folder holds something that is
+//! closed, its entries are opened one by one, and the way to the closed one is not.
+
+mod needs;
+#[cfg(test)]
+mod tests;
+
+use super::{SHARED, Sandbox};
+use needs::Needs;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ffi::OsString,
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{Component, Path, PathBuf},
+};
+
+/// Software and settings of the system, and what the C library asks for names and logs to.
+const SYSTEM: &[&str] = &[
+    "/bin",
+    "/dev/log",
+    "/etc",
+    "/gnu/store",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/nix/store",
+    "/proc",
+    "/run/current-system",
+    "/run/nscd",
+    "/run/systemd/resolve",
+    "/sbin",
+    "/snap",
+    "/sys",
+    "/usr",
+    "/var/cache/fontconfig",
+    "/var/lib/ca-certificates",
+    "/var/lib/sss/mc",
+    "/var/lib/sss/pipes",
+    "/var/run/nscd",
+    // These may be links to elsewhere.
+    "/etc/localtime",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs",
+    "/usr/local",
+];
+
+/// Where clients look for the socket of PostgreSQL. A program may connect to it.
+pub const POSTGRES_SOCKETS: [&str; 3] =
+    ["/run/postgresql", "/var/run/postgresql", "/tmp/.s.PGSQL.5432"];
+
+/// The same for other database servers.
+const DATABASE_SOCKETS: [&str; 5] =
+    ["/run/mysqld", "/var/run/mysqld", "/tmp/mysql.sock", "/run/redis", "/var/run/redis"];
+
+/// What makes a folder that of a replica or a sequencer.
+const CONFIGS: [&str; 2] = ["quorate.toml", "sequencer.toml"];
+
+/// How Quorate's keys, and its logs, snapshots and archives begin.
+const MAGIC: [&[u8]; 4] = [b"quorate-key/", b"quorate-share/", b"quorate-common/", b"QRTE"];
+
+/// The most files and folders that are opened one by one.
+const OPEN_MAX: usize = 20_000;
+
+/// The most entries of a folder, at any depth, among which Quorate's files are looked for.
+const SEARCH_MAX: usize = 20_000;
+
+/// The most links in one path, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// What a program may read.
+#[derive(Debug, Default)]
+pub(super) struct Access {
+    /// Files and folders, by paths without links. None lies in another.
+    pub(super) open: Vec<PathBuf>,
+    /// The links outside them that lead to them, with their targets.
+    pub(super) links: BTreeMap<PathBuf, PathBuf>,
+}
+
+impl Access {
+    /// The list of a program with this command line and these variables.
+    pub(super) fn of(
+        sandbox: &Sandbox,
+        line: &str,
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> io::Result<Self> {
+        let needs = Needs::of(sandbox, line, variable);
+        let closed: Vec<_> = sandbox.closed.iter().chain([&sandbox.home]).map(real).collect();
+        let mut access = Self::default();
+        access.follow(&sandbox.home);
+        let fixed =
+            SYSTEM.iter().chain(&POSTGRES_SOCKETS).chain(&DATABASE_SOCKETS).map(PathBuf::from);
+        let installed = access.follow_all(fixed.chain(needs.installed));
+        let named = needs.named.into_iter().chain(sandbox.exceptions.open.iter().cloned());
+        let named = access.follow_all(named);
+        // Backups and archives lie wherever an operator put them, often in the replica's folder.
+        let parents = closed.iter().filter_map(|path| path.parent());
+        let mut found: BTreeSet<_> = parents.filter(|it| has_config(it)).map(Into::into).collect();
+        named.iter().for_each(|path| find_ours(path, &mut found));
+        let roots = installed.union(&named);
+        let roots = roots.filter(|root| !closed.iter().any(|path| root.starts_with(path)));
+        let roots: Vec<_> = roots.filter(|root| !is_ours(root)).cloned().collect();
+        found.extend(closed);
+        access.open_around(roots, found)?;
+        Ok(access)
+    }
+
+    /// The part of the list that every program has.
+    pub(super) fn of_system() -> io::Result<Self> {
+        let mut access = Self::default();
+        let roots = access.follow_all(SYSTEM.iter().map(PathBuf::from));
+        access.open_around(roots.into_iter().collect(), BTreeSet::new())?;
+        Ok(access)
+    }
+
+    /// Opens the roots, except for what is left out below them.
+    fn open_around(
+        &mut self,
+        mut pending: Vec<PathBuf>,
+        mut left_out: BTreeSet<PathBuf>,
+    ) -> io::Result<()> {
+        let never: Vec<_> = SHARED.iter().chain(&["/dev"]).map(real).collect();
+        pending.retain(|root| !never.contains(root));
+        left_out.extend(never);
+        let ways: BTreeSet<_> = left_out.iter().flat_map(|it| it.ancestors().skip(1)).collect();
+        let mut open = BTreeSet::new();
+        while let Some(path) = pending.pop() {
+            if open.len() + pending.len() + self.links.len() > OPEN_MAX {
+                let at = path.parent().unwrap_or(&path).display();
+                return Err(io::Error::other(format!(
+                    "more than {OPEN_MAX} files lie beside keys or data of a replica, as in {at}"
+                )));
+            }
+            if !ways.contains(path.as_path()) {
+                open.insert(path);
+                continue;
+            }
+            for entry in entries(&path).filter(|entry| !left_out.contains(entry)) {
+                match fs::read_link(&entry) {
+                    Ok(target) => drop(self.links.insert(entry, target)),
+                    Err(_) => pending.push(entry),
+                }
+            }
+        }
+        let is_inside = |path: &Path| path.ancestors().skip(1).any(|above| open.contains(above));
+        self.links.retain(|path, _| !is_inside(path));
+        self.open = open.iter().filter(|path| !is_inside(path)).cloned().collect();
+        Ok(())
+    }
+
+    fn follow_all(&mut self, paths: impl Iterator<Item = PathBuf>) -> BTreeSet<PathBuf> {
+        paths.filter_map(|path| self.follow(&path)).collect()
+    }
+
+    /// Where a path leads, if it exists. The links on the way are noted.
+    fn follow(&mut self, path: &Path) -> Option<PathBuf> {
+        let there = path.canonicalize().ok()?;
+        let mut path = path.to_owned();
+        for _ in 0..LINKS_MAX {
+            let Some((link, target, rest)) = first_link(&path) else { break };
+            path = link.with_file_name("").join(&target).join(&rest);
+            match rest.iter().next().filter(|_| SHARED.iter().any(|it| link == Path::new(it))) {
+                // The program has its own folder in the place of this link.
+                Some(next) => self.links.insert(link.join(next), real(&link).join(next)),
+                None => self.links.insert(link, target),
+            };
+        }
+        Some(there)
+    }
+}
+
+/// The first link in an absolute path, its target, and the rest of the path.
+fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
+    let (mut walked, mut rest) = (PathBuf::new(), path.components());
+    while let Some(component) = rest.next() {
+        match component {
+            Component::ParentDir => drop(walked.pop()),
+            component => walked.push(component),
+        }
+        if let Ok(target) = fs::read_link(&walked) {
+            return Some((walked, target, rest.collect()));
+        }
+    }
+    None
+}
+
+/// Finds replicas, keys, backups and archives below a folder, the nearest ones first.
+fn find_ours(folder: &Path, found: &mut BTreeSet<PathBuf>) {
+    let (mut folders, mut seen) = (VecDeque::from([folder.to_owned()]), 0);
+    while let Some(folder) = folders.pop_front() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            seen += 1;
+            if seen > SEARCH_MAX {
+                return;
+            }
+            let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|it| it.is_dir()));
+            if is_folder && has_config(&path) || is_ours(&path) {
+                found.insert(path);
+            } else if is_folder && !needs::is_packages(&path) && path != Path::new("/proc") {
+                folders.push_back(path);
+            }
+        }
+    }
+}
+
+fn has_config(folder: &Path) -> bool {
+    CONFIGS.iter().any(|name| folder.join(name).exists())
+}
+
+/// Whether this is one of Quorate's keys, or a file with requests or state.
+fn is_ours(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let may_be = name.ends_with(".key")
+        || ["log-", "snapshot", "wal"].iter().any(|start| name.starts_with(start));
+    may_be && MAGIC.iter().any(|magic| beginning(path, 16).starts_with(magic))
+}
+
+/// The first bytes of a regular file; none of anything else.
+fn beginning(path: &Path, bytes_max: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    if path.is_file() {
+        // What cannot be read here, the program cannot read either.
+        let _ = File::open(path).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes));
+    }
+    bytes
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path()).take(OPEN_MAX + 1)
+}
+
+/// A path without links. Its last parts need not exist yet.
+fn real(path: impl AsRef<Path>) -> PathBuf {
+    let path = path.as_ref();
+    let resolved = path.ancestors().find_map(|above| {
+        let (there, rest) = (above.canonicalize().ok()?, path.strip_prefix(above).ok()?);
+        Some(there.iter().chain(rest).collect())
+    });
+    resolved.unwrap_or_else(|| path.to_owned())
+}

@@ -1,0 +1,282 @@
+//! The seccomp filters of a program.
+//!
+//! Some rules always apply, because they close ways around Landlock. The [`Fallbacks`] apply where
+//! neither Landlock nor namespaces cover something. A filter sees no paths, so each of them takes
+//! something from the program's own folder too.
+
+use super::{
+    super::descendants::{group_of, parent_of},
+    Allowance, Exceptions, Kernel,
+    kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
+};
+use libc::{EAFNOSUPPORT, ENOSYS, EOPNOTSUPP, EPERM, EPROTONOSUPPORT, c_long};
+use rustix::process::{Pid, getpid, getppid, getuid};
+use seccompiler::{
+    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen as Length, SeccompCmpOp as Operator,
+    SeccompCondition, SeccompFilter, SeccompRule, sock_filter,
+};
+use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _};
+
+/// The "error" with which a call succeeds without any effect.
+const NO_EFFECT: i32 = 0;
+
+/// The most processes and threads that are protected from signals by their ids.
+const PROTECTED_MAX: usize = 96;
+
+/// Calls and constants that `libc` does not name everywhere. They are equal on all architectures.
+const SYS_FCHMODAT2: c_long = 452;
+const SYS_SETXATTRAT: c_long = 463;
+const SYS_REMOVEXATTRAT: c_long = 466;
+const SYS_FILE_SETATTR: c_long = 469;
+const F_SETOWN_EX: i32 = 15;
+const FIOSETOWN: i32 = 0x8901;
+const SIOCSPGRP: i32 = 0x8902;
+const TIOCSTI: i32 = 0x5412;
+const TIOCLINUX: i32 = 0x541c;
+
+/// Calls that only the oldest of the supported architectures has.
+#[cfg(target_arch = "x86_64")]
+mod legacy {
+    pub(super) const MODES: &[libc::c_long] = &[libc::SYS_chmod, libc::SYS_chown, libc::SYS_lchown];
+    pub(super) const OPEN: Option<libc::c_long> = Some(libc::SYS_open);
+}
+#[cfg(not(target_arch = "x86_64"))]
+mod legacy {
+    pub(super) const MODES: &[libc::c_long] = &[];
+    pub(super) const OPEN: Option<libc::c_long> = None;
+}
+
+/// What seccomp must close on a system.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Fallbacks {
+    pub(super) truncation: bool,
+    pub(super) file_modes: bool,
+    pub(super) sockets: bool,
+    pub(super) signals: bool,
+}
+
+impl Fallbacks {
+    pub(super) fn of(kernel: &Kernel, exceptions: &Exceptions) -> Self {
+        let alone = kernel.seccomp && !kernel.has_mounts();
+        let denies = |what| alone && !exceptions.allow.contains(&what);
+        Self {
+            truncation: alone && kernel.landlock < ABI_TRUNCATION,
+            file_modes: denies(Allowance::FileModes),
+            sockets: denies(Allowance::UnixSockets) && kernel.landlock < ABI_SOCKETS,
+            signals: kernel.seccomp && kernel.landlock < ABI_SCOPES && !kernel.pids,
+        }
+    }
+}
+
+/// A test of one argument of a call.
+type Test = (u8, Length, Operator, u64);
+
+/// For each error and call, the cases in which the call gets that error. All tests of a case must
+/// hold, so a case without tests is every call.
+#[derive(Default)]
+struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<Test>>>>);
+
+/// The filters for a process that is about to start a program.
+pub(super) fn compile(fallbacks: Fallbacks) -> io::Result<Vec<BpfProgram>> {
+    let mut denials = Denials::default();
+    denials.ways_around_landlock();
+    if fallbacks.truncation {
+        denials.truncation();
+    }
+    if fallbacks.file_modes {
+        denials.file_modes();
+    }
+    if fallbacks.sockets {
+        denials.unix_sockets();
+    }
+    if fallbacks.signals {
+        denials.signals(&protected());
+    }
+    let mut filters = denials.compile().map_err(io::Error::other)?;
+    filters.push(without_x32());
+    Ok(filters)
+}
+
+/// Applies a filter to this thread, and to every process that it starts.
+pub(super) fn apply(filter: &BpfProgram) -> io::Result<()> {
+    seccompiler::apply_filter(filter).map_err(io::Error::other)
+}
+
+impl Denials {
+    fn ways_around_landlock(&mut self) {
+        // MPTCP, SMC and others fall back to TCP, but Landlock's rules for ports skip them.
+        let families = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
+        self.deny(EAFNOSUPPORT, libc::SYS_socket, families.map(|family| is_not(0, family)));
+        let protocols =
+            [0, libc::IPPROTO_TCP, libc::IPPROTO_UDP, libc::IPPROTO_ICMP, libc::IPPROTO_ICMPV6];
+        for family in [libc::AF_INET, libc::AF_INET6] {
+            let others = protocols.map(|protocol| is_not(2, protocol));
+            self.deny(EPROTONOSUPPORT, libc::SYS_socket, others.into_iter().chain([is(0, family)]));
+        }
+        // TCP Fast Open connects without `connect`.
+        for (call, flags) in
+            [(libc::SYS_sendto, 3), (libc::SYS_sendmsg, 2), (libc::SYS_sendmmsg, 3)]
+        {
+            self.deny(EOPNOTSUPP, call, [masked(flags, libc::MSG_FASTOPEN, libc::MSG_FASTOPEN)]);
+        }
+        // The operations of io_uring pass no filter, and the kernel's keyrings are no files.
+        let keyrings = [libc::SYS_add_key, libc::SYS_keyctl, libc::SYS_request_key];
+        self.deny_all(ENOSYS, &[&keyrings[..], &[libc::SYS_io_uring_setup]].concat());
+        // These type into a terminal.
+        for request in [TIOCSTI, TIOCLINUX] {
+            self.deny(EPERM, libc::SYS_ioctl, [is(1, request)]);
+        }
+        // A new limit ends another process as well as a signal does.
+        self.deny(EPERM, libc::SYS_prlimit64, [is_not(0, 0), (2, Length::Qword, Operator::Ne, 0)]);
+    }
+
+    fn truncation(&mut self) {
+        self.deny_all(EPERM, &[libc::SYS_truncate]);
+        // `O_TRUNC` also empties a file that is opened for reading, or for neither.
+        let opens = legacy::OPEN.map(|call| (call, 1)).into_iter().chain([(libc::SYS_openat, 2)]);
+        for (call, flags) in opens {
+            for mode in [libc::O_RDONLY, 3] {
+                self.deny(EPERM, call, [masked(flags, 3 | libc::O_TRUNC, mode | libc::O_TRUNC)]);
+            }
+        }
+        // Its flags lie in memory, where a filter cannot see them.
+        self.deny_all(ENOSYS, &[libc::SYS_openat2]);
+    }
+
+    fn file_modes(&mut self) {
+        // An error would stop git and most functions that copy a file.
+        let modes = [libc::SYS_fchmod, libc::SYS_fchmodat, SYS_FCHMODAT2];
+        let owners = [libc::SYS_fchown, libc::SYS_fchownat];
+        self.deny_all(NO_EFFECT, &[legacy::MODES, &modes, &owners].concat());
+        // An access control list is a mode, too.
+        let set = [libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr, SYS_SETXATTRAT];
+        let remove = [libc::SYS_removexattr, libc::SYS_lremovexattr, libc::SYS_fremovexattr];
+        let newer = [SYS_REMOVEXATTRAT, SYS_FILE_SETATTR];
+        self.deny_all(EOPNOTSUPP, &[&set[..], &remove, &newer].concat());
+    }
+
+    fn unix_sockets(&mut self) {
+        self.deny(EPERM, libc::SYS_socket, [is(0, libc::AF_UNIX)]);
+        // One of a pair of datagram sockets can still send to any path.
+        for kind in [libc::SOCK_DGRAM, libc::SOCK_RAW] {
+            self.deny(EPERM, libc::SYS_socketpair, [masked(1, 0xf, kind)]);
+        }
+    }
+
+    /// A filter cannot tell the program's children from other new processes, and programs must be
+    /// able to end their children. So it names the targets that are there already.
+    fn signals(&mut self, protected: &[i32]) {
+        let by_id = [libc::SYS_kill, libc::SYS_tkill, libc::SYS_tgkill];
+        let queued = [libc::SYS_rt_sigqueueinfo, libc::SYS_rt_tgsigqueueinfo];
+        for id in protected {
+            let calls = by_id.into_iter().chain(queued);
+            // Only `kill` takes groups, as negative numbers.
+            calls.filter(|call| *id > 0 || *call == libc::SYS_kill).for_each(|call| {
+                self.deny(EPERM, call, [is(0, *id)]);
+            });
+        }
+        self.deny_all(ENOSYS, &[libc::SYS_pidfd_send_signal]);
+        // The owner of a descriptor gets a signal with each event on it.
+        for command in [libc::F_SETOWN, F_SETOWN_EX] {
+            self.deny(NO_EFFECT, libc::SYS_fcntl, [is(1, command)]);
+        }
+        for request in [FIOSETOWN, SIOCSPGRP] {
+            self.deny(NO_EFFECT, libc::SYS_ioctl, [is(1, request)]);
+        }
+    }
+
+    fn deny(&mut self, error: i32, call: c_long, case: impl IntoIterator<Item = Test>) {
+        self.0.entry(error).or_default().entry(call).or_default().push(case.into_iter().collect());
+    }
+
+    fn deny_all(&mut self, error: i32, calls: &[c_long]) {
+        calls.iter().for_each(|call| self.deny(error, *call, []));
+    }
+
+    /// One filter for each error.
+    fn compile(self) -> Result<Vec<BpfProgram>, BackendError> {
+        let rule = |case: Vec<Test>| {
+            let condition = |(at, length, is, value)| SeccompCondition::new(at, length, is, value);
+            SeccompRule::new(case.into_iter().map(condition).collect::<Result<_, _>>()?)
+        };
+        let mut filters = Vec::new();
+        for (error, calls) in self.0 {
+            let mut rules = BTreeMap::new();
+            for (call, mut cases) in calls {
+                if cases.iter().any(Vec::is_empty) {
+                    cases.clear();
+                }
+                rules.insert(call as _, cases.into_iter().map(rule).collect::<Result<_, _>>()?);
+            }
+            let (denied, arch) =
+                (SeccompAction::Errno(error.cast_unsigned()), std::env::consts::ARCH);
+            let filter = SeccompFilter::new(rules, SeccompAction::Allow, denied, arch.try_into()?)?;
+            filters.push(filter.try_into()?);
+        }
+        Ok(filters)
+    }
+}
+
+fn is(argument: u8, value: i32) -> Test {
+    (argument, Length::Dword, Operator::Eq, value.cast_unsigned().into())
+}
+
+fn is_not(argument: u8, value: i32) -> Test {
+    (argument, Length::Dword, Operator::Ne, value.cast_unsigned().into())
+}
+
+fn masked(argument: u8, mask: i32, value: i32) -> Test {
+    let operator = Operator::MaskedEq(mask.cast_unsigned().into());
+    (argument, Length::Dword, operator, value.cast_unsigned().into())
+}
+
+/// The x32 ABI has the architecture of x86-64 and other numbers, which would pass every rule.
+fn without_x32() -> BpfProgram {
+    let step = |code: u32, jf, k| sock_filter { code: code as u16, jt: 0, jf, k };
+    vec![
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        step(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, 1, 0x4000_0000),
+        step(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ERRNO | ENOSYS.cast_unsigned()),
+        step(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ALLOW),
+    ]
+}
+
+/// The targets that a program may not signal, as `kill` names them: all processes at once, the
+/// guard, the replica and its threads, then the user's newest other processes, each with its group.
+fn protected() -> Vec<i32> {
+    let numbers = |folder: String| {
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let own = entries.filter(|it| it.metadata().is_ok_and(|it| it.uid() == getuid().as_raw()));
+        own.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect::<Vec<i32>>()
+    };
+    let with_group = |id: i32| [id, group_of(id).map_or(id, |group| -group)];
+    let guard = Pid::as_raw(getppid());
+    let replica = parent_of(guard).unwrap_or(guard);
+    let others = numbers("/proc".to_owned()).into_iter().rev();
+    let all = [-1].into_iter().chain([guard, replica].into_iter().flat_map(with_group));
+    let all =
+        all.chain(numbers(format!("/proc/{replica}/task"))).chain(others.flat_map(with_group));
+    let mut targets = Vec::new();
+    for id in all.filter(|id| id.abs() != getpid().as_raw_pid()) {
+        if targets.len() < PROTECTED_MAX && !targets.contains(&id) {
+            targets.push(id);
+        }
+    }
+    targets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_filter_fits_into_the_kernel() {
+        let mut denials = Denials::default();
+        denials.ways_around_landlock();
+        denials.truncation();
+        denials.file_modes();
+        denials.unix_sockets();
+        denials.signals(&(1..).take(PROTECTED_MAX).collect::<Vec<_>>());
+        assert!(denials.compile().unwrap().iter().all(|filter| filter.len() < 4_096));
+    }
+}

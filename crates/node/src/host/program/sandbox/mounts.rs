@@ -1,0 +1,272 @@
+//! A root of the program's own. It holds what the program may read, mounted read-only, and the
+//! program's folder. Nothing else has a path, so nothing else can be changed or connected to,
+//! whatever Landlock covers on this kernel.
+//!
+//! `/tmp`, `/var/tmp` and `/dev/shm` are private. Landlock gives a folder's rights to everything
+//! that is mounted below it, so nothing is mounted there: what the program needs from the shared
+//! `/tmp/x` lies in `/.host/tmp/x`, and `/tmp/x` is a link to it.
+
+use super::{super::files, Access, SHARED};
+use rustix::{
+    fs::Mode,
+    io::Errno,
+    mount::{
+        MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
+        mount_remount, unmount,
+    },
+    process::{getegid, geteuid, pivot_root, umask},
+    thread::{
+        CapabilitySet, CapabilitySets, UnshareFlags, capabilities,
+        configure_capability_in_ambient_set, set_capabilities,
+    },
+};
+use std::{
+    env,
+    ffi::{CStr, OsString},
+    fs::{self, File, Permissions},
+    io::{self, ErrorKind},
+    os::unix::{
+        ffi::OsStringExt as _,
+        fs::{PermissionsExt as _, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+/// Devices that a program may use. Others hold the very disks and memory that files lie on.
+pub(super) const DEVICES: [&str; 6] =
+    ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
+
+const DEVICE_LINKS: [(&str, &str); 5] = [
+    ("/dev/fd", "/proc/self/fd"),
+    ("/dev/stdin", "/proc/self/fd/0"),
+    ("/dev/stdout", "/proc/self/fd/1"),
+    ("/dev/stderr", "/proc/self/fd/2"),
+    ("/dev/ptmx", "pts/ptmx"),
+];
+
+/// Where the system's root and the program's lie while the second is built.
+const OLD: &str = "/old";
+const NEW: &str = "/new";
+
+/// Where things from the shared folders appear.
+const HOST: &str = "/.host";
+
+/// Gives the next child of this process the right to mount, and with `pids` the process id 1.
+pub(super) fn prepare(pids: bool) -> io::Result<()> {
+    if !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
+        let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+        unshare(UnshareFlags::NEWUSER).map_err(about("a user namespace"))?;
+        let settings = [
+            ("setgroups", "deny".to_owned()),
+            ("uid_map", format!("{user} {user} 1")),
+            ("gid_map", format!("{group} {group} 1")),
+        ];
+        for (name, text) in settings {
+            fs::write(format!("/proc/self/{name}"), text).map_err(about("a user namespace"))?;
+        }
+        // Only an ambient capability survives `exec` for a user who is not root.
+        let inheritable = CapabilitySet::SYS_ADMIN;
+        set_capabilities(None, CapabilitySets { inheritable, ..capabilities(None)? })?;
+        configure_capability_in_ambient_set(inheritable, true)?;
+    }
+    if pids {
+        unshare(UnshareFlags::NEWPID).map_err(about("a PID namespace"))?;
+    }
+    Ok(())
+}
+
+/// Moves this process into a new root. `home` is the program's folder; a trial has none.
+pub(super) fn enter(access: &Access, home: Option<&Path>, pids: bool) -> io::Result<()> {
+    let home = home.map(Path::canonicalize).transpose()?;
+    unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).map_err(about("a mount namespace"))?;
+    // Mounts of the system still come and go here, and none of ours goes there.
+    let propagation = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
+    mount_change("/", propagation).map_err(about("a mount namespace"))?;
+    // Any folder that surely exists will do: it is uncovered again when it becomes the root.
+    memory(Path::new("/dev"), c"mode=755")?;
+    env::set_current_dir("/dev")?;
+    fs::create_dir("old")?;
+    pivot_root(".", "old").map_err(about("a new root"))?;
+    let mask = umask(Mode::from_raw_mode(0o022));
+    build(access, home.as_deref(), pids)?;
+    umask(mask);
+    env::set_current_dir(NEW)?;
+    pivot_root(".", ".").map_err(about("a new root"))?;
+    unmount(".", UnmountFlags::DETACH)?;
+    env::set_current_dir("/")
+}
+
+fn build(access: &Access, home: Option<&Path>, pids: bool) -> io::Result<()> {
+    memory(Path::new(NEW), c"mode=755")?;
+    let mut writable = vec![below(NEW, Path::new("/dev/pts"))];
+    for name in SHARED {
+        let target = below(NEW, Path::new(name));
+        match home.filter(|_| name != "/dev/shm") {
+            // On disk, where a large file costs no memory.
+            Some(home) => {
+                let source = below(OLD, &below(files::private(home), Path::new(name)));
+                fs::create_dir_all(&source)?;
+                fs::set_permissions(&source, Permissions::from_mode(0o1777))?;
+                bind(&source, &target)?;
+            }
+            None => memory(&target, c"mode=1777")?,
+        }
+        writable.push(target);
+    }
+    devices()?;
+    // Links come first: later their folders may be the system's.
+    for (path, target) in &access.links {
+        link(target, &place(path)?)?;
+    }
+    let agreed = home.map(files::agreed);
+    let open = access.open.iter().filter(|path| !pids || *path != Path::new("/proc"));
+    for path in open.map(PathBuf::as_path).chain(home).chain(agreed.as_deref()) {
+        match bind(&below(OLD, path), &place(path)?) {
+            // It was removed a moment ago.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            bound => bound?,
+        }
+    }
+    // One mount holds all of the program's folders, so that it can rename files between them.
+    writable.extend(home.map(place).transpose()?);
+    if pids {
+        let (target, flags) = (below(NEW, Path::new("/proc")), safe() | MountFlags::NOEXEC);
+        fs::create_dir_all(&target)?;
+        mount("proc", &target, "proc", flags, None).map_err(about("/proc"))?;
+    }
+    make_read_only(&writable)
+}
+
+fn devices() -> io::Result<()> {
+    for device in DEVICES.map(Path::new).into_iter().filter(|path| below(OLD, path).exists()) {
+        bind(&below(OLD, device), &below(NEW, device))?;
+    }
+    for (path, target) in DEVICE_LINKS {
+        link(Path::new(target), &below(NEW, Path::new(path)))?;
+    }
+    let terminals = below(NEW, Path::new("/dev/pts"));
+    fs::create_dir_all(&terminals)?;
+    // Few programs need terminals, so the others run without them where this fails.
+    let _ = mount("devpts", &terminals, "devpts", MountFlags::NOSUID, c"newinstance,ptmxmode=666");
+    Ok(())
+}
+
+/// Where a path of the system lies in the new root. It links a shared folder's entry to there.
+fn place(path: &Path) -> io::Result<PathBuf> {
+    for shared in SHARED.map(Path::new) {
+        if let Some(first) = path.strip_prefix(shared).ok().and_then(|rest| rest.iter().next()) {
+            let entry = shared.join(first);
+            link(&below(HOST, &entry), &below(NEW, &entry))?;
+            return Ok(below(NEW, &below(HOST, path)));
+        }
+    }
+    Ok(below(NEW, path))
+}
+
+fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
+    let table = fs::read(below(OLD, Path::new("/proc/self/mountinfo")))?;
+    for (path, flags) in table.split(|byte| *byte == b'\n').filter_map(mount_of) {
+        if !path.starts_with(NEW) || writable.contains(&path) {
+            continue;
+        }
+        match mount_remount(&path, flags | MountFlags::BIND | MountFlags::RDONLY, "") {
+            // The program cannot reach a mount that is covered by another, or closed to its user.
+            Ok(()) | Err(Errno::NOENT | Errno::ACCESS | Errno::INVAL) => {}
+            Err(error) => return Err(about(&path.to_string_lossy())(error)),
+        }
+    }
+    Ok(())
+}
+
+/// The mount point on a line of `mountinfo`, and the flags that a remount must repeat.
+fn mount_of(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
+    let mut columns = line.split(|byte| *byte == b' ').skip(4);
+    let (mut escaped, options) = (columns.next()?, columns.next()?);
+    let mut path = Vec::new();
+    while let Some((byte, rest)) = escaped.split_first() {
+        let digits = rest.get(..3).filter(|_| *byte == b'\\');
+        let code = digits.and_then(|it| u8::from_str_radix(str::from_utf8(it).ok()?, 8).ok());
+        path.push(code.unwrap_or(*byte));
+        escaped = if code.is_some() { rest.get(3..)? } else { rest };
+    }
+    let flags = options.split(|byte| *byte == b',').map(|option| match option {
+        b"nosuid" => MountFlags::NOSUID,
+        b"nodev" => MountFlags::NODEV,
+        b"noexec" => MountFlags::NOEXEC,
+        b"nosymfollow" => MountFlags::NOSYMFOLLOW,
+        _ => MountFlags::empty(),
+    });
+    Some((OsString::from_vec(path).into(), flags.collect()))
+}
+
+fn bind(source: &Path, target: &Path) -> io::Result<()> {
+    if source.metadata()?.is_dir() {
+        fs::create_dir_all(target)?;
+    } else if !target.exists() {
+        target.parent().map_or(Ok(()), fs::create_dir_all)?;
+        File::create(target)?;
+    }
+    mount_bind_recursive(source, target).map_err(about(&target.to_string_lossy()))
+}
+
+fn link(target: &Path, path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    match symlink(target, path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        made => made,
+    }
+}
+
+fn memory(target: &Path, options: &CStr) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    mount("tmpfs", target, "tmpfs", safe(), options).map_err(about("a tmpfs"))
+}
+
+fn safe() -> MountFlags {
+    MountFlags::NOSUID | MountFlags::NODEV
+}
+
+fn below(root: impl AsRef<Path>, path: &Path) -> PathBuf {
+    root.as_ref().join(path.strip_prefix("/").unwrap_or(path))
+}
+
+fn about<E: Into<io::Error>>(what: &str) -> impl Fn(E) -> io::Error {
+    move |error| {
+        let error = error.into();
+        io::Error::new(error.kind(), format!("{what}: {error}"))
+    }
+}
+
+#[expect(deprecated, reason = "it is unsound only with `UnshareFlags::FILES`, which nobody passes")]
+fn unshare(flags: UnshareFlags) -> rustix::io::Result<()> {
+    rustix::thread::unshare(flags)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_mount_point_is_read_back_from_its_line() {
+        let mut seed = 7_u32;
+        for _ in 0..500 {
+            let mut next = || {
+                seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                b"/a \t\n\\0147\xff"[(seed >> 16) as usize % 11]
+            };
+            let path: Vec<u8> = (0..12).map(|_| next()).collect();
+            let escape = |byte: &u8| match byte {
+                b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
+                _ => vec![*byte],
+            };
+            let escaped: Vec<u8> = path.iter().flat_map(escape).collect();
+            let line = [b"30 28 0:27 / ", &escaped[..], b" rw,nosuid,nodev - tmpfs t rw"].concat();
+            let (found, flags) = mount_of(&line).unwrap();
+            assert_eq!((found.into_os_string().into_vec(), flags), (path.clone(), safe()));
+            assert_eq!(
+                mount_of(&path.split(|byte| *byte == b' ').collect::<Vec<_>>().concat()),
+                None
+            );
+        }
+    }
+}

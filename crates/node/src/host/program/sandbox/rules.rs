@@ -1,0 +1,94 @@
+//! The Landlock rules of a program: it reads its list, writes to its own folders, connects to no
+//! port of a replica, and signals only its own processes.
+
+use super::{super::files, Access, SHARED, Sandbox, kernel::ABI_SOCKETS, mounts::DEVICES};
+use landlock::{
+    ABI, Access as _, AccessFs, AccessNet, NetPort, Ruleset, RulesetAttr as _,
+    RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
+};
+use std::{fs, ops::RangeInclusive, path::PathBuf};
+
+/// The newest rules that this code was written for.
+const ABI_KNOWN: u8 = ABI_SOCKETS;
+
+/// Pseudo-terminals.
+const TERMINALS: [&str; 2] = ["/dev/ptmx", "/dev/pts"];
+
+/// Where the processes of one program keep their locks and queues.
+const SHARED_MEMORY: [&str; 2] = ["/dev/shm", "/dev/mqueue"];
+
+/// The ports that the system picks from. Instances listen there.
+const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+const PORT_RANGE_USUAL: RangeInclusive<u16> = 32_768..=60_999;
+
+/// Confines this thread, and every process that it starts.
+pub(super) fn apply(sandbox: &Sandbox, access: &Access) -> Result<(), RulesetError> {
+    let abi = ABI::from(i32::from(sandbox.kernel.landlock.min(ABI_KNOWN)));
+    let all = AccessFs::from_all(abi);
+    let read = AccessFs::from_read(abi) | all & AccessFs::ResolveUnix;
+    let (network, scopes) = (AccessNet::from_all(abi), Scope::from_all(abi));
+    let mut rules = Ruleset::default().handle_access(all)?;
+    if !network.is_empty() {
+        rules = rules.handle_access(network)?;
+    }
+    if !scopes.is_empty() {
+        rules = rules.scope(scopes)?;
+    }
+    let mut rules = rules
+        .create()?
+        .add_rules(path_beneath_rules(&access.open, read))?
+        .add_rules(path_beneath_rules([files::agreed(&sandbox.home)], read))?
+        .add_rules(path_beneath_rules(writable(sandbox), all))?;
+    if !network.is_empty() {
+        let connect = open_ports(sandbox).map(|port| NetPort::new(port, AccessNet::ConnectTcp));
+        // Port 0 is whichever is free.
+        let bind = [0, sandbox.port].map(|port| NetPort::new(port, AccessNet::BindTcp));
+        rules = rules.add_rules(connect.chain(bind).map(Ok::<_, RulesetError>))?;
+    }
+    rules.restrict_self().map(drop)
+}
+
+fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = DEVICES.iter().chain(&TERMINALS).map(PathBuf::from).collect();
+    paths.extend(files::own(&sandbox.home));
+    if sandbox.kernel.has_mounts() {
+        // These are the program's own by now.
+        paths.extend(SHARED.map(PathBuf::from));
+    } else {
+        let closed = sandbox.closed.iter().chain([&sandbox.home]);
+        let closed: Vec<_> = closed.filter_map(|path| path.canonicalize().ok()).collect();
+        let holds_nothing = |folder: &PathBuf| !closed.iter().any(|path| path.starts_with(folder));
+        paths.extend(SHARED_MEMORY.map(PathBuf::from).into_iter().filter(holds_nothing));
+    }
+    paths
+}
+
+fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
+    let instances = port_range();
+    (1..=u16::MAX).filter(move |port| {
+        *port == sandbox.port || !instances.contains(port) && !sandbox.closed_ports.contains(port)
+    })
+}
+
+fn port_range() -> RangeInclusive<u16> {
+    let text = fs::read_to_string(PORT_RANGE).unwrap_or_default();
+    let mut numbers = text.split_whitespace().map_while(|number| number.parse().ok());
+    match (numbers.next(), numbers.next()) {
+        (Some(first), Some(last)) => first..=last,
+        _ => PORT_RANGE_USUAL,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_and_operators_ports_are_closed() {
+        let port = *port_range().start();
+        let sandbox = Sandbox { closed_ports: vec![7500], port, ..Sandbox::default() };
+        let open: Vec<_> = open_ports(&sandbox).collect();
+        assert!(open.contains(&443) && open.contains(&port));
+        assert!(!open.contains(&7500) && !open.contains(port_range().end()));
+    }
+}
