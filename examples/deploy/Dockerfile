@@ -1,4 +1,6 @@
-# The static binary and nothing else. `cargo xtask musl` builds it; then, in this folder:
+# The static binary and nothing else: enough for built-in services and for instances that run
+# elsewhere. It has no shell and no certificate authorities; for `--run`, CometBFT or `https://` URLs
+# see Dockerfile.programs. `cargo xtask musl` builds the binary; then, in this folder:
 #
 #   cp ../../target/x86_64-unknown-linux-musl/release/quorate .
 #   docker build --tag quorate .

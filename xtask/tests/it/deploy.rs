@@ -7,7 +7,12 @@ use crate::tree::read;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-const UNITS: [&str; 3] = ["quorate.service", "quorate-backup.service", "quorate-backup.timer"];
+const UNITS: [&str; 4] = [
+    "quorate.service",
+    "quorate-counter.service",
+    "quorate-backup.service",
+    "quorate-backup.timer",
+];
 
 /// Sections with their `Key=Value` lines.
 fn unit(text: &str) -> Result<Vec<(String, String, String)>, String> {
@@ -38,20 +43,53 @@ fn units_have_the_form_of_units_and_start_what_there_is() {
         let lines = unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
         let sections: BTreeSet<&str> = lines.iter().map(|(section, ..)| &section[..]).collect();
         let expected: &[&str] = match name {
-            "quorate.service" => &["Install", "Service", "Unit"],
+            "quorate.service" | "quorate-counter.service" => &["Install", "Service", "Unit"],
             "quorate-backup.service" => &["Service", "Unit"],
             _ => &["Install", "Timer", "Unit"],
         };
         assert_eq!(sections.into_iter().collect::<Vec<_>>(), expected, "{name}");
         for (_, key, value) in lines.iter().filter(|(_, key, _)| key == "ExecStart") {
             assert!(value.contains("/usr/local/bin/quorate "), "{name}: {key}={value}");
-            let command = if name == "quorate.service" { " start " } else { " snapshot " };
+            let command = match name {
+                "quorate.service" => " start --config ",
+                "quorate-counter.service" => " counter --socket ",
+                _ => " snapshot --config ",
+            };
             assert!(value.contains(command), "{name}: {value}");
-            assert!(value.contains("--config "), "{name}: {value}");
         }
     }
     assert!(unit("Key=before any section").is_err());
     assert!(unit("[Service]\nno line of a unit").is_err());
+}
+
+/// The words of all lines with this key in a unit.
+fn words(name: &str, key: &str) -> Vec<String> {
+    let lines = unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
+    let values = lines.iter().filter(|line| line.1 == key);
+    values.flat_map(|line| line.2.split(' ').map(str::to_owned)).collect()
+}
+
+#[test]
+fn the_replicas_unit_allows_what_a_program_and_its_sandbox_need() {
+    let words = |key| words("quorate.service", key);
+    let landlock = ["landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self"];
+    for call in landlock.into_iter().chain(["seccomp", "@mount"]) {
+        assert!(words("SystemCallFilter").iter().any(|word| word == call), "{call}");
+    }
+    assert_eq!(words("RestrictNamespaces"), ["user", "mnt", "ipc", "pid"]);
+    assert_eq!(words("SystemCallErrorNumber"), ["EPERM"]);
+    assert!(words("MemoryDenyWriteExecute").is_empty(), "it ends JIT compilers");
+}
+
+#[test]
+fn the_counters_unit_has_its_own_user_and_does_not_end_with_the_replica() {
+    let counter = |key| words("quorate-counter.service", key);
+    let (own, replica) = (counter("User").concat(), words("quorate.service", "User").concat());
+    assert_ne!(own, replica);
+    assert!(read("examples/deploy/systemd/quorate.sysusers.conf").contains(&format!("u {own} ")));
+    let socket = format!("/run/{}/counter.sock", counter("RuntimeDirectory").concat());
+    assert_eq!(counter("ExecStart")[2..], ["--socket", &socket, "--replica-user", &replica]);
+    assert!(["PartOf", "BindsTo", "Requires"].into_iter().all(|key| counter(key).is_empty()));
 }
 
 /// One line of YAML: how deep it stands, and what it says.
