@@ -275,9 +275,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
         "The service's program ended by itself. The message has its last lines, and \
          `data/program/output.log` in the replica's folder has more. It is started again, after \
          pauses of up to 30 s, and executes the requests of the log again. It must run in the \
-         foreground, and finds its files in a copy of the folder that `--files` names. If it misses \
-         a file outside that folder, the sandbox hides it: add the path to `open` in `[copy]`, or \
-         to the variable QUORATE_PROGRAM_OPEN (docs/sandbox.md).",
+         foreground, and finds its files in a copy of the folder that `--files` names. If it \
+         misses a file outside that folder, the sandbox hides it: add the path to `open` in \
+         `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/sandbox.md).",
     ),
     (
         "program-not-listening",

@@ -49,7 +49,7 @@ pub fn serve(origin: &str) -> Result<(), RunError> {
 }
 
 /// Runs a counter that a service manager started, for the replica that runs as `replica_user`. It
-/// serves the chain that this replica names first, and ends only when its `counter.lock` is removed.
+/// serves the chain that this replica names first, and ends when its `counter.lock` is removed.
 ///
 /// # Errors
 /// [`RunError`] when it cannot start.

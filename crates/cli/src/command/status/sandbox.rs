@@ -9,7 +9,9 @@ pub(super) fn lines(status: &Status) -> Vec<(&'static str, String)> {
     };
     let seccomp = if sandbox.seccomp { "seccomp" } else { "no seccomp" };
     let mechanisms = match (sandbox.landlock_abi, &sandbox.namespaces_reason) {
-        (0, _) => return vec![("sandbox", "NOT ENFORCED: this system has no Landlock".to_owned())],
+        (0, _) => {
+            return vec![("sandbox", "NOT ENFORCED: Landlock is missing or forbidden".to_owned())];
+        }
         (abi, None) => format!("Landlock ABI {abi}, {seccomp}, namespaces"),
         (abi, Some(reason)) => format!("Landlock ABI {abi}, {seccomp}, no namespaces ({reason})"),
     };

@@ -3,6 +3,8 @@
 It writes the names of the attempts that worked to `result.json`, and then listens at its port.
 """
 
+from __future__ import annotations
+
 import ctypes
 import json
 import multiprocessing

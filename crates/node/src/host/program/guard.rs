@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Each of the two kills all its descendants when its child ends, and when its pipe does, which the
-//! death of the process before it causes too. So whichever process is killed, nothing of the program
-//! is left. A program without a sandbox is the guard's own child, in the guard's process group.
+//! death of the process before it causes too. So whichever process is killed, nothing of the
+//! program is left. A program without a sandbox is the guard's own child, in the guard's group.
 
 use super::{
     GUARD_COMMAND, THIS_BINARY, descendants,

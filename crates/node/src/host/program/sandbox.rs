@@ -38,6 +38,7 @@ use std::{
     env, io,
     path::{PathBuf, absolute},
 };
+use tracing::warn;
 
 /// What is left of a superuser's capabilities: those over files and users, which are confined.
 /// Others reach the system's memory and disks past all files.
@@ -84,6 +85,10 @@ impl Sandbox {
         let kernel = Kernel::get()?;
         let exceptions = plan.exceptions.with_environment()?;
         kernel.warn_once(&exceptions);
+        // A socket may come later, so this is no error.
+        for path in exceptions.open.iter().filter(|path| !path.exists()) {
+            warn!(path = %path.display(), "a path in `open` does not exist");
+        }
         if !kernel.has_landlock() {
             return Ok(None);
         }

@@ -207,7 +207,7 @@ impl Search {
         let prefix = real(prefix);
         if self.is_wide(&prefix) {
             self.needs.installed.extend(PARTS.map(|part| prefix.join(part)));
-        } else if is_system(&prefix) || prefix.join("lib").exists() {
+        } else if is_system(&prefix) {
             self.needs.installed.insert(prefix.clone());
         } else {
             self.needs.named.insert(prefix.clone());
@@ -271,7 +271,9 @@ impl Search {
 
 /// Whether a folder holds installed packages or a repository, and nothing of an operator's.
 pub(super) fn is_packages(folder: &Path) -> bool {
-    files::is_only_read(folder) || folder.ends_with("site-packages")
+    let is_part =
+        ["include", "lib", "pkg", "pkgs", "share", "versions"].contains(&&name(folder)[..]);
+    files::is_only_read(folder) || is_part && folder.with_file_name("bin").exists()
 }
 
 fn is_commands(folder: &Path) -> bool {

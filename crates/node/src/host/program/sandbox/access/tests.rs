@@ -127,6 +127,9 @@ fn keys_backups_and_archives_stay_closed_inside_a_folder_that_is_open() {
     open.iter().for_each(|name| home.write(name, ""));
     let closed = [&closed.map(|it| it.0)[..], &["shop/backups/tuesday"]].concat();
     home.check(("python3 ~/shop/app.py ~/shop/client.key", ""), &open, &closed);
+    home.write("shop/bin/tool", "");
+    home.write("shop/lib/tool.so", "");
+    home.check(("tool", "~/shop/bin"), &["shop/lib/tool.so"], &closed);
     home.sandbox.exceptions.open =
         vec![home.path("shop"), home.path("shop/r0/keys"), "/tmp".into()];
     home.check(("true", ""), &open, &closed);
