@@ -252,6 +252,8 @@ pub struct Pbft<C: Clone> {
     progress_is_armed: bool,
     status_armed: Option<Duration>,
     suspects_until: Option<Time>,
+    /// Whether this replica had a reason of its own to suspect the primary of this view.
+    complained: bool,
     committed_at: Time,
     /// How often it asked for a state transfer in vain.
     stuck: u32,
@@ -289,6 +291,7 @@ impl<C: Command> Pbft<C> {
             progress_is_armed: false,
             status_armed: None,
             suspects_until: None,
+            complained: false,
             committed_at: Time(0),
             stuck: 0,
             round: 0,

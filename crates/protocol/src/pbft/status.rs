@@ -182,7 +182,7 @@ impl<C: Command> Pbft<C> {
     }
 
     /// Whether a proposal that this replica knows of is not committed.
-    pub(super) fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         let above = self.window.committed().next();
         let mut slots = self.slots.range(above..);
         self.implied.range(above..).next().is_some()
@@ -240,6 +240,11 @@ impl<C: Command> Pbft<C> {
 
     /// Says that the primary does not do its work; this replica leaves when f + 1 say so.
     pub(super) fn suspect(&mut self, out: &mut Out<C>) {
+        self.complained |= self.active;
+        self.ask_to_leave(out);
+    }
+
+    fn ask_to_leave(&mut self, out: &mut Out<C>) {
         if !self.active {
             return;
         }
@@ -295,8 +300,15 @@ impl<C: Command> Pbft<C> {
             joins |= peer.is_joined;
         }
         if joins {
-            self.suspect(out);
+            self.ask_to_leave(out);
         }
+    }
+
+    /// Whether the view has not failed, and ends only because a peer waits in a higher one.
+    pub(super) fn is_left_for_a_peer(&self) -> bool {
+        let is_long = |since: Time| self.now.since(since) >= self.config.view_timeout;
+        let waits = self.peers.values().any(|peer| peer.alone_since.is_some_and(is_long));
+        waits && self.active && !self.complained && !self.is_open()
     }
 
     /// The view is left for this one: whoever was to be joined has been, or is followed further.

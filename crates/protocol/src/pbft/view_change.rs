@@ -119,11 +119,12 @@ impl<C: Command> Pbft<C> {
     pub(super) fn quit(&mut self, to: View, out: &mut Out<C>) {
         out.push(Effect::Leave { to, proposer: None });
         self.return_unsent(out);
-        // A view that began and left nothing undecided has not failed. Otherwise a faulty replica
-        // that has idle views changed again and again would drive their timeout to its maximum.
-        if self.active && !self.is_open() {
+        // Otherwise a faulty replica that stays ahead of an idle view would drive the timeout to
+        // its maximum, and then hold everybody up for that long in a view that it leads.
+        if self.is_left_for_a_peer() {
             self.patience.worked();
         }
+        self.complained = false;
         self.patience.left();
         self.joined(to);
         self.suspects_until = None;

@@ -52,19 +52,29 @@ fn a_view_has_its_time_although_its_replicas_waited_in_vain_before() {
     assert!(lasted.iter().all(|time| (15..30).contains(time)), "{lasted:?}");
 }
 
-#[test]
-fn idle_views_that_began_do_not_lengthen_the_timeout_and_views_that_did_not_begin_do() {
+/// The timeout after four idle views, as a multiple of the first.
+fn timeout_after_idle_views(peer_is_ahead: bool, request_waits: bool) -> u128 {
     let mut rig = Rig::new(4, 0);
-    let base = rig.engine.patience.timeout();
-    for view in 1..=8 {
+    let first = rig.engine.patience.timeout();
+    for view in 1..=4 {
+        if peer_is_ahead {
+            rig.hear(2, Body::Status(Status { view: View(100), active: false, ..rig.status() }));
+        }
+        rig.pass(Duration::from_secs(2));
+        if request_waits {
+            rig.tell(Input::Suspect);
+        }
         rig.tell(Input::Change { to: View(view) });
-        assert_eq!(rig.engine.patience.timeout(), base, "view {view}");
         rig.opened(0);
     }
-    for view in 9..=11 {
-        rig.tell(Input::Change { to: View(view) });
-    }
-    assert_eq!(rig.engine.patience.timeout(), base * 4);
+    rig.engine.patience.timeout().as_millis() / first.as_millis()
+}
+
+#[test]
+fn idle_views_that_end_for_a_peer_ahead_do_not_lengthen_the_timeout() {
+    assert_eq!(timeout_after_idle_views(true, false), 1);
+    assert_eq!(timeout_after_idle_views(true, true), 8);
+    assert_eq!(timeout_after_idle_views(false, false), 8);
 }
 
 #[test]
