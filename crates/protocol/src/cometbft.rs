@@ -27,6 +27,8 @@
 //! 6. What is no client's request (what instances of an outside service answered) one replica
 //!    proposes, and the next one when that takes too long. Replicas need not agree on whose turn it
 //!    is: who proposes out of turn costs a slot.
+//! 7. CometBFT may have pruned the blocks that the log needs next. A block behind such a gap waits
+//!    until state transfer has closed the gap.
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
@@ -47,6 +49,9 @@ const AGAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// After how long its requests go to another replica: while their clients still wait.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(7);
+
+/// How long after the start requests wait for this replica's CometBFT, before another takes them.
+const START_MAX: Duration = Duration::from_secs(3);
 
 /// How far into the blocks the log has got, as it stands behind the last entry of a certificate:
 /// `cometbft 17 2` after the second command of block 17.
@@ -140,6 +145,8 @@ pub struct CometBft {
     judged: Option<(Digest, Arc<Batch>)>,
     own: BTreeMap<Digest, Own>,
     works: bool,
+    /// When the engine started, until it has said who takes this replica's requests.
+    undecided_since: Option<Time>,
     /// Whether it has decided on nothing since a command was given up.
     stuck: bool,
     /// Counts who proposes what is no client's request.
@@ -169,6 +176,7 @@ impl CometBft {
             judged: None,
             own: BTreeMap::new(),
             works: false,
+            undecided_since: None,
             stuck: false,
             view: View(0),
             proposer: config.me,
@@ -239,7 +247,6 @@ impl CometBft {
             out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
             return;
         }
-        debug_assert_eq!(block.number, self.passed.saturating_add(1), "blocks come in order");
         if self.open.as_ref().is_some_and(|open| open.block.number == block.number) {
             return;
         }
@@ -251,7 +258,9 @@ impl CometBft {
     /// Has the next command of the open block judged, if the window has room; ends the block behind
     /// its last one.
     fn pass_on(&mut self, out: &mut Out) {
-        let Some(open) = self.open.as_mut().filter(|_| self.judged.is_none()) else { return };
+        let is_next = |open: &&mut Open| open.block.number == self.passed.saturating_add(1);
+        let open = self.open.as_mut().filter(is_next);
+        let Some(open) = open.filter(|_| self.judged.is_none()) else { return };
         while let Some(command) = open.block.commands.get(open.looked_at) {
             let Some(command) = command else {
                 open.looked_at = open.looked_at.saturating_add(1);
@@ -329,7 +338,7 @@ impl CometBft {
 
     /// This replica's requests go where they are ordered.
     fn take_requests(&mut self, out: &mut Out) {
-        self.proposer = self.config.me;
+        (self.proposer, self.undecided_since) = (self.config.me, None);
         if !self.works || self.stuck {
             self.ask_another();
         }
@@ -360,6 +369,9 @@ impl CometBft {
 
     /// Hands over again what was lost, and gives up what cannot be ordered.
     fn look(&mut self, now: Time, out: &mut Out) {
+        if self.undecided_since.is_some_and(|start| now.since(start) >= START_MAX) {
+            self.take_requests(out);
+        }
         let late = |own: &Own| now.since(own.since) >= GIVE_UP_AFTER;
         let given_up: Vec<Digest> =
             self.own.iter().filter(|(_, own)| late(own)).map(|(digest, _)| *digest).collect();
@@ -394,6 +406,7 @@ impl Protocol for CometBft {
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         match input {
             Input::Start { stable, .. } => {
+                self.undecided_since = Some(at.now);
                 self.stand_at(&stable);
                 out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
                 out.push(Effect::Timer { timer: Timer::Watch, after: Some(LOOK_EVERY) });

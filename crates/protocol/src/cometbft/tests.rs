@@ -160,6 +160,15 @@ fn state_transfer_passes_over_blocks_and_parts_of_them() {
 }
 
 #[test]
+fn a_block_behind_pruned_ones_waits_for_state_transfer() {
+    let mut rig = Rig::started(8, Stable::genesis());
+    assert_eq!(rig.block(9, &[2, 4]), "");
+    assert_eq!(rig.tell(Input::Installed(certified(3, "cometbft 8 1"))), "passed(7)");
+    let told = rig.tell(Input::Installed(certified(4, "cometbft 9 1")));
+    assert_eq!(told, "passed(8), forget(0), 5=9 2, passed(9)");
+}
+
+#[test]
 fn a_command_is_handed_over_until_it_is_decided_or_given_up() {
     let mut rig = Rig::started(64, Stable::genesis());
     assert_eq!(rig.tell(Input::Propose(batch(2))), "order(2)");
@@ -176,6 +185,14 @@ fn a_command_is_handed_over_until_it_is_decided_or_given_up() {
     assert_eq!(rig.tell(works(true)), "enter(0, r1), order(2)");
     assert_eq!(rig.wait(30), "returned(2), enter(0, r2)", "it decides on nothing");
     assert_eq!(rig.block(2, &[]), "enter(0, r1), passed(2)");
+}
+
+#[test]
+fn another_replica_takes_the_requests_of_one_whose_cometbft_never_starts() {
+    let mut rig = Rig::new(8);
+    rig.tell(Input::Start { records: Vec::new(), stable: Stable::genesis() });
+    assert_eq!([rig.wait(1), rig.wait(2), rig.wait(1)], ["", "enter(0, r2)", ""]);
+    assert_eq!(rig.tell(Input::FromOrderer(FromOrderer::Works(true))), "enter(0, r1)");
 }
 
 #[test]
