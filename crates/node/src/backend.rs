@@ -461,7 +461,7 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
         let help = "1 while the CometBFT of this replica does not work";
         metrics.gauge("cometbft_down", help, down);
         let ends = orderer.map_or(0, |orderer| orderer.ends);
-        metrics.counter("cometbft_ends_total", "How often it ended by itself", ends);
+        metrics.counter("cometbft_ends_total", "How often it ended or was replaced", ends);
         let ahead = Duration::from_millis(ahead_ms(&now).unwrap_or(0)).as_secs_f64();
         let help = "By how much the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);

@@ -44,6 +44,13 @@ const LOOKS_A_PEER: u32 = 20;
 /// Hears of a body that a peer asked for and that is not in memory.
 pub(crate) type Missing = Box<dyn Fn(Name) + Send + Sync>;
 
+/// Hears an aside: a message that is not for the replica's pipeline.
+pub(crate) type Aside = Box<dyn Fn(ReplicaId, &[u8]) + Send + Sync>;
+
+/// An aside travels as a piece at this offset, which no body has. Earlier releases ignore such a
+/// piece, whereas a frame of a new kind would make them close the link.
+const ASIDE_OFFSET: u64 = u64::MAX;
+
 /// Sends a frame to a peer.
 pub(crate) type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
@@ -69,6 +76,7 @@ pub(crate) struct Carrier<M> {
     bodies: Mutex<Bodies>,
     send: OnceLock<Sender>,
     missing: OnceLock<Missing>,
+    aside: OnceLock<Aside>,
     /// Who has the bodies that are being offered.
     holders: Mutex<BTreeMap<Name, watch::Sender<Tally>>>,
     /// Bytes of the own gateway's large bodies between offer and answer: peers' stores hold them.
@@ -87,6 +95,7 @@ impl<M: Wire + Send + 'static> Carrier<M> {
             bodies: Mutex::new(Bodies::new(parts.me, n)),
             send: OnceLock::new(),
             missing: OnceLock::new(),
+            aside: OnceLock::new(),
             holders: Mutex::default(),
             turns: Semaphore::new(BODY_BYTES_MAX),
             arriving: (0..n).map(|_| Semaphore::new(2 * MESSAGE_BYTES_MAX)).collect(),
@@ -162,10 +171,29 @@ impl<M: Wire + Send + 'static> Carrier<M> {
         let _ = self.missing.set(hear);
     }
 
+    /// Says who hears the asides of peers. It must not wait.
+    pub(crate) fn on_aside(&self, hear: Aside) {
+        let _ = self.aside.set(hear);
+    }
+
+    /// Sends an aside, on a chain whose replicas all read pieces.
+    pub(crate) fn send_aside(&self, to: ReplicaId, bytes: &[u8]) {
+        if self.parts.outlines {
+            let name = Body::new(Bytes::new()).name();
+            self.tell(to, &Message::Piece(name, ASIDE_OFFSET, Bytes::copy_from_slice(bytes)));
+        }
+    }
+
     /// Takes a frame if it is about bodies.
     pub(crate) fn receive(self: &Arc<Self>, from: ReplicaId, frame: &[u8]) -> bool {
         let bytes = frame.strip_prefix(MARK).filter(|_| self.parts.outlines);
         let message = bytes.and_then(|bytes| Message::from_wire(bytes, bytes.len()).ok());
+        if let (Some(Message::Piece(_, ASIDE_OFFSET, aside)), Some(hear)) =
+            (&message, self.aside.get())
+        {
+            hear(from, aside);
+            return true;
+        }
         if let (Some(Message::Ask(name, 0)), Some(hear)) = (&message, self.missing.get())
             && self.find(name).is_none()
         {

@@ -229,7 +229,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     (
         "cometbft-version",
         "Replicas speak ABCI 2.0 with CometBFT, as releases 0.38 do. It takes 0.38.27 or a newer \
-         one of that line. The message has the command that installs it.",
+         one of that line. The message has the command that installs it. 0.38.27 prints `0.38.26`, \
+         so Go's build information decides: name the program itself, and not a script around it.",
     ),
     (
         "cometbft-folder",
@@ -241,6 +242,22 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
         "The CometBFT of this replica ended by itself. The message has its last lines, and \
          `data/cometbft/cometbft.log` has more. It is started again, after pauses of up to 30 s; \
          meanwhile other replicas have this one's requests ordered.",
+    ),
+    (
+        "cometbft-hangs",
+        "The CometBFT of this replica did not answer, or got no block although the others have \
+         more, and was replaced. If it happens again, check the machine's load and disk, and that \
+         the members reach each other's CometBFT port.",
+    ),
+    (
+        "cometbft-behind",
+        "The others have pruned blocks that this replica's CometBFT lacks. It rejoins by itself at \
+         a recent block. A larger `log.keep_blocks` at the others makes this rarer.",
+    ),
+    (
+        "cometbft-damaged",
+        "CometBFT cannot start from its stores in `data/cometbft/data`. The replica removes them \
+         and rejoins as soon as f + 1 other CometBFTs run. Check the disk.",
     ),
     (
         "cometbft-refuses",

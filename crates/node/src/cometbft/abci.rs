@@ -37,7 +37,7 @@ pub(super) enum Ask {
     #[prost(message, tag = "12")]
     ListSnapshots(Nothing),
     #[prost(message, tag = "13")]
-    OfferSnapshot(Nothing),
+    OfferSnapshot(OfferSnapshot),
     #[prost(message, tag = "14")]
     LoadSnapshotChunk(Nothing),
     #[prost(message, tag = "15")]
@@ -45,7 +45,7 @@ pub(super) enum Ask {
     #[prost(message, tag = "16")]
     PrepareProposal(PrepareProposal),
     #[prost(message, tag = "17")]
-    ProcessProposal(Proposal),
+    ProcessProposal(ProcessProposal),
     #[prost(message, tag = "18")]
     ExtendVote(Nothing),
     #[prost(message, tag = "19")]
@@ -73,6 +73,33 @@ pub(super) struct Query {
 pub(super) struct CheckTx {
     #[prost(bytes = "bytes", tag = "1")]
     pub(super) tx: Bytes,
+    #[prost(int32, tag = "2")]
+    pub(super) kind: i32,
+}
+
+impl CheckTx {
+    /// The kind of a question about a transaction that waits already.
+    pub(super) const RECHECK: i32 = 1;
+}
+
+/// Should state sync use this snapshot?
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct OfferSnapshot {
+    #[prost(message, optional, tag = "1")]
+    pub(super) snapshot: Option<Snapshot>,
+}
+
+/// The description of a snapshot.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Snapshot {
+    #[prost(uint64, tag = "1")]
+    pub(super) height: u64,
+    #[prost(uint32, tag = "2")]
+    pub(super) format: u32,
+    #[prost(uint32, tag = "3")]
+    pub(super) chunks: u32,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) hash: Bytes,
 }
 
 /// What should this validator propose?
@@ -82,9 +109,22 @@ pub(super) struct PrepareProposal {
     pub(super) max_tx_bytes: i64,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub(super) txs: Vec<Bytes>,
+    #[prost(int64, tag = "5")]
+    pub(super) height: i64,
 }
 
 /// May this validator vote for a proposal?
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ProcessProposal {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(super) txs: Vec<Bytes>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) hash: Bytes,
+    #[prost(int64, tag = "5")]
+    pub(super) height: i64,
+}
+
+/// What this validator proposes.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Proposal {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -139,13 +179,13 @@ pub(super) enum Answer {
     #[prost(message, tag = "9")]
     CheckTx(Coded),
     #[prost(message, tag = "12")]
-    Commit(Nothing),
+    Commit(Committed),
     #[prost(message, tag = "13")]
-    ListSnapshots(Nothing),
+    ListSnapshots(Snapshots),
     #[prost(message, tag = "14")]
     OfferSnapshot(Judged),
     #[prost(message, tag = "15")]
-    LoadSnapshotChunk(Nothing),
+    LoadSnapshotChunk(Chunk),
     #[prost(message, tag = "16")]
     ApplySnapshotChunk(Judged),
     #[prost(message, tag = "17")]
@@ -187,6 +227,27 @@ pub(super) struct InitChain {
     pub(super) app_hash: Bytes,
 }
 
+/// CometBFT may prune the blocks below this height; 0 keeps all.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Committed {
+    #[prost(int64, tag = "3")]
+    pub(super) retain_height: i64,
+}
+
+/// The snapshots that peers may take.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Snapshots {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) snapshots: Vec<Snapshot>,
+}
+
+/// A part of a snapshot.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Chunk {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) chunk: Bytes,
+}
+
 /// 0 is good.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Coded {
@@ -204,12 +265,12 @@ pub(super) struct Judged {
 }
 
 impl Judged {
-    /// For proposals and vote extensions; 1 also accepts a snapshot.
+    /// For proposals and vote extensions; 1 also accepts a snapshot and a chunk.
     pub(super) const ACCEPT: Self = Self { result: 1 };
     /// For proposals and vote extensions.
     pub(super) const REJECT: Self = Self { result: 2 };
-    /// For snapshots: there are none to be restored.
-    pub(super) const ABORT: Self = Self { result: 2 };
+    /// For snapshots: state sync tries another one.
+    pub(super) const REJECT_SNAPSHOT: Self = Self { result: 3 };
 }
 
 /// What a block did.

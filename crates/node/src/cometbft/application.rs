@@ -1,15 +1,14 @@
 //! The replica as CometBFT's application: what it answers to each of its questions.
 //!
-//! A block's time is the clock of who proposed it. So each proposal begins with that time, and a
-//! validator votes for none whose time is far ahead of its own clock. That and missing bodies
-//! ([`super::bodies`]) are the reasons to refuse a proposal: the next proposer makes its own.
-//! Everything else that a block may hold is settled when it is executed, for what is refused in a
-//! proposal would stay in every validator's pool, and the chain would stand.
+//! A block's time is the clock of its proposer, so each proposal begins with that time. A wrong
+//! time ([`super::timeliness`]) and missing bodies ([`super::bodies`]) are the only reasons to
+//! refuse a proposal: the next proposer makes its own. Everything else in a block is settled when
+//! it is executed, because a refused transaction would stay in every pool and stop the chain.
 
 use super::{
     abci::{
-        Answer, Ask, CheckTx, Coded, Exception, FinalizeBlock, Finalized, Info, InitChain, Judged,
-        Nothing, PrepareProposal, Proposal, Query,
+        Answer, Ask, Chunk, Coded, Exception, FinalizeBlock, Finalized, Info, InitChain, Judged,
+        Nothing, OfferSnapshot, ProcessProposal, Proposal, Query, Snapshot, Snapshots, Timestamp,
     },
     transaction::{OVERHEAD, Transaction},
 };
@@ -17,9 +16,6 @@ use bytes::Bytes;
 use quorate_replica::bodies::Outline;
 use quorate_types::{Batch, UnixMillis};
 use std::collections::BTreeSet;
-
-/// How far a proposal's time may be ahead of this replica's clock, in milliseconds.
-const AHEAD_MS_MAX: u64 = 2_000;
 
 /// A block that was decided, its signatures not checked.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -30,18 +26,6 @@ pub(crate) struct Decided {
     pub(crate) time: UnixMillis,
     /// What its transactions hold; `None` for what cannot be read.
     pub(crate) batches: Vec<Option<Batch>>,
-}
-
-/// What follows from a question.
-pub(super) enum Reaction {
-    /// An answer at once.
-    Answer(Answer),
-    /// How far the replica is.
-    Info,
-    /// Put the batches of these outlines into their places, pass the block on, and answer.
-    Decided(Decided, Vec<(usize, Outline)>, Answer),
-    /// Answer when the replica has passed on all of the last block.
-    Commit,
 }
 
 /// What is the same in every answer: the chain's policy. The order needs no hash here, since the
@@ -55,32 +39,39 @@ pub(super) struct Application {
 }
 
 impl Application {
-    /// Reacts to a question; `clock` is this replica's.
-    pub(super) fn react(&self, ask: Option<Ask>, clock: UnixMillis) -> Reaction {
+    /// Answers a question that does not depend on the state of the replica.
+    pub(super) fn answer(&self, ask: Option<Ask>) -> Answer {
         let app_hash = self.app_hash.clone();
-        Reaction::Answer(match ask {
-            Some(Ask::Info(_)) => return Reaction::Info,
-            Some(Ask::Commit(_)) => return Reaction::Commit,
-            Some(Ask::FinalizeBlock(block)) => return self.finalize(&block),
+        match ask {
             Some(Ask::Echo(echo)) => Answer::Echo(echo),
             Some(Ask::Flush(_)) => Answer::Flush(Nothing {}),
             Some(Ask::InitChain(_)) => Answer::InitChain(InitChain { app_hash }),
             Some(Ask::Query(query)) => Answer::Query(self.query(&query)),
-            Some(Ask::CheckTx(check)) => Answer::CheckTx(admit(&check)),
-            Some(Ask::PrepareProposal(prepare)) => Answer::PrepareProposal(propose(prepare, clock)),
-            Some(Ask::ProcessProposal(proposal)) => {
-                Answer::ProcessProposal(judge(&proposal, clock))
-            }
-            // State is transferred between replicas, by certificates.
-            Some(Ask::ListSnapshots(_)) => Answer::ListSnapshots(Nothing {}),
-            Some(Ask::OfferSnapshot(_)) => Answer::OfferSnapshot(Judged::ABORT),
-            Some(Ask::LoadSnapshotChunk(_)) => Answer::LoadSnapshotChunk(Nothing {}),
-            Some(Ask::ApplySnapshotChunk(_)) => Answer::ApplySnapshotChunk(Judged::ABORT),
+            // A snapshot is a placeholder ([`super::anchor`]), so its one chunk is never read.
+            Some(Ask::LoadSnapshotChunk(_)) => Answer::LoadSnapshotChunk(Chunk { chunk: app_hash }),
+            Some(Ask::ApplySnapshotChunk(_)) => Answer::ApplySnapshotChunk(Judged::ACCEPT),
             // Not in use: the genesis file has them disabled.
             Some(Ask::ExtendVote(_)) => Answer::ExtendVote(Nothing {}),
             Some(Ask::VerifyVoteExtension(_)) => Answer::VerifyVoteExtension(Judged::ACCEPT),
-            None => Answer::Exception(Exception { error: "an unknown request".to_owned() }),
-        })
+            _ => Answer::Exception(Exception { error: "an unknown request".to_owned() }),
+        }
+    }
+
+    /// Offers a snapshot at each height at which a peer rejoins.
+    pub(super) fn snapshots(&self, heights: BTreeSet<u64>) -> Answer {
+        // CometBFT disconnects from a peer that offers height 0.
+        let snapshots = heights.range(1..).map(|height| self.snapshot(*height)).collect();
+        Answer::ListSnapshots(Snapshots { snapshots })
+    }
+
+    /// Accepts only the snapshot at the height of this replica's anchor.
+    pub(super) fn judge_snapshot(&self, offer: &OfferSnapshot, anchor: Option<u64>) -> Answer {
+        let fits = anchor.is_some_and(|height| offer.snapshot == Some(self.snapshot(height)));
+        Answer::OfferSnapshot(if fits { Judged::ACCEPT } else { Judged::REJECT_SNAPSHOT })
+    }
+
+    fn snapshot(&self, height: u64) -> Snapshot {
+        Snapshot { height, format: 1, chunks: 1, hash: self.app_hash.clone() }
     }
 
     /// The answer to how far the replica is.
@@ -105,62 +96,58 @@ impl Application {
         }
     }
 
-    fn finalize(&self, block: &FinalizeBlock) -> Reaction {
-        let validators = block.time.map_or(0, |time| {
-            let seconds = u64::try_from(time.seconds).unwrap_or(0);
-            let millis = u64::try_from(time.nanos / 1_000_000).unwrap_or(0);
-            seconds.saturating_mul(1_000).saturating_add(millis)
-        });
-        let (stated, txs) = stated_time(&block.txs);
-        let time = stated.map_or(0, |time| time.0).max(validators);
-        let (mut batches, mut outlines) = (Vec::new(), Vec::new());
-        for tx in txs {
-            match Transaction::read(tx) {
-                Some(Transaction::Batch(batch)) => batches.push(Some(batch)),
-                Some(Transaction::Offered(..)) => {}
-                Some(Transaction::Vouched(outline)) => {
-                    outlines.push((batches.len(), outline));
-                    batches.push(None);
-                }
-                Some(Transaction::Time(_)) | None => batches.push(None),
-            }
-        }
-        let number = u64::try_from(block.height).unwrap_or(0);
-        let decided = Decided { number, time: UnixMillis(time), batches };
-        // Every validator must give the same results, whatever its release can read.
+    /// The answer to a decided block. It is the same at every validator, whatever its release.
+    pub(super) fn finalized(&self, block: &FinalizeBlock) -> Answer {
         let tx_results = vec![Coded::default(); block.txs.len()];
-        let finalized = Finalized { tx_results, app_hash: self.app_hash.clone() };
-        Reaction::Decided(decided, outlines, Answer::FinalizeBlock(finalized))
+        Answer::FinalizeBlock(Finalized { tx_results, app_hash: self.app_hash.clone() })
     }
 }
 
-/// Whether a transaction may wait for its block.
-fn admit(check: &CheckTx) -> Coded {
-    match Transaction::read(&check.tx) {
-        Some(Transaction::Batch(_) | Transaction::Offered(..)) => Coded::default(),
-        _ => Coded { code: 1, log: "not a batch of requests".to_owned() },
+/// A decided block, and the outlines whose batches belong at these positions in it.
+pub(super) fn read_block(block: &FinalizeBlock) -> (Decided, Vec<(usize, Outline)>) {
+    let (stated, txs) = stated_time(&block.txs);
+    let (mut batches, mut outlines) = (Vec::new(), Vec::new());
+    for tx in txs {
+        match Transaction::read(tx) {
+            Some(Transaction::Batch(batch)) => batches.push(Some(batch)),
+            Some(Transaction::Offered(..)) => {}
+            Some(Transaction::Vouched(outline)) => {
+                outlines.push((batches.len(), outline));
+                batches.push(None);
+            }
+            Some(Transaction::Time(_)) | None => batches.push(None),
+        }
     }
+    let number = u64::try_from(block.height).unwrap_or(0);
+    (Decided { number, time: agreed_time(stated, block.time), batches }, outlines)
 }
 
 /// The proposal: this clock's time, and what waits, as far as there is room for it.
-fn propose(prepare: PrepareProposal, clock: UnixMillis) -> Proposal {
+pub(super) fn propose(waiting: Vec<Bytes>, max_tx_bytes: i64, clock: UnixMillis) -> Proposal {
     let time = Bytes::from(Transaction::Time(clock).to_bytes());
-    let mut room = usize::try_from(prepare.max_tx_bytes).unwrap_or(0);
+    let mut room = usize::try_from(max_tx_bytes).unwrap_or(0);
     let mut fits = |tx: &Bytes| {
         let left = room.checked_sub(tx.len() + OVERHEAD);
         room = left.unwrap_or(0);
         left.is_some()
     };
-    let txs = [time].into_iter().chain(prepare.txs).take_while(|tx| fits(tx)).collect();
+    let txs = [time].into_iter().chain(waiting).take_while(|tx| fits(tx)).collect();
     Proposal { txs }
 }
 
-/// Whether to vote for a proposal. See the module.
-fn judge(proposal: &Proposal, clock: UnixMillis) -> Judged {
-    match stated_time(&proposal.txs) {
-        (Some(time), _) if time.0 <= clock.0.saturating_add(AHEAD_MS_MAX) => Judged::ACCEPT,
-        _ => Judged::REJECT,
-    }
+/// The time that a proposal states; `None` if it states none.
+pub(super) fn proposed_time(proposal: &ProcessProposal) -> Option<UnixMillis> {
+    stated_time(&proposal.txs).0
+}
+
+/// The stated time, or the time of the previous block's votes if that is later.
+fn agreed_time(stated: Option<UnixMillis>, validators: Option<Timestamp>) -> UnixMillis {
+    let validators = validators.map_or(0, |time| {
+        let seconds = u64::try_from(time.seconds).unwrap_or(0);
+        let millis = u64::try_from(time.nanos / 1_000_000).unwrap_or(0);
+        seconds.saturating_mul(1_000).saturating_add(millis)
+    });
+    UnixMillis(stated.map_or(0, |time| time.0).max(validators))
 }
 
 /// The time with which a block begins, and what follows it.
@@ -173,7 +160,7 @@ fn stated_time(txs: &[Bytes]) -> (Option<UnixMillis>, &[Bytes]) {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::abci::Timestamp, *};
+    use super::*;
 
     fn batch(time: u64) -> (Batch, Bytes) {
         let batch = Batch { time: UnixMillis(time), items: Vec::new() };
@@ -190,7 +177,7 @@ mod tests {
         let (_, tx) = batch(1);
         let prepare = |room: usize| {
             let max_tx_bytes = i64::try_from(room).unwrap();
-            propose(PrepareProposal { max_tx_bytes, txs: vec![tx.clone(); 3] }, UnixMillis(5))
+            propose(vec![tx.clone(); 3], max_tx_bytes, UnixMillis(5))
         };
         let whole = prepare(1 << 20);
         assert_eq!(stated_time(&whole.txs), (Some(UnixMillis(5)), &vec![tx.clone(); 3][..]));
@@ -200,31 +187,16 @@ mod tests {
     }
 
     #[test]
-    fn a_validator_waits_for_its_clock_to_reach_a_proposal_and_refuses_nothing_else() {
-        let (_, tx) = batch(1);
-        let stated = |time| Bytes::from(Transaction::Time(UnixMillis(time)).to_bytes());
-        let judge = |txs: Vec<Bytes>, clock| judge(&Proposal { txs }, UnixMillis(clock));
-        let junk = Bytes::from_static(b"junk");
-        assert_eq!(judge(vec![stated(9_000), tx.clone(), junk], 7_000), Judged::ACCEPT);
-        assert_eq!(judge(vec![stated(9_000)], 6_999), Judged::REJECT);
-        // Proposed long ago by who holds a vote for it.
-        assert_eq!(judge(vec![stated(9_000)], 1 << 40), Judged::ACCEPT);
-        assert_eq!(judge(vec![tx, stated(1)], 7_000), Judged::REJECT);
-    }
-
-    #[test]
     fn every_block_has_a_meaning() {
         let (of_client, tx) = batch(99);
         let stated = Bytes::from(Transaction::Time(UnixMillis(3_000)).to_bytes());
         let junk = Bytes::from_static(b"\x01junk");
         let block = |txs: Vec<Bytes>, seconds| {
             let time = Some(Timestamp { seconds, nanos: 5_000_000 });
-            let ask = Ask::FinalizeBlock(FinalizeBlock { txs, height: 4, time });
-            match application().react(Some(ask), UnixMillis(0)) {
-                Reaction::Decided(decided, _, Answer::FinalizeBlock(finalized)) => {
-                    (decided, finalized.tx_results.len())
-                }
-                _ => panic!("a block is decided"),
+            let block = FinalizeBlock { txs, height: 4, time };
+            match application().finalized(&block) {
+                Answer::FinalizeBlock(it) => (read_block(&block).0, it.tx_results.len()),
+                other => panic!("{other:?}"),
             }
         };
         let (decided, results) = block(vec![stated.clone(), junk, tx, stated.clone()], 2);
@@ -244,16 +216,21 @@ mod tests {
     }
 
     #[test]
-    fn junk_does_not_wait_and_what_is_unknown_gets_an_error() {
-        let ask = |tx: Bytes| Some(Ask::CheckTx(CheckTx { tx }));
-        let code = |ask| match application().react(ask, UnixMillis(0)) {
-            Reaction::Answer(Answer::CheckTx(coded)) => coded.code,
-            _ => panic!("a check is answered"),
+    fn an_unknown_question_gets_an_error() {
+        assert!(matches!(application().answer(None), Answer::Exception(_)));
+    }
+
+    #[test]
+    fn only_the_snapshot_at_the_anchor_is_accepted() {
+        let Answer::ListSnapshots(list) = application().snapshots([0, 7, 9].into()) else {
+            panic!("snapshots are listed")
         };
-        assert_eq!((code(ask(batch(1).1)), code(ask(Bytes::from_static(b"x")))), (0, 1));
-        // A time is the proposer's alone.
-        assert_eq!(code(ask(Transaction::Time(UnixMillis(1)).to_bytes().into())), 1);
-        let unknown = application().react(None, UnixMillis(0));
-        assert!(matches!(unknown, Reaction::Answer(Answer::Exception(_))));
+        let accepts = |snapshot: &Snapshot, anchor| {
+            let offer = OfferSnapshot { snapshot: Some(snapshot.clone()) };
+            application().judge_snapshot(&offer, anchor) == Answer::OfferSnapshot(Judged::ACCEPT)
+        };
+        let [seven, nine] = &list.snapshots[..] else { panic!("{list:?}") };
+        assert!(accepts(seven, Some(7)) && !accepts(nine, Some(7)) && !accepts(seven, None));
+        assert!(!accepts(&Snapshot { chunks: 1_000, ..seven.clone() }, Some(7)));
     }
 }

@@ -39,13 +39,13 @@ pub(super) fn next_message(arrived: &mut BytesMut) -> Result<Option<Bytes>, TooL
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::abci::{Answer, Ask, CheckTx, Echo, Request, Response};
     use super::*;
     use prost::Message as _;
 
     /// Numbers that look random and are the same in every run.
-    fn numbers(mut seed: u64) -> impl FnMut() -> u64 {
+    pub(in crate::cometbft) fn numbers(mut seed: u64) -> impl FnMut() -> u64 {
         move || {
             seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -60,7 +60,7 @@ mod tests {
             let requests: Vec<Request> = (0..next() % 6)
                 .map(|_| {
                     let tx = vec![next() as u8; (next() % 40_000) as usize];
-                    Request { ask: Some(Ask::CheckTx(CheckTx { tx: tx.into() })) }
+                    Request { ask: Some(Ask::CheckTx(CheckTx { tx: tx.into(), kind: 0 })) }
                 })
                 .collect();
             let mut stream = Vec::new();

@@ -6,11 +6,19 @@
 //! length and a protobuf field, one of ours with the name of its kind, and a handshake of CometBFT
 //! signs 32 bytes, which no handshake of TLS does.
 
+use super::{
+    anchor::Anchor,
+    heights::{Heights, HeightsFile},
+    last_vote::{Prevote, signed_height},
+    pool::{QUOTA_BYTES, QUOTA_TXS},
+    wal,
+};
 use crate::{config::Config, files};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_crypto::{ReplicaKeys, SecretKey};
 use quorate_proof::sha256;
 use quorate_types::PublicKey;
+use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -19,20 +27,38 @@ use std::{
     net::SocketAddr,
     os::{
         fd::AsRawFd as _,
-        unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
+        unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     },
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
+use tokio::net::UnixListener;
 
 /// How far above a replica's links its CometBFT listens for the others'.
 pub(super) const PORT_STEP: u16 = 100;
 
-/// The height below which CometBFT holds every block that the replica was given.
-const HEIGHT: &str = "data/quorate-height";
+/// The replica's own files among CometBFT's data: the heights, the anchor of the last rejoin, and
+/// a file that exists until that rejoin has committed a block.
+const HEIGHTS: &str = "data/quorate-height";
+const ANCHOR: &str = "data/quorate-anchor.json";
+const REJOINING: &str = "data/quorate-rejoining";
+
+/// CometBFT's record of its last signature. It is never removed.
+const SIGNED: &str = "data/priv_validator_state.json";
+
+/// CometBFT's write-ahead log.
+const WAL: &str = "data/cs.wal";
+
+/// The guard holds a lock on this file while CometBFT runs.
+pub(super) const RUNNING_LOCK: &str = "running.lock";
+
+/// The folders that a rejoin removes.
+const STORES: [&str; 5] = ["data/blockstore.db", "data/state.db", "data/evidence.db", WAL, "tmp"];
 
 /// Sockets, relative to the folder: a path of theirs is 107 bytes long at most.
 pub(super) const ABCI_SOCKET: &str = "abci.sock";
 pub(super) const RPC_SOCKET: &str = "rpc.sock";
+pub(super) const ANCHOR_SOCKET: &str = "anchor.sock";
 
 /// What makes blocks as soon as there is something to put into them, and gossips without waiting.
 /// Replicas reach each other by their addresses alone, and nobody else may ask anything.
@@ -48,6 +74,8 @@ laddr = "unix://rpc.sock"
 max_body_bytes = 34603008
 # With any other value, forms end at 10 MB.
 max_request_batch_size = 0
+# The replica needs `dial_peers`.
+unsafe = true
 
 [p2p]
 laddr = "tcp://LISTEN"
@@ -64,11 +92,11 @@ send_rate = 524288000
 recv_rate = 524288000
 
 [mempool]
-recheck = false
-size = 20000
+recheck = true
+size = POOL_TXS
 cache_size = 20000
-max_txs_bytes = 268435456
-max_tx_bytes = 16777217
+max_txs_bytes = POOL_BYTES
+max_tx_bytes = 16777472
 
 [consensus]
 timeout_propose = "PROPOSEms"
@@ -89,13 +117,28 @@ discard_abci_responses = false
 indexer = "null"
 "#;
 
-/// The folder. See the module.
+/// What makes CometBFT continue from an anchor. Validators never change, so no header expires. It
+/// demands two servers, and looks for snapshots for at least five seconds.
+const STATE_SYNC: &str = r#"
+[statesync]
+enable = true
+rpc_servers = "unix://anchor.sock,unix://anchor.sock"
+trust_period = "876000h"
+discovery_time = "5s"
+chunk_request_timeout = "5s"
+"#;
+
+/// The folder of one CometBFT.
 #[derive(Debug)]
 pub(super) struct Home {
     pub(super) path: PathBuf,
+    pub(super) heights: HeightsFile,
+    /// The other members' nodes, each as `NAME@HOST:PORT`.
+    pub(super) peers: Vec<String>,
     /// Open, so that sockets in it have short names.
     folder: File,
-    height: File,
+    configuration: String,
+    rejoining: AtomicBool,
 }
 
 impl Home {
@@ -109,19 +152,50 @@ impl Home {
                 _ => {}
             }
         }
-        write(&path.join("config/config.toml"), &configuration(config)?)?;
-        write(&path.join("config/genesis.json"), &genesis(config).to_string())?;
-        write(&path.join("config/priv_validator_key.json"), &validator(&keys.vote).to_string())?;
+        write(&path.join("config/genesis.json"), genesis(config).to_string())?;
+        write(&path.join("config/priv_validator_key.json"), validator(&keys.vote).to_string())?;
         let node = json!({ "priv_key": private(&keys.tls) });
-        write(&path.join("config/node_key.json"), &node.to_string())?;
-        let voted = path.join("data/priv_validator_state.json");
-        if !voted.exists() {
-            write(&voted, r#"{"height":"0","round":0,"step":0}"#)?;
+        write(&path.join("config/node_key.json"), node.to_string())?;
+        if !path.join(SIGNED).exists() {
+            write(&path.join(SIGNED), r#"{"height":"0","round":0,"step":0}"#)?;
         }
-        let height = path.join(HEIGHT);
-        let height =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(height)?;
-        Ok(Self { folder: File::open(&path)?, path, height })
+        Ok(Self {
+            heights: HeightsFile::open(&path.join(HEIGHTS))?,
+            folder: File::open(&path)?,
+            configuration: configuration(config)?,
+            peers: peers(config)?,
+            rejoining: AtomicBool::new(path.join(REJOINING).try_exists()?),
+            path,
+        })
+    }
+
+    /// Writes the configuration for the next process.
+    pub(super) fn configure(&self, anchor: Option<&Anchor>) -> io::Result<()> {
+        let mut text = self.configuration.clone();
+        if let Some(anchor) = anchor {
+            let (height, hash) = (anchor.height, anchor.hash().unwrap_or_default());
+            text += &format!("{STATE_SYNC}trust_height = {height}\ntrust_hash = \"{hash}\"\n");
+        }
+        fs::create_dir_all(self.path.join("tmp"))?;
+        write(&self.path.join("config/config.toml"), &text)
+    }
+
+    /// Makes sure that CometBFT can replay its last votes ([`wal`]).
+    pub(super) fn repair_wal(&self) -> io::Result<()> {
+        self.check_stopped()?;
+        let signed = signed_height(&fs::read(self.path.join(SIGNED))?).unwrap_or(0);
+        match wal::repaired(&self.path.join(WAL), signed.saturating_sub(1))? {
+            Some((path, bytes)) => write(&path, bytes).and_then(|()| files::sync_parent(&path)),
+            None => Ok(()),
+        }
+    }
+
+    /// The CometBFT of an earlier replica process may run for another second.
+    fn check_stopped(&self) -> io::Result<()> {
+        let lock = File::create(self.path.join(RUNNING_LOCK))?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|_| io::Error::other("an earlier CometBFT still runs"))?;
+        Ok(flock(&lock, FlockOperation::Unlock)?)
     }
 
     /// A path to a socket that is short enough, wherever the folder lies.
@@ -129,41 +203,80 @@ impl Home {
         format!("/proc/self/fd/{}/{name}", self.folder.as_raw_fd()).into()
     }
 
-    /// Notes that CometBFT stored a block. It does that before it tells of it, so the number is
-    /// never too high, and lost with CometBFT's own data; one that is too low only has blocks come
-    /// again. So nothing is synced.
-    pub(super) fn note_height(&self, height: u64) -> io::Result<()> {
-        self.height.write_all_at(format!("{height:020}\n").as_bytes(), 0)
+    /// Listens on a socket in the folder, in place of the one that an earlier process left.
+    pub(super) fn listen(&self, name: &str) -> io::Result<UnixListener> {
+        self.remove(name)?;
+        UnixListener::bind(self.socket(name))
     }
 
-    /// The last block that CometBFT is known to have stored.
-    pub(super) fn height(&self) -> u64 {
-        let mut digits = [0; 20];
-        let read = self.height.read_exact_at(&mut digits, 0);
-        let text = read.ok().and_then(|()| std::str::from_utf8(&digits).ok());
-        text.and_then(|text| text.parse().ok()).unwrap_or(0)
+    /// Removes a file, if it exists.
+    pub(super) fn remove(&self, name: &str) -> io::Result<()> {
+        unless_absent(fs::remove_file(self.path.join(name)))
+    }
+
+    /// The last thing that CometBFT signed, if that is a prevote.
+    pub(super) fn last_prevote(&self) -> Option<Prevote> {
+        Prevote::parse(&fs::read(self.path.join(SIGNED)).ok()?)
+    }
+
+    /// The anchor of the last rejoin.
+    pub(super) fn anchor(&self) -> Option<Anchor> {
+        Anchor::from_json(&fs::read_to_string(self.path.join(ANCHOR)).ok()?)
+    }
+
+    /// Whether a rejoin has begun and has not committed a block yet.
+    pub(super) fn is_rejoining(&self) -> bool {
+        self.rejoining.load(Relaxed)
+    }
+
+    /// Removes CometBFT's stores, so that it continues from an anchor, or else from genesis.
+    pub(super) fn begin_rejoin(&self, anchor: Option<&Anchor>) -> io::Result<()> {
+        self.check_stopped()?;
+        let marker = self.path.join(REJOINING);
+        write(&marker, "")?;
+        files::sync_parent(&marker)?;
+        self.rejoining.store(true, Relaxed);
+        for store in STORES {
+            unless_absent(fs::remove_dir_all(self.path.join(store)))?;
+        }
+        let mut heights = Heights::default();
+        if let Some(anchor) = anchor {
+            write(&self.path.join(ANCHOR), anchor.to_json())?;
+            heights = Heights { committed: anchor.height, base: anchor.height.saturating_add(1) };
+        }
+        self.heights.update(|it| *it = heights)
+    }
+
+    /// From now on CometBFT starts from its own stores again.
+    pub(super) fn finish_rejoin(&self) -> io::Result<()> {
+        self.heights.sync()?;
+        self.remove(REJOINING)?;
+        files::sync_parent(&self.path.join(REJOINING))?;
+        self.rejoining.store(false, Relaxed);
+        Ok(())
     }
 }
 
+fn unless_absent(removed: io::Result<()>) -> io::Result<()> {
+    removed
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 /// Replaces a file that only this user may read.
-fn write(path: &Path, text: &str) -> io::Result<()> {
+fn write(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     let unfinished = path.with_extension("unfinished");
-    match fs::remove_file(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    unless_absent(fs::remove_file(&unfinished))?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(bytes.as_ref())?;
     file.sync_all()?;
     fs::rename(&unfinished, path)
 }
 
-fn configuration(config: &Config) -> io::Result<String> {
-    let invalid = |what: &dyn std::fmt::Display| {
-        io::Error::new(io::ErrorKind::InvalidInput, what.to_string())
-    };
-    let links = config.file().listen.replica;
-    let listen = SocketAddr::new(links.ip(), port(links.port()).map_err(|error| invalid(&error))?);
+fn invalid(what: &dyn std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, what.to_string())
+}
+
+fn peers(config: &Config) -> io::Result<Vec<String>> {
     let others = config.members().iter().filter(|member| member.id != config.me());
     let peers = others.map(|member| {
         let (host, links) =
@@ -172,11 +285,21 @@ fn configuration(config: &Config) -> io::Result<String> {
         let port = port(links).map_err(|error| invalid(&error))?;
         Ok(format!("{}@{host}:{port}", node(&member.keys.tls)))
     });
-    let peers = peers.collect::<io::Result<Vec<_>>>()?.join(",");
+    peers.collect()
+}
+
+fn configuration(config: &Config) -> io::Result<String> {
+    let links = config.file().listen.replica;
+    let listen = SocketAddr::new(links.ip(), port(links.port()).map_err(|error| invalid(&error))?);
+    let peers = peers(config)?.join(",");
     // After a proposer that is silent, votes are there at once: whoever waits for more of them does
     // so only a moment, each round a moment longer.
     let propose_ms = config.file().ordering.view_timeout_ms;
+    // Unsigned transactions have one more quota.
+    let quotas = config.committee().n() + 1;
     Ok(CONFIG
+        .replace("POOL_TXS", &(quotas * QUOTA_TXS).to_string())
+        .replace("POOL_BYTES", &(quotas * QUOTA_BYTES).to_string())
         .replace("MONIKER", &config.me().to_string())
         .replace("LISTEN", &listen.to_string())
         .replace("PROPOSE", &propose_ms.to_string())
@@ -270,6 +393,7 @@ mod tests {
     fn all_members_are_validators_and_each_knows_the_others() {
         let folder = tempfile::tempdir().unwrap();
         let (home, config, _) = home(folder.path());
+        home.configure(None).unwrap();
         let read = |name: &str| fs::read_to_string(home.path.join("config").join(name)).unwrap();
         let genesis: Value = serde_json::from_str(&read("genesis.json")).unwrap();
         let own: Value = serde_json::from_str(&read("priv_validator_key.json")).unwrap();
@@ -299,14 +423,18 @@ mod tests {
     }
 
     #[test]
-    fn the_height_is_kept_and_nothing_for_one_that_cannot_be_read() {
+    fn a_rejoin_keeps_the_record_of_votes_and_is_remembered_until_it_finishes() {
         let folder = tempfile::tempdir().unwrap();
-        let (home, ..) = home(folder.path());
-        assert_eq!(home.height(), 0);
-        home.note_height(12_345).unwrap();
-        home.note_height(7).unwrap();
-        assert_eq!(home.height(), 7);
-        fs::write(home.path.join(HEIGHT), "12x").unwrap();
-        assert_eq!(home.height(), 0);
+        let (home, config, keys) = home(folder.path());
+        fs::create_dir(home.path.join(STORES[0])).unwrap();
+        fs::write(home.path.join(SIGNED), "voted").unwrap();
+        home.heights.update(|heights| heights.committed = 9).unwrap();
+        home.begin_rejoin(None).unwrap();
+        let again = Home::make(&config, &keys).unwrap();
+        assert!(again.is_rejoining() && !home.path.join(STORES[0]).exists());
+        assert_eq!(again.heights.get(), Heights::default());
+        assert_eq!(fs::read_to_string(home.path.join(SIGNED)).unwrap(), "voted");
+        again.finish_rejoin().unwrap();
+        assert!(!Home::make(&config, &keys).unwrap().is_rejoining());
     }
 }

@@ -12,32 +12,48 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `program` | which program it is |
-//! | `home` | its folder: configuration, keys, genesis |
-//! | `keeper` | its process |
+//! | `program`, `build_info` | which program it is |
+//! | `home`, `heights` | its folder: configuration, keys, genesis, the blocks that it holds |
+//! | `wal` | a repair of its write-ahead log |
+//! | `supervisor`, `watchdog`, `failure` | its process, and when that is replaced |
 //! | `server`, `frames`, `abci` | what it asks, and how that is written |
 //! | `application`, `transaction` | what it is answered |
+//! | `timeliness`, `last_vote` | which proposals it votes for |
+//! | `pool`, `envelope` | which transactions may wait |
 //! | `bodies`, `shelf` | large bodies, of which blocks hold the names |
+//! | `peers`, `exchange`, `anchor` | pruning, and the way back for a replica that missed blocks |
 //! | `rpc` | what it is asked |
 
 mod abci;
+mod anchor;
 mod application;
 mod bodies;
+mod build_info;
+mod envelope;
+mod exchange;
+mod failure;
 mod frames;
+mod heights;
 mod home;
-mod keeper;
+mod last_vote;
+mod peers;
+mod pool;
 mod program;
 mod rpc;
 mod server;
 mod shelf;
+mod supervisor;
+mod timeliness;
 mod transaction;
+mod wal;
+mod watchdog;
 
 pub use program::{INSTALL, MissingProgram, VARIABLE, find};
 
 pub(crate) use application::Decided;
 
 use crate::{
-    carrier::Carrier,
+    carrier::{Carrier, locked},
     config::Config,
     outlet::LogWriter,
     run::{Exchanged, RunError},
@@ -45,21 +61,23 @@ use crate::{
 use application::Application;
 use bodies::BlockBodies;
 use bytes::Bytes;
+use envelope::Sealer;
+use exchange::Exchange;
 use home::{ABCI_SOCKET, Home, RPC_SOCKET};
-use keeper::Keeper;
-use quorate_crypto::ReplicaKeys;
+use quorate_crypto::{Domain, ReplicaKeys};
+use quorate_proof::SoundKey;
 use quorate_protocol::{cometbft::Place, orderer::ToOrderer};
 use quorate_replica::bodies::LARGE_BYTES;
 use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
-use server::Server;
+use server::Parts;
 use shelf::Shelf;
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU32},
+    sync::{Arc, Mutex},
 };
+use supervisor::Supervisor;
 use tokio::{
-    net::UnixListener,
     sync::{mpsc, watch},
     task::block_in_place,
 };
@@ -87,45 +105,48 @@ pub(crate) struct CometBft {
     certified: watch::Sender<u64>,
 }
 
-/// How it stands.
+/// How it is, for `status` and metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Figures(Mutex<Standing>);
+pub(crate) struct Figures(Mutex<Status>);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct Status {
     /// Whether it takes batches now.
     pub(crate) works: bool,
-    /// How often it ended.
+    /// How often it ended or was replaced.
     pub(crate) ends: u64,
-    /// What it said last when it ended last; empty while it works.
-    pub(crate) reason: String,
+    /// What it does in place of working; the text continues "its CometBFT".
+    trouble: Option<String>,
+    /// Why it ended last, until it works again.
+    last_end: Option<String>,
 }
 
 impl Figures {
-    pub(crate) fn now(&self) -> Standing {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn now(&self) -> Status {
+        locked(&self.0).clone()
     }
 
     /// Why the replica cannot have anything ordered by its own CometBFT, if it cannot.
     pub(crate) fn trouble(&self) -> Option<String> {
-        let Standing { works, ends, reason } = self.now();
-        let last = reason.lines().last().unwrap_or_default();
-        match ends {
+        let Status { works, trouble, last_end, .. } = self.now();
+        let trouble = trouble.as_deref().unwrap_or("starts");
+        match last_end {
             _ if works => None,
-            0 => Some("its CometBFT starts".to_owned()),
-            _ => Some(format!("its CometBFT ended, and is started again: {last}")),
+            None => Some(format!("its CometBFT {trouble}")),
+            Some(reason) => Some(format!("its CometBFT {trouble}; it had ended: {reason}")),
         }
     }
 
-    fn works(&self) {
-        let mut standing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (standing.works, standing.reason) = (true, String::new());
+    fn set_trouble(&self, trouble: Option<String>) {
+        let mut status = locked(&self.0);
+        status.works = trouble.is_none();
+        status.last_end.take_if(|_| trouble.is_none());
+        status.trouble = trouble;
     }
 
     fn ended(&self, reason: String) {
-        let mut standing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let ends = standing.ends.saturating_add(1);
-        *standing = Standing { works: false, ends, reason };
+        let mut status = locked(&self.0);
+        (status.ends, status.last_end) = (status.ends.saturating_add(1), Some(reason));
     }
 }
 
@@ -139,35 +160,27 @@ impl CometBft {
     ) -> Result<(Self, Arc<Figures>), RunError> {
         let program = find(None).map_err(|error| RunError::new(error.code(), error))?;
         let failed = |error: io::Error| RunError::new("cometbft-folder", error);
-        let home = Arc::new(Home::make(config, keys).map_err(failed)?);
-        let notices: Notices = Arc::new(notices);
-        let (figures, (passed, told)) = (Arc::<Figures>::default(), watch::channel(None));
-        let socket = home.path.join(ABCI_SOCKET);
-        match std::fs::remove_file(socket) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => {}
-        }
-        let listener = UnixListener::bind(home.socket(ABCI_SOCKET)).map_err(failed)?;
-        let guard = Arc::<AtomicU32>::default();
-        let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
-        let shelf = Shelf::open(home.path.join("bodies")).map_err(failed)?;
-        let (bodies, certified) = (BlockBodies::new(carrier, shelf), watch::Sender::new(0));
-        tokio::spawn(Arc::clone(&bodies).sweep(certified.subscribe(), log));
-        let server = Server {
-            bodies: Arc::clone(&bodies),
-            application: Application { app_hash, nodes: home::nodes(config) },
-            home: Arc::clone(&home),
-            notices: Arc::clone(&notices),
-            passed: told,
-            guard: Arc::clone(&guard),
+        let (passed, certified) = (watch::Sender::new(None), watch::Sender::new(0));
+        let synced = Arc::clone(&log);
+        let replica = Replica {
+            carrier,
+            notices: Arc::new(notices),
+            passed: passed.subscribe(),
+            certified: certified.subscribe(),
+            sync_log: Box::new(move || synced.sync().map_err(io::Error::other)),
         };
-        tokio::spawn(Arc::new(server).serve(listener));
+        let parts = Arc::new(parts(config, keys, replica).map_err(failed)?);
+        let listener = parts.home.listen(ABCI_SOCKET).map_err(failed)?;
+        tokio::spawn(Arc::clone(&parts.bodies).sweep(certified.subscribe(), log));
+        tokio::spawn(Arc::clone(&parts.exchange).announce(certified.subscribe()));
+        tokio::spawn(Arc::clone(&parts.exchange).serve_anchors());
         let (orders, waiting) = mpsc::channel(ORDERS_MAX);
-        tokio::spawn(hand_over(Rpc::new(home.socket(RPC_SOCKET)), bodies, waiting));
-        let peers_min = config.committee().quorum().saturating_sub(1);
-        let figures_of = Arc::clone(&figures);
-        let keeper = Keeper { program, home, notices, figures: figures_of, guard, peers_min };
-        tokio::spawn(keeper.keep());
+        let (member, domain) = (config.me(), parts.domain.clone());
+        let sealer = Sealer { member, signer: keys.vote_signer(), domain };
+        tokio::spawn(hand_over(Arc::clone(&parts), sealer, waiting));
+        let figures = Arc::<Figures>::default();
+        let supervisor = Supervisor { program, parts, figures: Arc::clone(&figures), listener };
+        tokio::spawn(supervisor.supervise());
         Ok((Self { orders, passed, certified }, figures))
     }
 
@@ -183,20 +196,60 @@ impl CometBft {
         match asked {
             // One that finds no room comes again.
             ToOrderer::Order(batch) => _ = self.orders.try_send(batch),
-            ToOrderer::Passed { block } => _ = self.passed.send_replace(Some(block)),
+            ToOrderer::Passed { block } => {
+                if self.passed.send_replace(Some(block)).is_none() {
+                    // The engine starts in the block of the log's last certificate.
+                    self.certified.send_modify(|it| *it = block.saturating_add(1).max(*it));
+                }
+            }
         }
     }
 }
 
-async fn hand_over(mut rpc: Rpc, bodies: Arc<BlockBodies>, mut waiting: mpsc::Receiver<Batch>) {
-    let mut failed = false;
+/// What the rest of the replica provides; [`Parts`] explains each.
+struct Replica {
+    carrier: Arc<Carrier<Exchanged>>,
+    notices: Notices,
+    passed: watch::Receiver<Option<u64>>,
+    certified: watch::Receiver<u64>,
+    sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+}
+
+fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Parts> {
+    let Replica { carrier, notices, passed, certified, sync_log } = replica;
+    let home = Arc::new(Home::make(config, keys)?);
+    let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
+    Ok(Parts {
+        application: Application { app_hash, nodes: home::nodes(config) },
+        committee: config.committee(),
+        domain: Domain::new(config.policy().origin_text()),
+        keys: config.members().iter().map(|member| SoundKey::parse(&member.keys.vote)).collect(),
+        keep_blocks: config.file().log.blocks_kept(),
+        bodies: BlockBodies::new(Arc::clone(&carrier), Shelf::open(home.path.join("bodies"))?),
+        exchange: Exchange::new(config, carrier, Arc::clone(&home)),
+        home,
+        notices,
+        passed,
+        certified,
+        sync_log,
+    })
+}
+
+async fn hand_over(parts: Arc<Parts>, sealer: Sealer, mut waiting: mpsc::Receiver<Batch>) {
+    let (mut rpc, mut failed) = (Rpc::new(parts.home.socket(RPC_SOCKET)), false);
     while let Some(batch) = waiting.recv().await {
-        let written = match batch.bytes() > LARGE_BYTES {
-            // A large body is compared, or even hashed.
-            true => block_in_place(|| bodies.transaction(batch)),
-            false => bodies.transaction(batch),
+        let is_large = batch.bytes() > LARGE_BYTES;
+        let write = || {
+            let tx = parts.bodies.transaction(batch).to_bytes();
+            // The pools of earlier releases refuse envelopes, and a round needs a quorum of pools.
+            match parts.exchange.peers(|peers, now| peers.is_quorum_upgraded(now)) {
+                true => sealer.seal(parts.home.heights.get().committed, &tx),
+                false => tx,
+            }
         };
-        let handed_over = rpc.order(&written.to_bytes()).await;
+        // A large body is compared, or even hashed.
+        let tx = if is_large { block_in_place(write) } else { write() };
+        let handed_over = rpc.order(&tx).await;
         if let (Err(reason), false) = (&handed_over, failed) {
             let code = "cometbft-refuses";
             warn!(reason, code, "CometBFT did not take a batch; it is handed over again");

@@ -1,7 +1,10 @@
 //! Which program is CometBFT, and whether it is one that works.
 
+use super::build_info::module_version;
 use std::{
-    env, io,
+    env,
+    fs::File,
+    io,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -15,8 +18,14 @@ pub const INSTALL: &str = "go install github.com/cometbft/cometbft/cmd/cometbft@
 
 const NAME: &str = "cometbft";
 
-/// The lowest release of 0.38 that is taken, as it names itself: 0.38.27 says 26.
-const PATCH_MIN: u32 = 26;
+const MODULE: &str = "github.com/cometbft/cometbft";
+
+/// The lowest release of 0.38 that is taken. In earlier ones a single validator can halt the chain
+/// (GHSA-xhmq-g59g-c4cv).
+const PATCH_MIN: u32 = 27;
+
+/// What 0.38.27 says of itself, as 0.38.26 does.
+const PATCH_AMBIGUOUS: u32 = 26;
 
 /// Why there is no program.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
@@ -77,7 +86,18 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, MissingProgram> {
     if !said.status.success() {
         return Err(broken(format!("`version` ended with {}", said.status)));
     }
+    let found = match patch(&found) {
+        Some(PATCH_AMBIGUOUS) => built_version(&path).map_err(|error| broken(error.to_string()))?,
+        _ => found,
+    };
     if is_known(&found) { Ok(path) } else { Err(MissingProgram::Version { path, found }) }
+}
+
+/// The version in Go's build information, which tells 0.38.26 from 0.38.27.
+fn built_version(path: &Path) -> io::Result<String> {
+    let built = module_version(File::open(path)?, MODULE)?.filter(|it| patch(it).is_some());
+    let unknown = "0.38.26 by its own word, and is not a Go program that names its release";
+    Ok(built.unwrap_or_else(|| unknown.to_owned()))
 }
 
 fn folders() -> impl Iterator<Item = PathBuf> {
@@ -90,10 +110,15 @@ fn folders() -> impl Iterator<Item = PathBuf> {
 }
 
 fn is_known(version: &str) -> bool {
-    let version = version.trim_start_matches('v');
-    let patch = version.strip_prefix("0.38.").unwrap_or_default();
-    let digits = patch.find(|it: char| !it.is_ascii_digit()).unwrap_or(patch.len());
-    patch.get(..digits).and_then(|it| it.parse().ok()).is_some_and(|it: u32| it >= PATCH_MIN)
+    // A suffix after `-` marks a commit before that release.
+    let is_preview = version.split('+').next().is_some_and(|it| it.contains('-'));
+    patch(version).is_some_and(|patch| patch >= PATCH_MIN + u32::from(is_preview))
+}
+
+/// The last number of a version of 0.38.
+fn patch(version: &str) -> Option<u32> {
+    let patch = version.trim_start_matches('v').strip_prefix("0.38.")?;
+    patch.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -102,12 +127,26 @@ mod tests {
 
     #[test]
     fn only_releases_with_the_same_interface_are_taken() {
-        for good in ["0.38.26", "0.38.27", "v0.38.100", "0.38.27+a1b2c3"] {
+        for good in ["0.38.27", "v0.38.100", "0.38.27+a1b2c3", "v0.38.28-0.2026-a1b2c3"] {
             assert!(is_known(good), "{good}");
         }
         for bad in ["0.38.25", "0.37.26", "1.0.1", "0.38.", "0.38.x", "", "0.38.99999999999"] {
             assert!(!is_known(bad), "{bad}");
         }
+        assert!(!is_known("0.38.26") && !is_known("v0.38.27-0.2026-a1b2c3"));
+    }
+
+    #[test]
+    fn build_information_tells_the_two_releases_that_print_the_same_version_apart() {
+        let folder = tempfile::tempdir().unwrap();
+        let is_taken = |built: &str| {
+            let path = folder.path().join(NAME);
+            let table =
+                super::super::build_info::tests::table(&format!("mod\t{MODULE}\t{built}\n"));
+            std::fs::write(&path, table).unwrap();
+            is_known(&built_version(&path).unwrap())
+        };
+        assert_eq!(["v0.38.26", "v0.38.27", "(devel)"].map(is_taken), [false, true, false]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Questions are forms, because CometBFT reads a question in JSON about ten times over.
 
+use super::pool::Refusal;
 use bytes::Bytes;
 use http::{Method, header};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -12,7 +13,7 @@ use std::{path::PathBuf, time::Duration};
 use tokio::{net::UnixStream, task::JoinSet, time::timeout};
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
@@ -20,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// What it says of a transaction that it knows already.
 const KNOWN: &str = "tx already exists in cache";
 
-/// A connection, made anew when it fails.
+/// A connection, made again when it fails.
 pub(super) struct Rpc {
     socket: PathBuf,
     line: Option<Line>,
@@ -32,13 +33,15 @@ struct Line {
     _connection: JoinSet<()>,
 }
 
-/// How CometBFT stands.
+/// What CometBFT says about itself.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Standing {
+pub(super) struct Report {
     /// How many others it is connected to.
     pub(super) peers: usize,
     /// Whether it still fetches old blocks.
     pub(super) catches_up: bool,
+    /// The last block in its store.
+    pub(super) height: u64,
 }
 
 impl Rpc {
@@ -51,27 +54,42 @@ impl Rpc {
         let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
         let mut form = b"tx=0x".to_vec();
         form.extend(tx.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
-        match self.ask("/broadcast_tx_sync", form.into()).await {
-            Ok(taken) if taken["code"].as_u64() == Some(0) => Ok(()),
+        match self.ask("/broadcast_tx_sync", form).await {
+            Ok(taken) if taken["code"] == 0 || taken["code"] == Refusal::Decided as u32 => Ok(()),
             Ok(refused) => Err(format!("refused: {}", refused["log"])),
             Err(error) if error.contains(KNOWN) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    pub(super) async fn standing(&mut self) -> Result<Standing, String> {
+    pub(super) async fn report(&mut self) -> Result<Report, String> {
         let network = self.ask("/net_info", Bytes::new()).await?;
         let status = self.ask("/status", Bytes::new()).await?;
         let peers = network["n_peers"].as_str().and_then(|it| it.parse().ok());
         let catches_up = status["sync_info"]["catching_up"].as_bool();
-        match (peers, catches_up) {
-            (Some(peers), Some(catches_up)) => Ok(Standing { peers, catches_up }),
+        let height = status["sync_info"]["latest_block_height"].as_str();
+        match (peers, catches_up, height.and_then(|it| it.parse().ok())) {
+            (Some(peers), Some(catches_up), Some(height)) => {
+                Ok(Report { peers, catches_up, height })
+            }
             _ => Err("its status cannot be read".to_owned()),
         }
     }
 
-    async fn ask(&mut self, path: &str, form: Bytes) -> Result<Value, String> {
-        let answer = timeout(PATIENCE, self.exchange(path, form)).await;
+    /// Has it connect to those of these nodes that it is not connected to.
+    pub(super) async fn dial(&mut self, peers: &[String]) -> Result<(), String> {
+        let list = Value::from(peers).to_string();
+        let escaped: String = list.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        self.ask("/dial_peers", format!("peers={escaped}")).await.map(drop)
+    }
+
+    /// The result of any question.
+    pub(super) async fn ask(
+        &mut self,
+        path: &str,
+        form: impl Into<Bytes>,
+    ) -> Result<Value, String> {
+        let answer = timeout(ANSWER_TIMEOUT, self.exchange(path, form.into())).await;
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".to_owned()));
         if answer.is_err() {
             self.line = None;

@@ -1,44 +1,83 @@
-//! The sockets through which CometBFT asks its application.
+//! The sockets through which one CometBFT process asks its application.
 
 use super::{
-    Notices,
-    abci::{Answer, Ask, Judged, Request, Response},
-    application::{Application, Reaction},
+    Notice, Notices,
+    abci::{
+        Answer, Ask, CheckTx, Coded, Committed, FinalizeBlock, Judged, PrepareProposal,
+        ProcessProposal, Request, Response,
+    },
+    application::{self, Application},
     bodies::BlockBodies,
+    exchange::Exchange,
     frames::next_message,
     home::Home,
+    last_vote::Prevote,
+    pool::{Check, Pool},
+    timeliness::Timeliness,
 };
-use crate::driver::wall_clock;
+use crate::{carrier::locked, driver::wall_clock};
 use bytes::BytesMut;
 use prost::Message as _;
+use quorate_crypto::Domain;
+use quorate_proof::SoundKey;
+use quorate_types::Committee;
 use std::{
+    convert::Infallible,
     io,
-    mem::take,
     sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
+    time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{UnixListener, UnixStream},
     sync::watch,
+    task::{JoinSet, spawn_blocking},
+    time::sleep,
 };
 use tracing::warn;
 
 /// How much is read at a time, at least.
 const READ_BYTES: usize = 64 << 10;
 
-/// What all connections share.
-pub(super) struct Server {
+/// The pause after a connection could not be accepted, such as for lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The most blocks that CometBFT prunes at a time, because it does not vote meanwhile.
+const PRUNE_BLOCKS_MAX: u64 = 1_000;
+
+/// What stays the same from one CometBFT process to the next.
+pub(super) struct Parts {
     pub(super) application: Application,
+    pub(super) committee: Committee,
+    pub(super) domain: Domain,
+    /// The members' vote keys, by replica id.
+    pub(super) keys: Vec<Option<SoundKey>>,
+    pub(super) keep_blocks: u64,
     pub(super) home: Arc<Home>,
     pub(super) bodies: Arc<BlockBodies>,
+    pub(super) exchange: Arc<Exchange>,
     pub(super) notices: Notices,
     /// The last block that the replica passed on whole; nothing before it was started.
     pub(super) passed: watch::Receiver<Option<u64>>,
-    /// The process that started CometBFT.
-    pub(super) guard: Arc<AtomicU32>,
+    /// The block of the last certificate in the log, and what makes the log durable.
+    pub(super) certified: watch::Receiver<u64>,
+    pub(super) sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+}
+
+/// What all connections of one process share.
+pub(super) struct Server {
+    parts: Arc<Parts>,
+    /// The block after which this process rejoins by state sync.
+    anchor: Option<u64>,
+    pool: Mutex<Pool>,
+    timeliness: Mutex<Timeliness>,
+    /// The prevote from before the start, until CometBFT has signed something else.
+    last_prevote: Mutex<Option<Prevote>>,
+    asked: AtomicBool,
+    answering: AtomicU32,
 }
 
 /// The process that started another one, as the kernel tells it.
@@ -50,28 +89,53 @@ fn parent_of(process: i32) -> Option<u32> {
 }
 
 impl Server {
-    /// Takes CometBFT's connections for as long as the process lives, and nobody else's: a
-    /// service's program, which runs as the same user, could else tell all replicas alike what was
-    /// ordered.
-    pub(super) async fn serve(self: Arc<Self>, listener: UnixListener) {
-        while let Ok((stream, _)) = listener.accept().await {
+    pub(super) fn new(parts: Arc<Parts>, anchor: Option<u64>) -> Self {
+        let committed = parts.home.heights.get().committed;
+        Self {
+            anchor,
+            pool: Mutex::new(Pool::new(parts.domain.clone(), parts.keys.clone(), committed)),
+            timeliness: Mutex::new(Timeliness::new(parts.committee.f())),
+            last_prevote: Mutex::new(parts.home.last_prevote()),
+            asked: AtomicBool::new(false),
+            answering: AtomicU32::new(0),
+            parts,
+        }
+    }
+
+    /// Takes the connections of the CometBFT behind `guard`, and nobody else's: a service's
+    /// program, which runs as the same user, could else tell all replicas alike what was ordered.
+    pub(super) async fn serve(
+        self: &Arc<Self>,
+        listener: &UnixListener,
+        guard: u32,
+        connections: &mut JoinSet<()>,
+    ) -> Infallible {
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
             let peer = stream.peer_cred().ok().and_then(|it| it.pid());
-            if peer.and_then(parent_of) != Some(self.guard.load(Relaxed)) {
-                warn!(
-                    peer,
-                    code = "cometbft-stranger",
-                    "another process than CometBFT was refused"
-                );
+            if peer.and_then(parent_of) != Some(guard) {
+                let code = "cometbft-stranger";
+                warn!(peer, code, "another process than CometBFT was refused");
                 continue;
             }
-            let server = Arc::clone(&self);
-            tokio::spawn(async move {
+            while connections.try_join_next().is_some() {}
+            let server = Arc::clone(self);
+            connections.spawn(async move {
                 // It ends with CometBFT, which is started again.
                 if let Err(error) = server.converse(stream).await {
                     warn!(%error, code = "cometbft-connection", "a connection of CometBFT failed");
                 }
             });
         }
+    }
+
+    /// Whether CometBFT asked anything since the last call, and whether it waits for an answer.
+    pub(super) fn take_activity(&self) -> (bool, bool) {
+        let waits = self.answering.load(Relaxed) > 0;
+        (self.asked.swap(false, Relaxed) || waits, waits)
     }
 
     async fn converse(&self, mut stream: UnixStream) -> io::Result<()> {
@@ -81,12 +145,19 @@ impl Server {
         loop {
             while let Some(message) = next_message(&mut arrived).map_err(io::Error::other)? {
                 let ask = Request::decode(message).map_err(io::Error::other)?.ask;
-                if matches!(ask, Some(Ask::Commit(_))) {
+                let may_wait = matches!(ask, Some(Ask::Info(_) | Ask::FinalizeBlock(_)));
+                let is_commit = matches!(ask, Some(Ask::Commit(_)));
+                if is_commit {
                     // It may take a while, and what was answered before is waited for.
                     stream.write_all(&answers).await?;
                     answers.clear();
                 }
-                let answer = Response { answer: Some(self.answer(ask, &mut last).await?) };
+                let weight = u32::from(may_wait || is_commit);
+                self.asked.store(true, Relaxed);
+                self.answering.fetch_add(weight, Relaxed);
+                let answer = self.answer(ask, &mut last).await;
+                self.answering.fetch_sub(weight, Relaxed);
+                let answer = Response { answer: Some(answer?) };
                 answer.encode_length_delimited(&mut answers).map_err(io::Error::other)?;
             }
             stream.write_all(&answers).await?;
@@ -98,54 +169,128 @@ impl Server {
         }
     }
 
-    async fn answer(&self, mut ask: Option<Ask>, last: &mut u64) -> io::Result<Answer> {
-        let next = || self.home.height().saturating_add(1);
-        match &mut ask {
-            Some(Ask::PrepareProposal(it)) => it.txs = self.bodies.vouch(next(), take(&mut it.txs)),
-            Some(Ask::ProcessProposal(it)) if !self.bodies.secure(next(), &it.txs).await => {
-                return Ok(Answer::ProcessProposal(Judged::REJECT));
-            }
-            Some(Ask::FinalizeBlock(it)) => self.bodies.decided(it.height.unsigned_abs(), &it.txs),
-            _ => {}
-        }
-        Ok(match self.application.react(ask, wall_clock()) {
-            Reaction::Answer(answer) => answer,
-            Reaction::Info => {
+    async fn answer(&self, ask: Option<Ask>, last: &mut u64) -> io::Result<Answer> {
+        let Parts { application, home, exchange, .. } = &*self.parts;
+        Ok(match ask {
+            Some(Ask::Info(_)) => {
                 let passed = self.wait_for(0).await?;
-                // State transfer may have brought the replica beyond what its CometBFT has, which
-                // would refuse to start for good.
-                self.application.info(passed.min(self.home.height()))
+                application.info(home.heights.get().for_handshake(passed))
             }
-            Reaction::Decided(mut block, outlines, answer) => {
-                *last = block.number;
-                self.home.note_height(block.number)?;
-                for (place, outline) in outlines {
-                    tokio::select! {
-                        biased;
-                        // The log has got past it, and perhaps nobody keeps its bodies.
-                        passed = self.wait_for(block.number) => {
-                            passed?;
-                            block.batches.retain(Option::is_some);
-                            break;
-                        }
-                        batch = self.bodies.batch(block.number, outline) => {
-                            block.batches[place] = batch?;
-                        }
-                    }
-                }
-                (self.notices)(super::Notice::Decided(block));
-                answer
+            Some(Ask::CheckTx(check)) => Answer::CheckTx(self.check(&check)),
+            Some(Ask::PrepareProposal(prepare)) => self.propose(prepare),
+            Some(Ask::ProcessProposal(proposal)) => {
+                let accepts = self.accepts(&proposal).await;
+                Answer::ProcessProposal(if accepts { Judged::ACCEPT } else { Judged::REJECT })
             }
-            Reaction::Commit => {
-                self.wait_for(*last).await?;
-                Answer::Commit(super::abci::Nothing {})
+            Some(Ask::FinalizeBlock(block)) => {
+                *last = block.height.unsigned_abs();
+                self.finalize(&block).await?
             }
+            Some(Ask::Commit(_)) => self.commit(*last).await?,
+            Some(Ask::ListSnapshots(_)) => {
+                application.snapshots(exchange.peers(|peers, now| peers.rejoin_heights(now)))
+            }
+            Some(Ask::OfferSnapshot(offer)) => application.judge_snapshot(&offer, self.anchor),
+            other => application.answer(other),
         })
+    }
+
+    fn check(&self, ask: &CheckTx) -> Coded {
+        let check = match ask.kind {
+            CheckTx::RECHECK => Check::Again,
+            _ => {
+                Check::New { bare: !self.parts.exchange.peers(|it, now| it.are_all_upgraded(now)) }
+            }
+        };
+        match locked(&self.pool).check(&ask.tx, check) {
+            Ok(()) => Coded::default(),
+            Err(refusal) => Coded { code: refusal as u32, log: refusal.to_string() },
+        }
+    }
+
+    fn propose(&self, ask: PrepareProposal) -> Answer {
+        let txs = locked(&self.pool).unseal(ask.txs);
+        let txs = self.parts.bodies.vouch(ask.height.unsigned_abs(), txs);
+        Answer::PrepareProposal(application::propose(txs, ask.max_tx_bytes, wall_clock()))
+    }
+
+    async fn accepts(&self, proposal: &ProcessProposal) -> bool {
+        let height = proposal.height.unsigned_abs();
+        let is_timely = application::proposed_time(proposal)
+            .is_some_and(|time| locked(&self.timeliness).accepts(height, time, wall_clock()));
+        match self.earlier_verdict(height, &proposal.hash) {
+            Some(verdict) => verdict,
+            None => is_timely && self.parts.bodies.secure(height, &proposal.txs).await,
+        }
+    }
+
+    /// The verdict for which CometBFT signed a vote before it ended ([`super::last_vote`]).
+    fn earlier_verdict(&self, height: u64, hash: &[u8]) -> Option<bool> {
+        let mut prevote = locked(&self.last_prevote);
+        prevote.take_if(|prevote| self.parts.home.last_prevote().as_ref() != Some(prevote));
+        prevote.as_ref()?.verdict(height, hash)
+    }
+
+    async fn finalize(&self, ask: &FinalizeBlock) -> io::Result<Answer> {
+        let Parts { application, bodies, notices, .. } = &*self.parts;
+        let (mut block, outlines) = application::read_block(ask);
+        locked(&self.pool).decide(block.number, &ask.txs);
+        bodies.decided(block.number, &ask.txs);
+        for (position, outline) in outlines {
+            tokio::select! {
+                biased;
+                // The log has got past it, and perhaps nobody keeps its bodies.
+                passed = self.wait_for(block.number) => {
+                    passed?;
+                    block.batches.retain(Option::is_some);
+                    break;
+                }
+                batch = bodies.batch(block.number, outline) => block.batches[position] = batch?,
+            }
+        }
+        notices(Notice::Decided(block));
+        Ok(application.finalized(ask))
+    }
+
+    /// CometBFT has stored the block and its results by now, so `Info` may name the block.
+    async fn commit(&self, block: u64) -> io::Result<Answer> {
+        let Parts { home, exchange, .. } = &*self.parts;
+        home.heights.update(|heights| heights.committed = heights.committed.max(block))?;
+        if home.is_rejoining() {
+            home.finish_rejoin()?;
+            exchange.set_rejoin(None);
+        }
+        locked(&self.pool).commit();
+        self.wait_for(block).await?;
+        let retain_height = self.prune(block).await.unwrap_or_else(|error| {
+            warn!(%error, code = "cometbft-folder", "no block is pruned");
+            0
+        });
+        Ok(Answer::Commit(Committed { retain_height: retain_height.try_into().unwrap_or(0) }))
+    }
+
+    /// The height below which CometBFT may prune now, or 0.
+    async fn prune(&self, block: u64) -> io::Result<u64> {
+        let Parts { home, exchange, keep_blocks, certified, .. } = &*self.parts;
+        let (base, certified) = (home.heights.get().base, block.min(*certified.borrow()));
+        let height = exchange.peers(|peers, now| peers.retain_height(now, certified, *keep_blocks));
+        let height = height.min(base.saturating_add(PRUNE_BLOCKS_MAX));
+        // Pruning costs four syncs, so it waits until it is worth them.
+        if height < base.saturating_add((keep_blocks / 8).clamp(1, PRUNE_BLOCKS_MAX / 2)) {
+            return Ok(0);
+        }
+        // A restart replays the blocks from the last durable certificate on.
+        let parts = Arc::clone(&self.parts);
+        spawn_blocking(move || (parts.sync_log)()).await??;
+        home.heights.update(|heights| heights.base = height)?;
+        let home = Arc::clone(home);
+        spawn_blocking(move || home.heights.sync()).await??;
+        Ok(height)
     }
 
     /// Waits until the replica has passed on all blocks through this one; tells how many it has.
     async fn wait_for(&self, block: u64) -> io::Result<u64> {
-        let mut passed = self.passed.clone();
+        let mut passed = self.parts.passed.clone();
         let is_there = |it: &Option<u64>| it.is_some_and(|passed| passed >= block);
         let passed = passed.wait_for(is_there).await.map_err(io::Error::other)?;
         Ok(passed.unwrap_or(0))

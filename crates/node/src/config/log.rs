@@ -5,6 +5,9 @@ use quorate_replica::Limits;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
+/// The default of `keep_blocks`.
+const KEEP_BLOCKS: u64 = 10_000;
+
 /// How long the log keeps requests and answers, which are most of it. Everything that they are
 /// proven by stays. Each operator's own. By default all of it is kept. What replicas and retries
 /// still need is kept whatever stands here.
@@ -25,6 +28,10 @@ pub struct LogTable {
     /// ask for, and fewer in development clusters alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_entries: Option<u64>,
+    /// With the engine `cometbft`: how many blocks CometBFT keeps below the last certified one;
+    /// 10,000 if not set, and at least 4. A replica that misses more rejoins without them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_blocks: Option<u64>,
 }
 
 impl LogTable {
@@ -34,6 +41,11 @@ impl LogTable {
         self.keep_days.is_some() || self.keep_bytes.is_some()
     }
 
+    /// [`Self::keep_blocks`], or its default.
+    pub(crate) fn blocks_kept(&self) -> u64 {
+        self.keep_blocks.unwrap_or(KEEP_BLOCKS)
+    }
+
     /// Checks the numbers.
     pub(super) fn check(&self, limits: &Limits, development: bool) -> Result<(), ConfigError> {
         let fewest = if development { 1 } else { limits.replay_window };
@@ -41,6 +53,7 @@ impl LogTable {
             ("log.keep_days", self.keep_days, 1..=100_000),
             ("log.keep_bytes", self.keep_bytes, 1 << 16..=1 << 60),
             ("log.keep_entries", self.keep_entries, fewest..=1 << 60),
+            ("log.keep_blocks", self.keep_blocks, 4..=1 << 60),
         ];
         for (field, value, bounds) in checks {
             if let Some(value) = value.filter(|value| !bounds.contains(value)) {

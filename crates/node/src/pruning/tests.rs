@@ -100,7 +100,7 @@ impl Place {
 }
 
 fn table(keep_days: Option<u64>, keep_bytes: Option<u64>) -> LogTable {
-    LogTable { keep_days, keep_bytes, archive: None, keep_entries: Some(10) }
+    LogTable { keep_days, keep_bytes, keep_entries: Some(10), ..LogTable::default() }
 }
 
 #[test]

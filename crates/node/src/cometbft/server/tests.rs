@@ -1,8 +1,10 @@
 use super::{
     super::{
-        Notice,
-        abci::{FinalizeBlock, Nothing, PrepareProposal, Proposal},
-        shelf::Shelf,
+        Replica,
+        abci::Nothing,
+        last_vote::tests::record,
+        parts,
+        peers::{Message, Progress},
         transaction::Transaction,
     },
     *,
@@ -17,7 +19,6 @@ use bytes::Bytes;
 use quorate_crypto::ReplicaKeys;
 use quorate_replica::bodies::{BODY_BYTES_MAX, Encoded};
 use quorate_types::{Asked, Batch, Index, Item, ReplicaId, Salt, UnixMillis};
-use std::{sync::Mutex, time::Duration};
 use tempfile::TempDir;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -64,6 +65,9 @@ struct Rig {
     carrier: Arc<Carrier<Exchanged>>,
     said: Arc<Mutex<Vec<Notice>>>,
     passed: watch::Sender<Option<u64>>,
+    certified: watch::Sender<u64>,
+    /// Whether the log can be synced.
+    syncs: Arc<AtomicBool>,
 }
 
 /// Loads the keys, with retries: another test's child process may hold their lock for a moment.
@@ -80,7 +84,6 @@ fn keys(config: &Config) -> ReplicaKeys {
 
 impl Rig {
     fn new(config: &Config) -> Self {
-        let home = Arc::new(Home::make(config, &keys(config)).unwrap());
         let carrier = Carrier::new(carrier::Parts {
             me: config.me(),
             committee: config.committee(),
@@ -90,18 +93,42 @@ impl Rig {
             is_forward: |_| false,
             is_transfer: |_| false,
         });
-        let shelf = Shelf::open(home.path.join("bodies")).unwrap();
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let ((passed, told), heard) = (watch::channel(None), Arc::clone(&said));
-        let server = Arc::new(Server {
-            application: Application { app_hash: vec![1; 32].into(), nodes: Default::default() },
-            home,
-            bodies: BlockBodies::new(Arc::clone(&carrier), shelf),
+        let (said, syncs) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(true)));
+        let (heard, can_sync) = (Arc::clone(&said), Arc::clone(&syncs));
+        let (passed, certified) = (watch::Sender::new(None), watch::Sender::new(0));
+        let replica = Replica {
+            carrier: Arc::clone(&carrier),
             notices: Arc::new(move |notice| heard.lock().unwrap().push(notice)),
-            passed: told,
-            guard: Arc::default(),
-        });
-        Self { server, carrier, said, passed }
+            passed: passed.subscribe(),
+            certified: certified.subscribe(),
+            sync_log: Box::new(move || match can_sync.load(Relaxed) {
+                true => Ok(()),
+                false => Err(io::ErrorKind::StorageFull.into()),
+            }),
+        };
+        let parts = Arc::new(parts(config, &keys(config), replica).unwrap());
+        Self { server: Arc::new(Server::new(parts, None)), carrier, said, passed, certified, syncs }
+    }
+
+    /// The height that it tells a CometBFT that starts.
+    async fn info(&self) -> i64 {
+        match self.server.answer(Some(Ask::Info(Nothing {})), &mut 0).await.unwrap() {
+            Answer::Info(info) => info.last_block_height,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The `retain_height` after a block, where all peers have that block too.
+    async fn commit(&self, mut block: u64) -> i64 {
+        self.passed.send_replace(Some(block));
+        for peer in 1..4 {
+            let progress = Message::Progress(Progress { committed: block, ..Progress::default() });
+            self.server.parts.exchange.peers(|it, now| it.hear(now, ReplicaId(peer), progress));
+        }
+        match self.server.answer(Some(Ask::Commit(Nothing {})), &mut block).await.unwrap() {
+            Answer::Commit(committed) => committed.retain_height,
+            other => panic!("{other:?}"),
+        }
     }
 
     fn connect(&self) -> Mock {
@@ -113,7 +140,7 @@ impl Rig {
 
     /// What it proposes of this pool.
     async fn propose(&self, pool: &[Bytes]) -> Vec<Bytes> {
-        let ask = PrepareProposal { max_tx_bytes: 1 << 20, txs: pool.to_vec() };
+        let ask = PrepareProposal { max_tx_bytes: 1 << 20, txs: pool.to_vec(), height: 5 };
         match self.server.answer(Some(Ask::PrepareProposal(ask)), &mut 0).await.unwrap() {
             Answer::PrepareProposal(proposal) => proposal.txs,
             other => panic!("{other:?}"),
@@ -121,7 +148,14 @@ impl Rig {
     }
 
     async fn votes_for(&self, txs: &[Bytes]) -> bool {
-        let ask = Ask::ProcessProposal(Proposal { txs: txs.to_vec() });
+        // The time is renewed, so that the speed of the machine does not matter.
+        self.votes_at(wall_clock(), &txs[1..]).await
+    }
+
+    async fn votes_at(&self, time: UnixMillis, txs: &[Bytes]) -> bool {
+        let txs = [&[Transaction::Time(time).to_bytes().into()], txs].concat();
+        let hash = Bytes::from_static(b"\xab\xcd");
+        let ask = Ask::ProcessProposal(ProcessProposal { txs, hash, height: 5 });
         let answer = self.server.answer(Some(ask), &mut 0).await.unwrap();
         answer == Answer::ProcessProposal(Judged::ACCEPT)
     }
@@ -156,7 +190,7 @@ fn large(rig: &Rig) -> (Batch, Bytes) {
     };
     let items = vec![Item::Request(Asked { request: Arc::new(request), since: Index(0) })];
     let batch = Batch { time: UnixMillis(1), items };
-    (batch.clone(), rig.server.bodies.transaction(batch).to_bytes().into())
+    (batch.clone(), rig.server.parts.bodies.transaction(batch).to_bytes().into())
 }
 
 #[tokio::test]
@@ -246,7 +280,9 @@ async fn no_block_names_what_others_could_not_fetch_or_what_would_stay_in_the_po
 async fn a_block_stands_for_a_bounded_number_of_bytes() {
     let (_folder, configs) = cluster();
     let rig = Rig::new(&configs[0]);
-    let mut block = rig.propose(&vec![large(&rig).1; 100]).await;
+    let outline = Transaction::offered(&large(&rig).1).unwrap();
+    let offer = |attempt| Transaction::Offered(attempt, outline.clone()).to_bytes().into();
+    let mut block = rig.propose(&(0..100).map(offer).collect::<Vec<_>>()).await;
     assert_eq!(block.len(), 1 + 2 * 35);
     assert!(rig.votes_for(&block).await);
     block.push(block[1].clone());
@@ -276,7 +312,7 @@ async fn a_block_is_passed_on_at_once_and_committed_when_the_replica_has_it() {
     let blocks = |said: &Mutex<Vec<Notice>>| said.lock().unwrap().len();
     assert_eq!((mock.hear().await, blocks(said)), (None, 1));
     passed.send_replace(Some(1));
-    assert_eq!(mock.hear().await, Some(Answer::Commit(Nothing {})));
+    assert_eq!(mock.hear().await, Some(Answer::Commit(Committed::default())));
 
     // State transfer brought the replica far ahead. CometBFT starts again, and would refuse an
     // application that has more blocks than itself.
@@ -284,4 +320,55 @@ async fn a_block_is_passed_on_at_once_and_committed_when_the_replica_has_it() {
     let mut mock = connect();
     mock.ask(&[Ask::Info(Nothing {})]).await;
     assert_eq!(height(mock.hear().await), 1);
+}
+
+#[tokio::test]
+async fn info_names_a_block_only_after_its_commit() {
+    let (_folder, configs) = cluster();
+    let rig = Rig::new(&configs[0]);
+    rig.decide(&[]).await;
+    rig.passed.send_replace(Some(1));
+    assert_eq!(rig.info().await, 0);
+    rig.commit(1).await;
+    assert_eq!(rig.info().await, 1);
+}
+
+#[tokio::test]
+async fn a_backdated_proposal_gets_no_vote() {
+    let (_folder, configs) = cluster();
+    let rig = Rig::new(&configs[0]);
+    assert!(!rig.votes_at(UnixMillis(wall_clock().0 - 20_000), &[]).await);
+    assert!(rig.votes_at(wall_clock(), &[]).await);
+    assert!(!rig.server.accepts(&ProcessProposal::default()).await, "it states no time");
+}
+
+#[tokio::test]
+async fn after_a_restart_a_signed_prevote_is_repeated_whatever_the_clock_says() {
+    let (_folder, configs) = cluster();
+    let path = Rig::new(&configs[0]).server.parts.home.path.join("data/priv_validator_state.json");
+    std::fs::write(&path, record(2, Some("ABCD"))).unwrap();
+    assert!(Rig::new(&configs[0]).votes_at(UnixMillis(1), &[]).await);
+
+    std::fs::write(&path, record(2, None)).unwrap();
+    let rig = Rig::new(&configs[0]);
+    assert!(!rig.votes_at(wall_clock(), &[]).await);
+    std::fs::write(&path, record(3, None)).unwrap();
+    assert!(rig.votes_at(wall_clock(), &[]).await, "the next round");
+}
+
+#[tokio::test]
+async fn blocks_are_pruned_in_steps_and_only_below_a_durable_certificate() {
+    let (_folder, configs) = cluster();
+    let rig = Rig::new(&configs[0]);
+    assert_eq!(rig.commit(50_000).await, 0, "nothing is certified");
+    rig.certified.send_replace(11_700);
+    rig.syncs.store(false, Relaxed);
+    assert_eq!(rig.commit(50_001).await, 0);
+    rig.syncs.store(true, Relaxed);
+    let heights = [rig.commit(50_002).await, rig.commit(50_003).await, rig.commit(50_004).await];
+    assert_eq!(heights, [1_000, 1_700, 0]);
+
+    let without_log = Rig::new(&configs[0]);
+    without_log.passed.send_replace(Some(0));
+    assert_eq!(without_log.info().await, 1_699);
 }

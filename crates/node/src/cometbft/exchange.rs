@@ -1,0 +1,129 @@
+//! Drives [`Peers`] over the replica links: sends this replica's progress, and serves anchors.
+
+use super::{
+    anchor::Anchor,
+    home::{Home, RPC_SOCKET},
+    peers::{Message, Peers, Progress, Rejoin},
+    rpc::Rpc,
+};
+use crate::{
+    carrier::{Carrier, locked},
+    config::Config,
+    run::Exchanged,
+};
+use quorate_types::{ReplicaId, Time, Wire as _};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+/// How often progress and anchors are sent.
+const SEND_EVERY: Duration = Duration::from_millis(500);
+
+/// The longest message. An anchor takes about 1.5 kB per member.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+/// How often, and how many times, the answers are checked before another height is asked for.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECKS_MAX: u32 = 50;
+
+/// This replica's side of the exchange.
+pub(super) struct Exchange {
+    carrier: Arc<Carrier<Exchanged>>,
+    home: Arc<Home>,
+    others: Vec<ReplicaId>,
+    started: Instant,
+    peers: Mutex<Peers>,
+    /// The parts of its progress that only the supervisor knows.
+    own: Mutex<Progress>,
+}
+
+impl Exchange {
+    /// Listens to the peers from now on.
+    pub(super) fn new(
+        config: &Config,
+        carrier: Arc<Carrier<Exchanged>>,
+        home: Arc<Home>,
+    ) -> Arc<Self> {
+        let others = config.committee().replicas().filter(|peer| *peer != config.me()).collect();
+        let (peers, own) = (Mutex::new(Peers::new(config.committee())), Mutex::default());
+        let exchange =
+            Arc::new(Self { carrier, home, others, started: Instant::now(), peers, own });
+        let weak = Arc::downgrade(&exchange);
+        exchange.carrier.on_aside(Box::new(move |from, bytes| {
+            // A later release may send other kinds of message.
+            let message = Message::from_wire(bytes, MESSAGE_BYTES_MAX);
+            if let (Some(exchange), Ok(message)) = (weak.upgrade(), message) {
+                exchange.peers(|peers, now| peers.hear(now, from, message));
+            }
+        }));
+        exchange
+    }
+
+    /// Asks or tells the table of peers something.
+    pub(super) fn peers<T>(&self, ask: impl FnOnce(&mut Peers, Time) -> T) -> T {
+        ask(&mut locked(&self.peers), Time::default().plus(self.started.elapsed()))
+    }
+
+    pub(super) fn set_runs(&self, runs: bool) {
+        locked(&self.own).runs = runs;
+    }
+
+    pub(super) fn set_rejoin(&self, rejoin: Option<Rejoin>) {
+        locked(&self.own).rejoin = rejoin;
+    }
+
+    /// Sends this replica's progress for as long as the process lives.
+    pub(super) async fn announce(self: Arc<Self>, certified: watch::Receiver<u64>) {
+        loop {
+            let (heights, certified) = (self.home.heights.get(), *certified.borrow());
+            let (base, committed) = (heights.base, heights.committed);
+            let progress = Progress { base, committed, certified, ..*locked(&self.own) };
+            let bytes = Message::Progress(progress).to_wire();
+            self.others.iter().for_each(|peer| self.carrier.send_aside(*peer, &bytes));
+            sleep(SEND_EVERY).await;
+        }
+    }
+
+    /// Sends anchors to the peers that ask, for as long as the process lives.
+    pub(super) async fn serve_anchors(self: Arc<Self>) {
+        let mut rpc = Rpc::new(self.home.socket(RPC_SOCKET));
+        loop {
+            sleep(SEND_EVERY).await;
+            let mut askers = BTreeMap::<u64, Vec<ReplicaId>>::new();
+            for (peer, height) in self.peers(|peers, now| peers.anchors_asked(now)) {
+                askers.entry(height).or_default().push(peer);
+            }
+            for (height, peers) in askers {
+                // A CometBFT that rejoined at this very height has no block there.
+                let own = || self.home.anchor().filter(|anchor| anchor.height == height);
+                if let Some(anchor) = Anchor::fetch(&mut rpc, height).await.or_else(own) {
+                    let bytes = Message::Anchor(height, anchor.to_json()).to_wire();
+                    peers.into_iter().for_each(|peer| self.carrier.send_aside(peer, &bytes));
+                }
+            }
+        }
+    }
+
+    /// Asks the peers for the anchor at this height, for a few seconds.
+    pub(super) async fn obtain_anchor(&self, height: u64) -> Option<Anchor> {
+        self.peers(|peers, _| peers.want(Some(height)));
+        self.set_rejoin(Some(Rejoin { height, lacks_anchor: true }));
+        let mut anchor = None;
+        for _ in 0..CHECKS_MAX {
+            sleep(CHECK_EVERY).await;
+            anchor = self.peers(|peers, _| peers.anchor().and_then(Anchor::from_json));
+            if anchor.is_some() {
+                break;
+            }
+        }
+        self.peers(|peers, _| peers.want(None));
+        self.set_rejoin(anchor.is_some().then_some(Rejoin { height, lacks_anchor: false }));
+        anchor
+    }
+}

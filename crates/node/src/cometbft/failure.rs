@@ -1,0 +1,72 @@
+//! What CometBFT's last lines of output say about its failure.
+
+/// The guard's last line, which has the exit status.
+const EXIT: &str = "(ended with ";
+
+/// How the line begins with which CometBFT or Go gives up.
+const FATAL: [&str; 3] = ["ERROR: ", "panic: ", "fatal error: "];
+
+/// CometBFT logs this when its consensus has panicked. The process stays, and answers as before.
+const CONSENSUS_FAILURE: &str = "CONSENSUS FAILURE";
+
+/// Parts of the errors that say that its stores are damaged or do not fit together.
+const DAMAGE: [&str; 8] = [
+    "corrupt",
+    "file missing",
+    "is higher than core",
+    "too far below block store base",
+    "stores were left in an inconsistent state",
+    "StateBlockHeight",
+    "uncovered case",
+    "failed to reconstruct last commit",
+];
+
+/// One line for `status`: its error, and how it ended.
+pub(super) fn summary(output: &str) -> String {
+    let exit = output.lines().next_back().filter(|line| line.starts_with(EXIT));
+    // After a kill its last line is about something else. Without an exit the guard was killed too.
+    let is_killed =
+        exit.map_or(output.is_empty() || output.contains("E["), |it| it.contains("signal"));
+    let exit = exit.or(is_killed.then_some("(killed)"));
+    let last = || output.lines().rfind(|line| !line.starts_with(EXIT)).filter(|_| !is_killed);
+    fatal(output).or_else(last).into_iter().chain(exit).collect::<Vec<_>>().join(" ")
+}
+
+/// Whether it cannot start again from its stores.
+pub(super) fn is_damage(output: &str) -> bool {
+    fatal(output).is_some_and(|line| DAMAGE.iter().any(|part| line.contains(part)))
+}
+
+/// The line that says that a running CometBFT has stopped voting.
+pub(super) fn consensus_failure(output: &str) -> Option<&str> {
+    output.lines().find(|line| line.contains(CONSENSUS_FAILURE))
+}
+
+fn fatal(output: &str) -> Option<&str> {
+    output.lines().find(|line| FATAL.iter().any(|start| line.starts_with(start)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_has_the_error_and_the_exit_status() {
+        let output = "E[1] dialing failed\npanic: broken\ngoroutine 1\n(ended with exit status: 2)";
+        assert_eq!(summary(output), "panic: broken (ended with exit status: 2)");
+        let output = "Error reading state\n(ended with exit status: 1)";
+        assert_eq!(summary(output), "Error reading state (ended with exit status: 1)");
+        let output = "E[1] dialing failed\n(ended with signal: 9 (SIGKILL))";
+        assert_eq!(summary(output), "(ended with signal: 9 (SIGKILL))");
+        assert_eq!(summary("E[1] dialing failed"), "(killed)");
+    }
+
+    #[test]
+    fn only_a_fatal_error_about_its_stores_is_damage() {
+        assert!(is_damage("ERROR: failed to create node: leveldb: manifest corrupted"));
+        assert!(is_damage("panic: StoreBlockHeight (9) > StateBlockHeight + 1 (1)"));
+        assert!(!is_damage("ERROR: failed to start node: bind: address already in use"));
+        assert!(!is_damage("ERROR: failed to create node: write: no space left on device"));
+        assert!(!is_damage("E[1] the WAL file is corrupted; attempting repair"));
+    }
+}

@@ -1,0 +1,241 @@
+//! The process: started, watched, and started again when it ends or hangs.
+//!
+//! It runs behind the guard that the program of a service has, too ([`crate::host::program`]): when
+//! the replica dies, however that happens, the guard ends CometBFT.
+//!
+//! A CometBFT whose next block is pruned, or whose stores are damaged, *rejoins*: the replica gets
+//! an [`Anchor`] from its peers, removes the stores, and has CometBFT continue from the anchor. The
+//! record of its signatures stays, so it never signs twice for one round.
+
+use super::{
+    Figures, Notice,
+    anchor::Anchor,
+    failure,
+    home::{ANCHOR_SOCKET, RPC_SOCKET, RUNNING_LOCK},
+    rpc::Rpc,
+    server::{Parts, Server},
+    watchdog::{HANG_TIMEOUT, Observation, Verdict, Watchdog},
+};
+use crate::host::program::{Output, guarded};
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::{io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
+use tokio::{
+    net::UnixListener,
+    process::{Child, ChildStdin},
+    task::{JoinSet, block_in_place},
+    time::{Instant, sleep},
+};
+use tracing::{info, warn};
+
+/// How often CometBFT is asked how it is: while it does not work, and while it does.
+const PROBE_SOON: Duration = Duration::from_millis(100);
+const PROBE_EVERY: Duration = Duration::from_millis(500);
+
+/// How often it is told to connect to running peers that it lacks. Its own pauses between attempts
+/// grow to hours, so the chain would not resume after a long partition.
+const DIAL_EVERY: Duration = Duration::from_secs(10);
+
+/// The pause before it starts again. It doubles while CometBFT fails without making progress.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The longest timeout for a hang, and the length of a run that resets that timeout.
+const HANG_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+const LONG_RUN: Duration = Duration::from_secs(600);
+
+/// Runs the CometBFT of one replica.
+pub(super) struct Supervisor {
+    pub(super) program: PathBuf,
+    pub(super) parts: Arc<Parts>,
+    pub(super) figures: Arc<Figures>,
+    /// The socket through which CometBFT asks its application.
+    pub(super) listener: UnixListener,
+}
+
+struct Running {
+    guard: Child,
+    /// The guard ends CometBFT when this is closed.
+    _leash: Option<ChildStdin>,
+    output: Output,
+}
+
+/// Why a run ended.
+enum End {
+    /// It ended or failed by itself, for this reason.
+    Failed(String),
+    /// The same, and its stores are the cause.
+    Damaged(String),
+    Hung(String),
+    Behind,
+}
+
+impl Supervisor {
+    /// Keeps CometBFT running for as long as the process lives.
+    pub(super) async fn supervise(self) {
+        let (mut pause, mut timeout, mut must_rejoin) = (PAUSE_MIN, HANG_TIMEOUT, false);
+        loop {
+            let (began, before) = (Instant::now(), self.parts.home.heights.get().committed);
+            let end = match self.prepare(must_rejoin).await {
+                Ok(anchor) => self.run(anchor, timeout).await,
+                Err(error) => Err(error),
+            };
+            let end = end.unwrap_or_else(|it| End::Failed(format!("it cannot be started: {it}")));
+            if self.figures.now().works || self.parts.home.heights.get().committed > before {
+                pause = PAUSE_MIN;
+            }
+            if began.elapsed() >= LONG_RUN.max(4 * timeout) {
+                timeout = HANG_TIMEOUT;
+            }
+            if matches!(end, End::Hung(_)) {
+                timeout = (2 * timeout).min(HANG_TIMEOUT_MAX);
+            }
+            must_rejoin = matches!(end, End::Behind | End::Damaged(_));
+            self.parts.exchange.set_runs(false);
+            self.set_trouble(Some("starts again soon".to_owned()));
+            self.figures.ended(log(end, pause));
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Removes the stores for a rejoin, but only once the peers have shown that it can succeed.
+    async fn prepare(&self, must_rejoin: bool) -> io::Result<Option<Anchor>> {
+        let Parts { home, exchange, .. } = &*self.parts;
+        // An interrupted state sync leaves stores that CometBFT cannot open.
+        while must_rejoin || home.is_rejoining() {
+            self.set_trouble(Some("asks the others where to rejoin".to_owned()));
+            let start = match exchange.peers(|peers, now| peers.anchor_height(now)) {
+                Some(0) => Some(None),
+                Some(height) => exchange.obtain_anchor(height).await.map(Some),
+                None => None,
+            };
+            if let Some(anchor) = start {
+                block_in_place(|| home.begin_rejoin(anchor.as_ref()))?;
+                info!(after = anchor.as_ref().map(|it| it.height), "CometBFT rejoins");
+                return Ok(anchor);
+            }
+            if !home.is_rejoining() {
+                break;
+            }
+            sleep(PROBE_EVERY).await;
+        }
+        Ok(None)
+    }
+
+    /// Runs one process to its end. Nothing of it is left afterwards.
+    async fn run(&self, anchor: Option<Anchor>, timeout: Duration) -> io::Result<End> {
+        let home = &self.parts.home;
+        block_in_place(|| home.repair_wal().and_then(|()| home.configure(anchor.as_ref())))?;
+        let (mut tasks, height) = (JoinSet::new(), anchor.as_ref().map(|anchor| anchor.height));
+        if let Some(anchor) = anchor {
+            tasks.spawn(anchor.serve(home.listen(ANCHOR_SOCKET)?));
+        }
+        let server = Arc::new(Server::new(Arc::clone(&self.parts), height));
+        let peers_min = self.parts.committee.quorum().saturating_sub(1);
+        let watchdog = Watchdog::new(timeout, peers_min, height.unwrap_or(0));
+        let Running { mut guard, _leash, output } = self.start()?;
+        self.set_trouble(Some("starts".to_owned()));
+        let id = guard.id().unwrap_or(0);
+        let end = tokio::select! {
+            _ = guard.wait() => None,
+            end = self.watch(&server, watchdog, &output) => Some(end),
+            never = server.serve(&self.listener, id, &mut tasks) => match never {},
+        };
+        // A frozen process ignores gentler signals, and one whose guard was killed would stay.
+        if let Some(group) = i32::try_from(id).ok().and_then(Pid::from_raw) {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+        let _ = guard.wait().await;
+        tasks.shutdown().await;
+        Ok(end.unwrap_or_else(|| {
+            let output = block_in_place(|| output.all_last_words());
+            let kind = if failure::is_damage(&output) { End::Damaged } else { End::Failed };
+            kind(failure::summary(&output))
+        }))
+    }
+
+    fn start(&self) -> io::Result<Running> {
+        let folder = &self.parts.home.path;
+        // One that was killed leaves its socket, and would not take it over.
+        self.parts.home.remove(RPC_SOCKET)?;
+        let program = self.program.to_string_lossy().replace('\'', r"'\''");
+        // Its heap is small beside the blocks that pass through it, so it collects garbage less
+        // often. A stack trace would push the message of a panic out of its last lines.
+        let settings = "GOGC=${GOGC:-400} GOTRACEBACK=${GOTRACEBACK:-none} TMPDIR=tmp";
+        let line = format!("{settings} exec '{program}' start --home .");
+        let (reader, writer) = io::pipe()?;
+        let output = Output::follow(reader, folder.join("cometbft.log"))?;
+        let mut guard = guarded(line, folder.join(RUNNING_LOCK))?;
+        guard.current_dir(folder).stdout(Stdio::from(writer.try_clone()?)).stderr(writer);
+        let mut guard = guard.spawn()?;
+        let leash = guard.stdin.take();
+        Ok(Running { guard, _leash: leash, output })
+    }
+
+    /// Reports how CometBFT is, until it must be replaced.
+    async fn watch(&self, server: &Server, mut watchdog: Watchdog, output: &Output) -> End {
+        let Parts { home, exchange, .. } = &*self.parts;
+        let (mut rpc, mut dialled) = (Rpc::new(home.socket(RPC_SOCKET)), Instant::now());
+        loop {
+            let began = Instant::now();
+            sleep(if self.figures.now().works { PROBE_EVERY } else { PROBE_SOON }).await;
+            if let Some(line) = failure::consensus_failure(&output.last_words()) {
+                return End::Failed(line.to_owned());
+            }
+            let report = rpc.report().await.ok();
+            exchange.set_runs(report.is_some());
+            let running = exchange.peers(|peers, now| peers.running(now));
+            if report.is_some_and(|it| it.peers < running) && dialled.elapsed() >= DIAL_EVERY {
+                dialled = Instant::now();
+                if let Err(reason) = rpc.dial(&home.peers).await {
+                    warn!(reason, code = "cometbft-connection", "CometBFT did not dial its peers");
+                }
+            }
+            let (asked, waits_for_replica) = server.take_activity();
+            let (peers_base, peers_committed) =
+                exchange.peers(|peers, now| (peers.base(now), peers.committed(now)));
+            let elapsed = began.elapsed();
+            let seen = Observation {
+                elapsed,
+                report,
+                asked,
+                waits_for_replica,
+                peers_base,
+                peers_committed,
+            };
+            match watchdog.observe(&seen) {
+                Verdict::Unchanged => {}
+                Verdict::Works => self.set_trouble(None),
+                Verdict::Waits(trouble) => self.set_trouble(Some(trouble)),
+                Verdict::Hangs(how) => return End::Hung(format!("it {how}, and was killed")),
+                Verdict::Behind => return End::Behind,
+            }
+        }
+    }
+
+    /// Tells the operator why it does not work, and the engine whether it does.
+    fn set_trouble(&self, trouble: Option<String>) {
+        let works = trouble.is_none();
+        if self.figures.now().works != works {
+            match &trouble {
+                Some(trouble) => info!("CometBFT {trouble}"),
+                None => info!("CometBFT works"),
+            }
+            (self.parts.notices)(Notice::Works(works));
+        }
+        self.figures.set_trouble(trouble);
+    }
+}
+
+/// Logs the end of a run; returns its reason.
+fn log(end: End, pause: Duration) -> String {
+    let (code, reason) = match end {
+        End::Failed(reason) => ("cometbft-ended", reason),
+        End::Damaged(reason) => ("cometbft-damaged", reason),
+        End::Hung(reason) => ("cometbft-hangs", reason),
+        End::Behind => ("cometbft-behind", "the others have pruned its next block".to_owned()),
+    };
+    let again_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+    warn!(reason, again_ms, code, "CometBFT ended; it starts again");
+    reason
+}
