@@ -3,6 +3,10 @@
 //! They need the program; without it they are skipped, unless the variable `QUORATE_COMETBFT_TESTS`
 //! says `required`.
 
+mod crashes;
+mod rejoin;
+mod replicas;
+
 use crate::{
     binary::Person,
     running::{Dev, free_ports, gateway, pid, wait_for},

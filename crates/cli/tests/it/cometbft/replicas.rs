@@ -1,0 +1,222 @@
+//! Four replicas under `quorate start`, and the writes that they have acknowledged.
+
+use super::{processes, program};
+use crate::{binary::Person, running::free_ports};
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Write as _},
+    net::TcpStream,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Only a guard against hanging.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+pub(super) const ALL: [usize; 4] = [0, 1, 2, 3];
+
+pub(super) struct Replicas {
+    pub(super) person: Person,
+    port: u16,
+    /// The real program, and the one that replicas are given.
+    real: String,
+    given: String,
+    /// `None` for a replica that is meant to be down.
+    running: [Option<Child>; 4],
+    /// The replica that is not started again when it dies.
+    pub(super) stays_dead: Option<usize>,
+    acknowledged: Vec<String>,
+    sent: usize,
+}
+
+impl Replicas {
+    /// A cluster that is not started yet; `None` without CometBFT.
+    pub(super) fn new(keep_blocks: u64) -> Option<Self> {
+        let (real, person, port) = (program()?, Person::new(), free_ports());
+        let init = ["init", "--dir", "c", "--engine", "cometbft", "--port", &port.to_string()];
+        person.run(&init).exits(0);
+        for i in ALL {
+            let path = person.path(&format!("c/r{i}/quorate.toml"));
+            let text = fs::read_to_string(&path).unwrap();
+            fs::write(path, format!("{text}\n[log]\nkeep_blocks = {keep_blocks}\n")).unwrap();
+        }
+        let (running, given) = (Default::default(), real.clone());
+        let (stays_dead, acknowledged) = (None, Vec::new());
+        Some(Self { person, port, real, given, running, stays_dead, acknowledged, sent: 0 })
+    }
+
+    /// Puts `relay.py` between each replica and its CometBFT; `None` without Python.
+    pub(super) fn relayed(mut self) -> Option<Self> {
+        let code = "import sys; print(sys.executable)";
+        let Ok(python) = Command::new("python3").args(["-c", code]).output() else {
+            eprintln!("skipped: there is no python3, in which the relay is written");
+            return None;
+        };
+        let python = String::from_utf8(python.stdout).unwrap();
+        let source = format!("#!{} -IS\n{}", python.trim(), include_str!("relay.py"));
+        // A file that this process wrote could still be open in another test's child, and busy.
+        let source = self.person.write("relay.py", source);
+        self.given = self.person.path("relay");
+        assert!(Command::new("install").args([&source, &self.given]).status().unwrap().success());
+        Some(self)
+    }
+
+    pub(super) fn path(&self, replica: usize, name: &str) -> PathBuf {
+        self.person.home.path().canonicalize().unwrap().join(format!("c/r{replica}/{name}"))
+    }
+
+    pub(super) fn read(&self, replica: usize, name: &str) -> String {
+        fs::read_to_string(self.path(replica, name)).unwrap_or_default()
+    }
+
+    /// The port of a replica's CometBFT.
+    pub(super) fn cometbft_port(&self, replica: usize) -> u16 {
+        self.port + 300 + replica as u16
+    }
+
+    pub(super) fn start(&mut self, replicas: &[usize]) {
+        for &i in replicas {
+            let log = File::options().create(true).append(true).open(self.path(i, "log")).unwrap();
+            let child = Command::new(env!("CARGO_BIN_EXE_quorate"))
+                .args(["start", "--config"])
+                .arg(self.path(i, "quorate.toml"))
+                .env_clear()
+                .env("HOME", self.person.home.path())
+                .envs([("QUORATE_COMETBFT", &self.given), ("REAL_COMETBFT", &self.real)])
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(log)
+                .spawn();
+            self.running[i] = Some(child.unwrap());
+        }
+    }
+
+    /// Kills replicas, and waits for their CometBFTs to end.
+    pub(super) fn stop(&mut self, replicas: &[usize]) {
+        for mut child in replicas.iter().filter_map(|i| self.running[*i].take()) {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        let is_gone = |all: &Self, i: &usize| processes(&all.path(*i, "")).is_empty();
+        self.until("CometBFT to end", |all| replicas.iter().all(|i| is_gone(all, i)));
+    }
+
+    /// Waits for something, and meanwhile starts the replicas again that were killed.
+    #[track_caller]
+    pub(super) fn until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
+        let deadline = Instant::now() + WAIT_MAX;
+        while !done(self) {
+            assert!(Instant::now() < deadline, "timed out waiting for {what}\n{}", self.report());
+            let stays_dead = self.stays_dead;
+            for i in ALL.into_iter().filter(|i| Some(*i) != stays_dead) {
+                if self.running[i].as_mut().is_some_and(|it| it.try_wait().unwrap().is_some()) {
+                    self.start(&[i]);
+                }
+            }
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn until_ready(&mut self, replicas: &[usize]) {
+        let is_ready = |all: &Self, i: &usize| all.operations(*i, "/readyz").trim() == "ready";
+        self.until("readiness", |all| replicas.iter().all(|i| is_ready(all, i)));
+    }
+
+    /// The body of a page of the operations listener; empty if there is no answer.
+    pub(super) fn operations(&self, replica: usize, path: &str) -> String {
+        http(self.port + 100 + replica as u16, "GET", path, "").unwrap_or_default().1
+    }
+
+    /// What `quorate status` prints.
+    pub(super) fn status(&self, replica: usize) -> String {
+        let url = format!("http://127.0.0.1:{}", self.port + replica as u16);
+        self.person.run(&["status", "--output", "text", &url]).stdout
+    }
+
+    /// Tries one write; tells whether it was acknowledged.
+    pub(super) fn write(&mut self, replica: usize) -> bool {
+        self.sent += 1;
+        let path = format!("/kv/k{}", self.sent);
+        let answer = http(self.port + replica as u16, "PUT", &path, &path);
+        let is_acknowledged = answer.is_ok_and(|(status, _)| (200..300).contains(&status));
+        self.acknowledged.extend(is_acknowledged.then_some(path));
+        is_acknowledged
+    }
+
+    /// Reads all acknowledged writes back through this replica.
+    #[track_caller]
+    pub(super) fn check_writes(&mut self, replica: usize) {
+        let (port, mut unread) = (self.port + replica as u16, self.acknowledged.clone());
+        assert!(!unread.is_empty());
+        let is_read = |path: &String| match http(port, "GET", path, "") {
+            Ok((200 | 404, body)) => {
+                assert_eq!(&body, path, "an acknowledged write is lost");
+                true
+            }
+            _ => false,
+        };
+        self.until("all reads", |_| {
+            let batch = unread.split_off(unread.len().saturating_sub(32));
+            thread::scope(|scope| {
+                let read = |path| scope.spawn(move || (!is_read(&path)).then_some(path));
+                let reads: Vec<_> = batch.into_iter().map(read).collect();
+                unread.extend(reads.into_iter().filter_map(|read| read.join().unwrap()));
+            });
+            unread.is_empty()
+        });
+    }
+
+    /// Shows that this replica's CometBFT votes: without another one, a quorum needs it.
+    #[track_caller]
+    pub(super) fn check_votes(&mut self, replica: usize, without: usize) {
+        self.stop(&[without]);
+        self.until("a write that needs its vote", |all| all.write(replica));
+    }
+
+    /// The last block that a replica's CometBFT committed, and the first one that it keeps.
+    pub(super) fn heights(&self, replica: usize) -> (u64, u64) {
+        let text = self.read(replica, "data/cometbft/data/quorate-height");
+        let number = |line| text.lines().nth(line).and_then(|it| it.parse().ok()).unwrap_or(0);
+        (number(1), number(2))
+    }
+
+    fn report(&self) -> String {
+        let tail = |i, name| {
+            let text = self.read(i, name);
+            let lines: Vec<&str> = text.lines().collect();
+            lines[lines.len().saturating_sub(12)..].join("\n")
+        };
+        let one = |i| {
+            let (ready, heights) = (self.operations(i, "/readyz"), self.heights(i));
+            let logs = ["plan", "log", "data/cometbft/cometbft.log"].map(|name| tail(i, name));
+            format!("--- r{i} {heights:?} {ready}\n{}\n", logs.join("\n"))
+        };
+        ALL.map(one).concat()
+    }
+}
+
+impl Drop for Replicas {
+    fn drop(&mut self) {
+        for child in self.running.iter_mut().flatten() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// The status and the body of a response. Callers try again after a timeout.
+fn http(port: u16, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    stream.set_read_timeout(Some(Duration::from_secs(if method == "PUT" { 3 } else { 20 })))?;
+    let head = format!("Host: 127.0.0.1:{port}\r\nConnection: close\r\nContent-Length: ");
+    stream.write_all(
+        format!("{method} {path} HTTP/1.1\r\n{head}{}\r\n\r\n{body}", body.len()).as_bytes(),
+    )?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    let status = text.split(' ').nth(1).and_then(|it| it.parse().ok()).unwrap_or(0);
+    Ok((status, text.split_once("\r\n\r\n").unwrap_or_default().1.to_owned()))
+}
