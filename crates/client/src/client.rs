@@ -314,8 +314,10 @@ impl Client {
     }
 }
 
-/// The same request, with the quotes of its key added or removed.
-fn with_other_key_form(sent: &SentRequest) -> Option<SentRequest> {
+/// The same request, with the quotes of its key added or removed; `None` where the key has one form
+/// only. The answer to a retry is proven for the form of the first try.
+#[must_use]
+pub fn with_other_key_form(sent: &SentRequest) -> Option<SentRequest> {
     let mut other = sent.clone();
     let mut fields = other.fields.iter_mut();
     let (_, key) = fields.find(|(name, _)| name.eq_ignore_ascii_case(idempotency::HEADER))?;

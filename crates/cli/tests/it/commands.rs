@@ -158,3 +158,21 @@ fn an_error_in_json_is_one_object_on_standard_error() {
     assert_eq!(error["error"]["code"], "url-scheme");
     assert_eq!(run.stdout, "");
 }
+
+#[test]
+fn a_retry_gets_the_first_answer_whichever_form_its_key_has() {
+    let (person, port) = (Person::new(), crate::running::free_ports());
+    let mut dev = crate::running::Dev::start(&person, &["--layer2", "--port", &port.to_string()]);
+    dev.event("ready");
+    // A sequencer executes the request, and a replica queues it for the sequencer.
+    for (port, status) in [(port + 4, 201), (port, 202)] {
+        let (url, bare) = (format!("http://127.0.0.1:{port}/kv/{port}"), format!("{port:022}"));
+        for key in [bare.clone(), format!("\"{bare}\"")] {
+            let key = format!("Idempotency-Key: {key}");
+            let run = person.run(&["curl", "--output", "json", "-X", "PUT", "-H", &key, &url]);
+            // A second execution would answer 204.
+            assert_eq!(run.exits(0).json()["status"], status, "{key}");
+        }
+    }
+    assert_eq!(dev.stop(), Some(0));
+}

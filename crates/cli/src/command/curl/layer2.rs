@@ -6,7 +6,9 @@ use crate::{
     failure::{Exit, Failure},
     verdict,
 };
-use quorate_client::{Call, Client, Endpoint, Ground, SendError, Trusted, Url, plain};
+use quorate_client::{
+    Call, Client, Endpoint, Ground, SendError, Trusted, Url, plain_with, with_other_key_form,
+};
 use quorate_proof::{
     ReceivedResponse, SentRequest, Strict,
     receipt::{final_receipt, verify_final, verify_soft},
@@ -48,12 +50,14 @@ impl Curl {
         let sent = client.prepare(call).map_err(SendError::from);
         let sent = sent.map_err(|error| Failure::failed(error.code().to_owned(), error))?;
         let until = Instant::now() + self.deadline(sent.body.len());
+        let authorities = self.policy.authorities();
         while Instant::now() < until {
             let mut passing = false;
             for endpoint in endpoints {
                 let left = until.saturating_duration_since(Instant::now()).min(ATTEMPT);
                 let start = Instant::now();
-                let Ok(response) = plain(endpoint, call_of(&sent), left).await else {
+                let asking = plain_with(&authorities, endpoint, call_of(&sent), left);
+                let Ok(response) = asking.await else {
                     passing |= endpoints.len() > 1;
                     continue;
                 };
@@ -87,6 +91,10 @@ impl Curl {
         console: &Console,
     ) -> Result<Exit, Failure> {
         let Promised { endpoint, response, elapsed } = promised;
+        // A retry gets the first answer, which has the key in the form of the first try.
+        let first = report(trusted, sent, &response).err().and_then(|_| with_other_key_form(sent));
+        let first = first.filter(|first| report(trusted, first, &response).is_ok());
+        let sent = first.as_ref().unwrap_or(sent);
         self.save(sent, &response, &endpoint)?;
         let report = report(trusted, sent, &response)?.after(elapsed);
         if console.is_json() {
