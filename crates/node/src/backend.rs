@@ -46,7 +46,7 @@ pub(crate) struct Inner<M> {
     inbox: Arc<Inbox<M>>,
     carrier: Arc<Carrier<M>>,
     replies: Arc<Replies>,
-    published: Published,
+    pub(crate) published: Published,
     pruning: Arc<PruningStatus>,
     pub(crate) standing: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,

@@ -31,6 +31,7 @@
 //! | `pruning` | what the log no longer keeps |
 //! | `deploy` | new versions of the program that is this replica's instance |
 //! | `backend`, `published`, `standing` | the replica as gateway and operators see it |
+//! | `ticks` | ticks for forced requests of layer 2 |
 //! | `sequencers` | how the members of layer 2 are, for operators |
 //! | `reach`, `readiness` | whether it could order a request, and why not |
 //! | [`cometbft`] | the program CometBFT, where it is the ordering engine |
@@ -85,6 +86,7 @@ mod sequencers;
 mod shared;
 mod snapshots;
 mod standing;
+mod ticks;
 
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{Config, ConfigError, ConfigFile};

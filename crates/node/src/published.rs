@@ -69,6 +69,16 @@ impl Published {
         Ok(Proven { response: exchange.response, facts, proof: self.0.proof(index)? })
     }
 
+    /// How many entries the log has.
+    pub(crate) fn size(&self) -> u64 {
+        self.0.reader.size()
+    }
+
+    /// The exchange in an entry, if the log shows one.
+    pub(crate) fn exchange(&self, index: Index) -> Option<Exchange> {
+        self.0.exchange(index).ok().map(|(_, exchange)| exchange)
+    }
+
     /// The first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
         self.0.reader.pruned()

@@ -197,6 +197,7 @@ impl Running {
         node.count(gateway.counters());
         tokio::spawn(node.clone().refuse_without_quorum());
         tokio::spawn(node.clone().tell_first_start());
+        tokio::spawn(crate::ticks::order_ticks(node.clone()));
         if let Some(tls) = &tls {
             tokio::spawn(tls.clone().watch(CERTIFICATE_PERIOD));
         }

@@ -7,6 +7,7 @@
 use crate::{
     execute::{At, Executor},
     keys::Keys,
+    layer::Upgrade,
     record::{Asked, Claimed, Record, RequestId, chained},
     thresholds::Thresholds,
 };
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use quorate_proof::receipt::Outcome;
 use quorate_service::State;
 use quorate_types::{Call, Digest, Index, Request, Response, Salt, UnixMillis};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// How far an order goes.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -77,6 +78,9 @@ pub struct Chain {
     state: State,
     keys: Keys,
     links: VecDeque<Link>,
+    /// The positions of the forced requests among the links, by their entries.
+    forced: BTreeMap<Index, u64>,
+    upgrade: Option<Upgrade>,
     tip: Point,
     bytes: usize,
 }
@@ -87,7 +91,31 @@ impl Chain {
     pub fn new(executor: Executor, at: Point, state: State, keys: Keys) -> Self {
         let start = (at, state.clone());
         let (links, bytes) = (VecDeque::new(), 0);
-        Self { executor, start, later: None, state, keys, links, tip: at, bytes }
+        let (later, forced, upgrade) = (None, BTreeMap::new(), None);
+        Self { executor, start, later, state, keys, links, forced, upgrade, tip: at, bytes }
+    }
+
+    /// The upgrade that it knows of.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Upgrade> {
+        self.upgrade
+    }
+
+    /// Executes further records under the version of their position.
+    pub fn set_upgrade(&mut self, upgrade: Upgrade) {
+        self.upgrade = Some(upgrade);
+    }
+
+    /// The version under which the next record is executed.
+    fn version(&self) -> u32 {
+        self.upgrade.filter(|it| it.since <= self.tip.next).map_or(1, |it| it.version)
+    }
+
+    /// Whether the service would be asked, were this the next record.
+    #[must_use]
+    pub fn admits(&self, time: UnixMillis, request: &Request) -> bool {
+        let at = At { place: self.tip.next, time };
+        self.executor.admits(at, self.version(), request, &self.keys)
     }
 
     /// How far it goes.
@@ -147,6 +175,11 @@ impl Chain {
         self.links.range(usize::try_from(behind).unwrap_or(usize::MAX).min(self.links.len())..)
     }
 
+    /// Records from one position to before another.
+    pub fn links_between(&self, first: u64, next: u64) -> impl Iterator<Item = &Link> {
+        self.links_from(first).take_while(move |link| link.after.next <= next)
+    }
+
     /// How many bytes the records have from a place on.
     #[must_use]
     pub fn bytes_from(&self, next: u64) -> u64 {
@@ -179,8 +212,13 @@ impl Chain {
     /// Whether a record took this forced request already.
     #[must_use]
     pub fn has_forced(&self, entry: Index) -> bool {
-        let mut links = self.links.iter().rev();
-        links.any(|link| link.is_timed && link.forced.as_ref().is_some_and(|it| it.0 == entry))
+        self.forced.contains_key(&entry)
+    }
+
+    /// Whether a record before a position took this forced request.
+    #[must_use]
+    pub fn has_forced_before(&self, entry: Index, place: u64) -> bool {
+        self.forced.get(&entry).is_some_and(|taken| *taken < place)
     }
 
     /// Fills the next place with a record that the replicas did not execute, for its time.
@@ -213,8 +251,10 @@ impl Chain {
         };
         let executed = match request {
             Some(request) => {
+                let version = self.version();
                 let tables = (&mut self.state, &mut self.keys);
-                let (outcome, response) = self.executor.execute(at, (request, claim), tables);
+                let (outcome, response) =
+                    self.executor.execute(at, version, (request, claim), tables);
                 Executed { outcome, id: RequestId::of(request), response }
             }
             None => {
@@ -230,6 +270,9 @@ impl Chain {
         let end = record.map_or(0, |record| record.end);
         let leaf = executed.outcome.leaf();
         let offset = self.offset();
+        if let Some((entry, _)) = forced.as_ref().filter(|_| timed.is_some()) {
+            self.forced.entry(*entry).or_insert(place);
+        }
         self.links.push_back(Link {
             offset,
             bytes,
@@ -244,9 +287,9 @@ impl Chain {
         executed
     }
 
-    /// Takes back everything from a place on, and gives the requests that this undoes. `None` where
-    /// the place is not known any more.
-    pub fn rewind(&mut self, next: u64) -> Option<Vec<Request>> {
+    /// Takes back everything from a place on, and gives the requests that this undoes, with their
+    /// deadlines. `None` where the place is not known any more.
+    pub fn rewind(&mut self, next: u64) -> Option<Vec<(Request, u64)>> {
         self.point(next)?;
         if next == self.tip.next {
             return Some(Vec::new());
@@ -257,6 +300,7 @@ impl Chain {
         (self.tip, self.state) = self.start.clone();
         self.keys.rewind(self.start.0.next);
         self.later = None;
+        self.forced.clear();
         self.bytes = 0;
         for link in links {
             match link.is_timed {
@@ -265,7 +309,7 @@ impl Chain {
             }
         }
         let request = |link: Link| match Record::decode_claimed(&link.bytes)?.0.asked {
-            Asked::Here(request) => Some(request),
+            Asked::Here(request) => Some((request, link.end)),
             // The base layer still has it.
             Asked::Forced(_) => None,
         };
@@ -289,7 +333,10 @@ impl Chain {
             }
             if let Some(later) = self.later.take() {
                 self.start = later;
-                self.keys.keep_for(self.start.0.next);
+                let Point { next, time, .. } = self.start.0;
+                self.keys.keep_for(next);
+                self.keys.signed.forget_expired(time);
+                self.forced.retain(|_, place| *place >= next);
             }
             return true;
         }

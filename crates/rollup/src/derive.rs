@@ -79,13 +79,15 @@ pub fn derive(
     derived
 }
 
-/// The batch of an entry, if the replicas executed it.
+/// The batch of an entry, as far as the replicas executed it there.
 #[must_use]
 pub fn executed(exchange: &Exchange) -> Option<Batch> {
     let Exchange { request, response } = exchange;
     let is_batch = request.method == "POST" && request.path.strip_prefix(PREFIX) == Some("batch");
     let answer = std::str::from_utf8(&response.body).ok().and_then(Answer::parse);
     let counts = is_batch && response.status == 200;
-    let executed = answer.is_some_and(|answer| answer.skipped.is_none() && answer.count > 0);
-    (counts && executed).then(|| Batch::from_wire(&request.body, BATCH_BYTES_MAX).ok())?
+    let answer = answer.filter(|answer| counts && answer.skipped.is_none() && answer.count > 0)?;
+    let mut batch = Batch::from_wire(&request.body, BATCH_BYTES_MAX).ok()?;
+    batch.skip_to(answer.first);
+    Some(batch)
 }

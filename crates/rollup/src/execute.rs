@@ -17,6 +17,10 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// How far a client's signature may lie from the time that the service sees, in seconds.
 const SIGNED_WINDOW_S: u64 = 300;
 
+/// Why a signed request is refused while the table of keys is full.
+pub(crate) const TOO_MANY_SIGNED: &str =
+    "too many signed requests are remembered whose signatures are still valid; try again later";
+
 /// A service with what layer 2 needs to know of it.
 pub struct Executor {
     /// None where it runs outside.
@@ -91,13 +95,17 @@ impl Executor {
     pub fn execute(
         &mut self,
         at: At,
+        version: u32,
         (request, claim): (&Request, Option<Digest>),
         (state, keys): (&mut State, &mut Keys),
     ) -> (Outcome, Option<Response>) {
         let (id, asked) = (RequestId::of(request), self.fingerprint(request));
-        let refused = self.refusal(at, request, keys.lookup(&id), asked);
+        let refused = self.refusal((at, version), request, Seen { id, asked }, keys);
         let executed = refused.is_none();
         let response = refused.or_else(|| self.serve(at, request, state));
+        if let Some(valid_s) = valid_through_s(request).filter(|_| executed && version > 1) {
+            keys.signed.push(at.place, Seen { id, asked }, valid_s);
+        }
         keys.push(if executed { Seen { id, asked } } else { Seen::default() });
         match response.map(|response| self.exchange(request, response)) {
             Some((response, exchange)) => (at.outcome(exchange), Some(response)),
@@ -107,9 +115,9 @@ impl Executor {
 
     /// Whether the service would be asked, were this the next record.
     #[must_use]
-    pub fn admits(&self, at: At, request: &Request, keys: &Keys) -> bool {
-        let first = keys.lookup(&RequestId::of(request));
-        self.refusal(at, request, first, self.fingerprint(request)).is_none()
+    pub fn admits(&self, at: At, version: u32, request: &Request, keys: &Keys) -> bool {
+        let seen = Seen { id: RequestId::of(request), asked: self.fingerprint(request) };
+        self.refusal((at, version), request, seen, keys).is_none()
     }
 
     /// A request as an instance is called for it.
@@ -134,18 +142,25 @@ impl Executor {
 
     fn refusal(
         &self,
-        at: At,
+        (at, version): (At, u32),
         request: &Request,
-        first: Option<(u64, RequestId)>,
-        asked: RequestId,
+        Seen { id, asked }: Seen,
+        keys: &Keys,
     ) -> Option<Response> {
-        if let Err(fault) = self.fields().check_request(request) {
+        let checked = match version {
+            1 => self.fields().check_request_quoted(request),
+            _ => self.fields().check_request(request),
+        };
+        if let Err(fault) = checked {
             return Some(Response::problem(fault.status(), fault.code(), &fault.to_string()));
         }
         if let Some(fault) = self.signature_fault(at.time, request) {
             return Some(fault);
         }
-        match first {
+        match keys.find(&id, at.time) {
+            None if request.signature.is_some() && keys.is_full(at.time) => {
+                Some(Response::problem(503, "layer2-behind", TOO_MANY_SIGNED))
+            }
             None => None,
             Some((place, first)) if first == asked => Some(
                 Response::problem(
@@ -212,6 +227,13 @@ impl Executor {
         let digest = exchange_digest(&request.salt, &text);
         (response, digest)
     }
+}
+
+/// The last second in which a request's signature is valid; none if it has no signature.
+pub(crate) fn valid_through_s(request: &Request) -> Option<u64> {
+    let signature = request.signature.as_ref()?;
+    let end = created_s(signature).unwrap_or(0).saturating_add(SIGNED_WINDOW_S);
+    Some(expires_s(signature).map_or(end, |expires| expires.min(end)))
 }
 
 /// A service's answer without what no service may say.

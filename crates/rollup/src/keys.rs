@@ -2,9 +2,15 @@
 //!
 //! Base layer, sequencer and standby have the same table, since all of them decide by it.
 
+mod signed;
+
+pub use signed::SignedKey;
+
 use crate::record::RequestId;
 use bytes::Bytes;
 use quorate_proof::Policy;
+use quorate_types::UnixMillis;
+use signed::SignedKeys;
 use std::collections::{HashMap, VecDeque};
 
 /// The line by which the policy of a development cluster makes its tables of keys smaller.
@@ -79,6 +85,8 @@ pub struct Keys {
     places: HashMap<RequestId, u64>,
     /// What stood before the first, where places may be taken back: it then counts again.
     forgotten: Option<VecDeque<Seen>>,
+    /// Empty in version 1 of the layer.
+    pub(crate) signed: SignedKeys,
 }
 
 impl Keys {
@@ -113,9 +121,25 @@ impl Keys {
         self.first + self.seen.len() as u64
     }
 
-    /// Where a request was executed, and what it asked.
+    /// Where a request was executed and what it asked, as a record of this time finds it.
     #[must_use]
-    pub fn lookup(&self, id: &RequestId) -> Option<(u64, RequestId)> {
+    pub fn find(&self, id: &RequestId, time: UnixMillis) -> Option<(u64, RequestId)> {
+        self.lookup(id).or_else(|| self.signed.lookup(id, time))
+    }
+
+    /// Whether a further signed request of this time could not be remembered.
+    #[must_use]
+    pub fn is_full(&self, time: UnixMillis) -> bool {
+        self.signed.has_at_least(self.window.signed_max, time)
+    }
+
+    /// Whether what was executed at a position is still within the window.
+    #[must_use]
+    pub fn reaches(&self, place: u64) -> bool {
+        place >= self.first
+    }
+
+    fn lookup(&self, id: &RequestId) -> Option<(u64, RequestId)> {
         let place = *self.places.get(id)?;
         Some((place, self.at(place)?.asked))
     }
@@ -152,6 +176,7 @@ impl Keys {
 
     /// Takes back everything from a place on.
     pub fn rewind(&mut self, next: u64) {
+        self.signed.rewind(next);
         while self.first > self.window.first_at(next)
             && let Some(old) = self.forgotten.as_mut().and_then(VecDeque::pop_back)
         {

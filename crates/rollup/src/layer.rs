@@ -5,6 +5,22 @@
 //! with a notice, in which what it sealed can still be posted. All times are of the *layer's
 //! clock*, which every slot moves by at most [`SLOT_MS_MAX`]: a standstill of the replicas ends no
 //! promise.
+//!
+//! # Versions
+//!
+//! A chain begins with version 1, and [`Step::Upgrade`] raises it. Old entries execute as before.
+//!
+//! | | version 1 | version 2 |
+//! |---|---|---|
+//! | a tick renews the lease | whenever it is ordered | once |
+//! | a waiting forced request is shown to | anybody | sequencers |
+//! | a signed request's key is kept | for the key window | also until its signature expires |
+//! | a batch whose first records are final | is skipped | has its other records executed |
+//! | an `Idempotency-Key` without quotes | is refused | is accepted |
+//!
+//! No record may be promised under one version and executed under another. So the step counts only
+//! when no pair stands and no notice period runs, and it begins a new term: no earlier seal counts
+//! after it. The leader posts its own tail first.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::receipt::Seal;
@@ -25,6 +41,29 @@ pub const FORCED_MS: u64 = 12_000;
 pub const GRACE_MS: u64 = 10_000;
 /// How far the time of a record may be ahead of the agreed time.
 pub const AHEAD_MS_MAX: u64 = 10_000;
+
+/// The newest version of the layer's execution that this build knows.
+pub const VERSION: u32 = 2;
+
+/// A version, and the first position that is executed under it.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Upgrade {
+    /// The version.
+    pub version: u32,
+    /// The position.
+    pub since: u64,
+}
+
+/// The state that version 1 does not have. It is stored apart, so version 1 keeps its bytes.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Upgraded {
+    /// The last upgrade.
+    pub upgrade: Upgrade,
+    /// The entry that the last tick named which renewed the lease.
+    pub ticked: u64,
+    /// The position from which on keys of signed requests are stored.
+    pub signed_from: u64,
+}
 
 /// A sequencer and its standby.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -79,6 +118,9 @@ pub struct Layer {
     pub waiting: Vec<Waiting>,
     /// Whose answers of forced requests are kept, oldest first.
     pub answered: Vec<crate::record::RequestId>,
+    /// None in version 1.
+    #[borsh(skip)]
+    pub upgraded: Option<Upgraded>,
 }
 
 impl Default for Layer {
@@ -98,6 +140,7 @@ impl Default for Layer {
             struck: Vec::new(),
             waiting: Vec::new(),
             answered: Vec::new(),
+            upgraded: None,
         }
     }
 }
@@ -113,6 +156,8 @@ pub enum Step {
     Pair(u8),
     /// To move the clock; from the leader, to keep the lease.
     Tick,
+    /// To execute everything from the next position on under this version.
+    Upgrade(u32),
 }
 
 /// Why something changes nothing.
@@ -174,6 +219,12 @@ impl fmt::Display for Skip {
 }
 
 impl Layer {
+    /// The version under which the next record is executed.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.upgraded.map_or(1, |it| it.upgrade.version)
+    }
+
     /// Moves the clock to a slot's agreed time.
     pub fn advance(&mut self, now: UnixMillis) {
         let passed = now.0.saturating_sub(self.seen.0);
@@ -182,7 +233,8 @@ impl Layer {
         self.seen = self.seen.max(now);
     }
 
-    /// Takes a step that these members signed, of whom `member` asks for it.
+    /// Takes a step that these members signed, of whom `member` asks for it. In a tick, `next` is
+    /// the newest entry of the log that its signer has seen.
     ///
     /// # Errors
     /// [`Skip`]: nothing changed.
@@ -196,7 +248,7 @@ impl Layer {
             return Err(Skip::Ended);
         }
         if step == Step::Tick {
-            if self.leader == Some(member) && epoch == self.epoch {
+            if self.leader == Some(member) && epoch == self.epoch && self.is_new_tick(next) {
                 self.renew_lease();
             }
             return Ok(());
@@ -216,10 +268,36 @@ impl Layer {
             Step::Pair(with) if self.leader == Some(member) && with != member => {
                 self.form_pair([member, with])?;
             }
+            Step::Upgrade(version) if self.leader == Some(member) => {
+                self.upgrade(version, next, chain)?;
+            }
             _ => return Err(Skip::Ended),
         }
         self.epoch = self.epoch.saturating_add(1);
         self.renew_lease();
+        Ok(())
+    }
+
+    /// Every replica has the bytes of each tick, so ordering them again must not renew the lease.
+    fn is_new_tick(&mut self, seen: u64) -> bool {
+        let Some(upgraded) = &mut self.upgraded else { return true };
+        let is_new = seen > upgraded.ticked;
+        upgraded.ticked = upgraded.ticked.max(seen);
+        is_new
+    }
+
+    fn upgrade(&mut self, version: u32, next: u64, chain: &Digest) -> Result<(), Skip> {
+        if version <= self.version() {
+            return Err(Skip::Known);
+        }
+        if self.pair.is_some() || self.clock < self.notice {
+            return Err(Skip::Early);
+        }
+        if (next, chain) != (self.next, &self.chain) {
+            return Err(Skip::Conflict);
+        }
+        let upgrade = Upgrade { version, since: next };
+        self.upgraded = Some(Upgraded { upgrade, ticked: 0, signed_from: next });
         Ok(())
     }
 

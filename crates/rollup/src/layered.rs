@@ -12,9 +12,9 @@ pub use hosted::{Begun, Hosted};
 
 use crate::{
     accusation::Accusation,
-    execute::{At, Executor},
+    execute::{At, Executor, signature_holds},
     keys::{Keys, Window},
-    layer::{AHEAD_MS_MAX, Layer, Skip, Step},
+    layer::{AHEAD_MS_MAX, Layer, Skip, Step, VERSION},
     message::{
         Answer, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Batch, Evidence, OVERDUE, Overdue, PREFIX,
         Signed, sealers,
@@ -83,7 +83,10 @@ impl Layered {
             ("POST", None) if path == "batch" => self.batch(turn, &request.body),
             ("POST", None) if path == "step" => self.step(turn, &request.body),
             ("POST", None) if path == "convict" => self.convict(turn, &request.body),
-            ("GET" | "HEAD", Some(("forced", entry))) => return turn.forced(entry),
+            ("GET" | "HEAD", Some(("forced", entry))) => {
+                let is_shown = turn.layer.version() == 1 || self.is_by_sequencer(turn, request);
+                return turn.forced(entry.parse().ok().filter(|_| is_shown));
+            }
             ("GET" | "HEAD", Some(("answer", id))) => return turn.forced_answer(id),
             _ => {
                 let detail = "layer 2 takes POST to batch, step and convict; GET of forced and \
@@ -95,6 +98,14 @@ impl Layered {
         Response::new(200).with_body("text/plain; charset=utf-8", answer.text())
     }
 
+    /// Whether a sequencer that is not banned signed a request with its seal key.
+    fn is_by_sequencer(&self, turn: &Turn<'_>, request: &Request) -> bool {
+        let key = request.signature.as_ref().map(|signature| signature.key);
+        let mut members = (0..).zip(&self.members);
+        members.any(|(at, member)| Some(member.key) == key && !turn.layer.struck.contains(&at))
+            && signature_holds(request, &self.policy.origin().name)
+    }
+
     fn batch(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
         match self.admit(turn, body) {
             Ok((batch, records)) => self.run(turn, &batch, records),
@@ -104,7 +115,7 @@ impl Layered {
 
     /// The first match decides.
     fn admit(&self, turn: &Turn<'_>, body: &[u8]) -> Result<(Batch, Vec<Option<Claimed>>), Skip> {
-        let batch = Batch::from_wire(body, BATCH_BYTES_MAX).map_err(|_| Skip::Malformed)?;
+        let mut batch = Batch::from_wire(body, BATCH_BYTES_MAX).map_err(|_| Skip::Malformed)?;
         let count = batch.records.len();
         if count == 0 || count > BATCH_RECORDS_MAX {
             return Err(Skip::Malformed);
@@ -119,6 +130,10 @@ impl Layered {
             return Err(Skip::Unsigned);
         }
         turn.layer.admits(&batch.seal, &by)?;
+        if turn.layer.version() > 1 {
+            // A leader that posts one record at a time must not make the standby's batches stale.
+            batch.skip_to(turn.layer.next);
+        }
         turn.layer.follows(batch.first, &batch.before)?;
         let records: Vec<_> = batch.records.iter().map(|it| self.executor.decode(it)).collect();
         if records.iter().flatten().any(|(record, _)| record.end < turn.layer.clock) {
@@ -161,7 +176,8 @@ impl Layered {
             }
         };
         let tables = (&mut *turn.state, &mut turn.keys);
-        let (outcome, response) = self.executor.execute(at, (request, *claim), tables);
+        let version = turn.layer.version();
+        let (outcome, response) = self.executor.execute(at, version, (request, *claim), tables);
         let is_forced = matches!(asked, Asked::Forced(_));
         if response.is_none() {
             turn.left.calls.push_back((self.executor.call(at, request.clone()), is_forced));
@@ -202,12 +218,18 @@ impl Layered {
     fn step(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
         let skipped = |skip| Answer { skipped: Some(skip), ..Answer::default() };
         let Ok(signed) = Signed::from_wire(body, 4096) else { return skipped(Skip::Malformed) };
-        // Anybody who waits may move the clock.
-        if signed.step != Step::Tick && !signed.holds(&self.members, self.policy.origin_text()) {
-            return skipped(Skip::Unsigned);
-        }
+        let holds = signed.holds(&self.members, self.policy.origin_text());
         let by = match signed.step {
-            Step::Tick if !signed.holds(&self.members, self.policy.origin_text()) => u8::MAX,
+            // Builds without this step could not read it, and their logs must replay.
+            Step::Upgrade(version) if !holds || version > VERSION => {
+                return skipped(Skip::Malformed);
+            }
+            // Anybody who waits may move the clock. A tick that names an entry still to come would
+            // keep later ticks from renewing the lease.
+            Step::Tick if !holds || turn.layer.version() > 1 && signed.next >= turn.entry.0 => {
+                u8::MAX
+            }
+            _ if !holds => return skipped(Skip::Unsigned),
             _ => signed.member,
         };
         let at = (signed.epoch, signed.next, &signed.chain);
@@ -251,8 +273,8 @@ impl Layered {
         layer.advance(now);
         let mut turn = Turn { layer, keys, state, now, entry, left };
         let response = self.answer(&mut turn, request);
-        let Turn { layer, keys, state, .. } = turn;
-        stored::save(state, &layer, (before, &keys));
+        let Turn { mut layer, mut keys, state, .. } = turn;
+        stored::save(state, &mut layer, (before, &mut keys));
         self.keys = Some((layer.chain, keys));
         response
     }

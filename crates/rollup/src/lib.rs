@@ -8,6 +8,7 @@
 //! | [`layer`] | who may lead, and which batches count |
 //! | [`message`] | what members send to the base layer, and what it answers |
 //! | [`layered`] | the base layer's side: a service around the user's |
+//! | [`ticker`] | when a replica moves the clock for a forced request |
 //! | [`thresholds`] | the sizes at which a sequencer changes what it does |
 //! | [`chain`] | the records that a member has, and the state that they lead to |
 //! | [`answers`] | what was answered, for retries and receipts |
@@ -31,5 +32,6 @@ pub mod port;
 pub mod record;
 pub mod run;
 pub mod thresholds;
+pub mod ticker;
 
 pub use layered::Layered;

@@ -7,22 +7,33 @@
 //! |---|---|
 //! | this | what a member knows, and who does what |
 //! | `order` | the leader: places, groups of records, soft answers |
-//! | `follow` | the standby: records of the leader, and seals for them |
+//! | `follow` | the standby: records of the leader |
 //! | `post` | what is sent to the base layer, and what its answers change |
 //! | `settle` | what is final, and what never will be |
+//! | `check` | the standby: what it checks before it seals, and its seals |
+//! | `known` | how old its knowledge of the base layer is |
+//! | `offers` | requests that are to be ordered again |
+//! | `upgrade` | the change of the layer's version |
 //! | `vouch` | what it makes sure of before it signs |
 //! | `instance` | its instance of a service that runs outside |
+//! | `replay` | an instance that replays the records differently |
 //! | `kept` | what lies on the disk, and how a member goes on from it |
 
+mod check;
 mod follow;
 mod instance;
 mod kept;
+mod known;
+mod offers;
 mod order;
 mod post;
+mod replay;
 mod settle;
+mod upgrade;
 mod vouch;
 
 pub use kept::{Checkpoint, Kept};
+pub use replay::Difference;
 
 use crate::{
     accusation::Computed,
@@ -55,9 +66,6 @@ const SILENT_MS: u64 = 500;
 
 /// How long a member that starts waits for a leader to show up, for each place in the policy.
 const PATIENCE_MS: u64 = 600;
-
-/// How many requests that were ordered in vain wait to be ordered again.
-const OFFERS_MAX: usize = 100_000;
 
 /// Who a member is.
 #[derive(Clone, Debug)]
@@ -112,6 +120,8 @@ struct Peer {
     asked: u64,
     /// When it was greeted.
     greeted: u64,
+    /// Whether it seals before its disk is synced.
+    is_unsynced: bool,
 }
 
 /// See the module.
@@ -123,13 +133,10 @@ pub struct Member {
     chain: Chain,
     answers: Answers,
     instance: instance::Instance,
-    /// How the base layer stood when it answered last, and when that was.
+    /// The newest state of the base layer that it knows, and how old that may be.
     layer: Layer,
-    learned: u64,
-    /// How many entries its log had then, when that was looked at again, and when it was still so.
-    size: u64,
-    looked: u64,
-    unchanged: u64,
+    known: known::Known,
+    upgrade: upgrade::Progress,
     /// The first entry of the base layer's log that was not read.
     cursor: Index,
     /// The place behind the last that is final.
@@ -138,8 +145,8 @@ pub struct Member {
     /// Records that were executed and are not yet in a group.
     open: u64,
     groups: VecDeque<Group>,
-    /// Whether it reads what the base layer executed.
-    reading: bool,
+    /// Since when it reads what the base layer executed.
+    reading: Option<u64>,
     /// Whether the leader had other records after the last reading.
     differed: bool,
     /// Whether it keeps records that the leader lacks, and must ask again once it is free of them.
@@ -158,10 +165,8 @@ pub struct Member {
     post_after: u64,
     /// Forced requests that are known here: asked for, or in the tail.
     forced: BTreeSet<Index>,
-    /// Requests that were ordered in vain.
-    offers: VecDeque<Request>,
-    /// The last seal as standby, which binds until its hold is over.
-    bound: Option<Seal>,
+    offers: offers::Offers,
+    sealing: check::Sealing,
     /// The last epoch in which it seals nothing any more; none before the base layer was read.
     spent: Option<u64>,
     /// Forced requests that the other member named: asked for, and as the base layer told them.
@@ -203,6 +208,10 @@ pub struct MemberStatus {
     pub unposted_bytes: u64,
     /// How many milliseconds the oldest place waits to become final.
     pub age_ms: u64,
+    /// The version of the layer's execution.
+    pub version: u32,
+    /// Why its instance does not serve, once every attempt to replay the records has failed.
+    pub difference: Option<Difference>,
 }
 
 impl Member {
@@ -217,6 +226,9 @@ impl Member {
             Input::Heard(message) => self.hear(message, out),
             Input::Link(up) => {
                 self.peer = Peer { up, heard: self.now, ..Peer::default() };
+                if !self.settings.synced {
+                    out.push(Effect::Tell(PeerMessage::Unsynced));
+                }
                 self.greet(out);
             }
             Input::Based { post, answer, proof } => self.based(post, &answer, *proof, out),
@@ -224,16 +236,18 @@ impl Member {
                 self.vouch(entry, request, out);
             }
             Input::Fetched(entry, request) => self.fetched(entry, request, out),
-            Input::Looked(size) => self.looked(size, out),
+            Input::Looked(size) => self.looked(size),
             Input::BaseRead(derived, answer) => self.adopt(derived, &answer, out),
             Input::Restarted => self.restarted(),
             Input::Called(answer) => self.called(answer, out),
+            Input::Accepted(entry, is_accepted) => self.accepted(entry, is_accepted, out),
             Input::Time => {}
         }
         self.look_around(out);
         self.take_offers(out);
         self.drive_instance(out);
-        self.seal_stored(out);
+        self.seal_checked(out);
+        self.acknowledge(out);
         self.cut(out);
         self.answer_ready(out);
         self.answer_final(out);
@@ -243,7 +257,7 @@ impl Member {
     /// What became of a request.
     #[must_use]
     pub fn fate(&self, id: &RequestId) -> Fate {
-        let Some((place, _)) = self.chain.keys().lookup(id) else { return Fate::Unknown };
+        let Some((place, _)) = self.lookup(id) else { return Fate::Unknown };
         match self.answers.final_receipt(place) {
             _ if self.answers.is_unconfirmed(place) => Fate::Unconfirmed,
             Some(receipt) => Fate::Final(Box::new(receipt)),
@@ -262,7 +276,8 @@ impl Member {
     #[must_use]
     pub fn status(&self) -> MemberStatus {
         MemberStatus {
-            role: self.role,
+            // A leader takes no request before the upgrade.
+            role: if self.is_upgrading() { Role::Claiming } else { self.role },
             epoch: self.layer.epoch,
             leader: self.layer.leader,
             paired: self.is_paired(),
@@ -270,7 +285,14 @@ impl Member {
             settled: self.settled,
             unposted_bytes: self.chain.bytes_from(self.settled),
             age_ms: self.age_ms(),
+            version: self.layer.version(),
+            difference: self.instance.replay.stopped(),
         }
+    }
+
+    /// Where a request was executed, and what it asked.
+    fn lookup(&self, id: &RequestId) -> Option<(u64, RequestId)> {
+        self.chain.keys().find(id, self.next_time())
     }
 
     fn age_ms(&self) -> u64 {
@@ -308,10 +330,8 @@ impl Member {
             PeerMessage::Settled(proof) => self.told_settled(*proof, out),
             PeerMessage::Pair { epoch, next, chain } => self.agree(epoch, next, chain, out),
             PeerMessage::Agree { epoch, signature } => self.peer.agreed = Some((epoch, signature)),
-            PeerMessage::Offer(requests) if self.offers.len() < OFFERS_MAX => {
-                self.offers.extend(requests);
-            }
-            PeerMessage::Offer(_) => {}
+            PeerMessage::Offer(requests) => self.offered(requests),
+            PeerMessage::Unsynced => self.peer.is_unsynced = true,
         }
     }
 
@@ -341,7 +361,7 @@ impl Member {
             self.peer.leading = false;
         }
         match self.role {
-            Role::Looking(since) if !self.reading => self.look_for_leader(since, out),
+            Role::Looking(since) if self.reading.is_none() => self.look_for_leader(since, out),
             Role::Claiming if self.peer.leading && !self.is_silent() => self.follow(out),
             // Health is progress: who is silent is not followed, however old his last word is.
             Role::Following if self.is_silent() || !self.peer.leading => {
@@ -354,6 +374,10 @@ impl Member {
             }
             Role::Leading if self.peer.leading && !self.is_silent() => self.check_leader(out),
             _ => {}
+        }
+        let is_stopped = self.instance.replay.stopped().is_some();
+        if is_stopped && matches!(self.role, Role::Claiming | Role::Leading) {
+            self.step_down(out);
         }
     }
 
@@ -379,7 +403,7 @@ impl Member {
 
     /// Two cannot lead: the base layer says who does.
     fn check_leader(&mut self, out: &mut Vec<Effect>) {
-        if self.post.is_none() && self.now.saturating_sub(self.learned) > SILENT_MS {
+        if self.post.is_none() && self.now.saturating_sub(self.known.answered) > SILENT_MS {
             self.post_step(Step::Tick, Vec::new(), out);
         }
     }
@@ -390,13 +414,15 @@ impl Member {
             self.role = Role::Looking(self.now);
         }
         self.groups.clear();
+        self.sealing.cancel();
         self.unsealed = None;
         self.peer.follows = false;
         self.refuse_all(out);
     }
 
     fn read_base(&mut self, out: &mut Vec<Effect>) {
-        if !std::mem::replace(&mut self.reading, true) {
+        if self.reading.is_none() {
+            self.reading = Some(self.now);
             out.push(Effect::ReadBase(self.cursor));
         }
     }

@@ -2,8 +2,8 @@
 //! below [`PREFIX`], so that its answer has an ordinary proof.
 
 use crate::{
-    layer::{Layer, Skip, Step},
-    record::RECORD_BYTES_MAX,
+    layer::{Layer, Skip, Step, Upgrade, Upgraded},
+    record::{RECORD_BYTES_MAX, chained},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -38,6 +38,17 @@ pub struct Batch {
     pub records: Vec<Bytes>,
 }
 
+impl Batch {
+    /// Drops the records before a position within the batch.
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        let count = usize::try_from(next.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        if count < self.records.len() {
+            self.before = self.records.drain(..count).fold(self.before, |at, it| chained(&at, &it));
+            self.first = self.first.max(next);
+        }
+    }
+}
+
 /// A step that members signed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Signed {
@@ -47,7 +58,7 @@ pub struct Signed {
     pub member: u8,
     /// The epoch that it is for.
     pub epoch: u64,
-    /// The next place, as the member knows it.
+    /// The next place, as the member knows it. In a tick: the newest entry that it has seen.
     pub next: u64,
     /// The digest before it.
     pub chain: Digest,
@@ -56,6 +67,13 @@ pub struct Signed {
 }
 
 impl Signed {
+    /// A tick that nobody signed. It moves the clock, and renews no lease.
+    #[must_use]
+    pub fn anonymous_tick() -> Self {
+        let (step, member, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
+        Self { step, member, epoch: 0, next: 0, chain, signatures: Vec::new() }
+    }
+
     /// What is signed.
     #[must_use]
     pub fn text(&self, origin: &str) -> String {
@@ -65,6 +83,7 @@ impl Signed {
             Step::Drop => "drop".to_owned(),
             Step::Pair(with) => format!("pair {with}"),
             Step::Tick => "tick".to_owned(),
+            Step::Upgrade(version) => format!("upgrade {version}"),
         };
         let chain = STANDARD.encode(chain.0);
         format!(
@@ -223,6 +242,10 @@ impl Answer {
             let places: String = places.iter().map(|place| format!(" {place}")).collect();
             format!("unconfirmed{places}\n")
         });
+        // This line comes last, because readers of version 1 find the others by their order.
+        let version = layer.upgraded.map_or(String::new(), |it| {
+            format!("version {} {}\n", it.upgrade.version, it.upgrade.since)
+        });
         let digest = |digest: &Digest| STANDARD.encode(digest.0);
         let result = match skipped {
             None => "executed".to_owned(),
@@ -238,7 +261,8 @@ impl Answer {
         format!(
             "quorate-batch/1\nresult {result}\nfirst {first}\ncount {count}\noutcomes {}\n\
              epoch {}\nleader {leader}\npair {pair}\nclock {}\nlease {}\nnotice {}\nnext {}\n\
-             chain {}\nseen {}\nwaiting{waiting}\noverdue {} {}{entries}\n{unconfirmed}",
+             chain {}\nseen {}\nwaiting{waiting}\noverdue {} {}{entries}\n{unconfirmed}\
+             {version}",
             digest(outcomes),
             layer.epoch,
             layer.clock,
@@ -293,6 +317,11 @@ impl Answer {
         };
         let places = |line: &str| line.split_whitespace().map(str::parse).collect::<Result<_, _>>();
         let unconfirmed = next("unconfirmed").map(places).transpose().ok()?;
+        if let Some(line) = text.lines().next_back()?.strip_prefix("version ") {
+            let (version, since) = line.split_once(' ')?;
+            let upgrade = Upgrade { version: version.parse().ok()?, since: since.parse().ok()? };
+            layer.upgraded = Some(Upgraded { upgrade, ticked: 0, signed_from: 0 });
+        }
         Some(Self { skipped, first, count, outcomes, overdue, layer, unconfirmed })
     }
 }

@@ -49,6 +49,8 @@ pub enum Input {
     Restarted,
     /// What the instance answered to [`Effect::Call`], if anything.
     Called(Option<Response>),
+    /// Whether operators accept a difference in this entry, which [`Effect::AskAccepted`] asked.
+    Accepted(Index, bool),
     /// Time passes.
     Time,
 }
@@ -106,6 +108,9 @@ pub enum Effect {
     Restart,
     /// Have that instance execute a request.
     Call(Call),
+    /// Ask the base layer's log whether a quorum of operators accepts that the answer to the batch
+    /// in this entry differs in a replay.
+    AskAccepted(Index),
     /// Something that an operator should know.
     Note(String),
     /// Requests up to this place are final.
@@ -194,4 +199,6 @@ pub enum PeerMessage {
     Offer(Vec<Request>),
     /// The standby has the records of this seal, and its instance did not confirm their claims.
     Doubt(Seal),
+    /// The sender syncs its disk only after it has sealed, so no seal may say `synced`.
+    Unsynced,
 }

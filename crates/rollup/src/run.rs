@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this | the loop around [`Member::handle`], and the handle for those who ask |
 //! | [`base`] | the base layer: posts, and what it executed |
+//! | `race` | asks several replicas, so that no single one delays an answer |
 //! | [`disk`] | writes in order, one sync for all that wait, checkpoints |
 //! | `checkpoint` | the file of a checkpoint |
 //! | [`link`] | the connection to the other member |
@@ -12,6 +13,7 @@ pub mod base;
 mod checkpoint;
 pub mod disk;
 pub mod link;
+mod race;
 
 use crate::{
     accusation::Computed,
@@ -24,6 +26,7 @@ use crate::{
 use base::Base;
 use disk::{Disk, DiskFailure, Write};
 use link::Link;
+use quorate_client::RequestSigner;
 use quorate_types::{Call, Refusal, Request, Response, Wire as _};
 use std::{
     collections::HashMap,
@@ -143,6 +146,8 @@ pub struct Running {
     link: Link,
     instance: Option<mpsc::Sender<InstanceJob>>,
     base: Base,
+    /// Signs requests for forced requests with the seal key.
+    signer: RequestSigner,
     inbox: mpsc::Sender<Event>,
     data: PathBuf,
     tickets: HashMap<u64, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>>,
@@ -160,6 +165,8 @@ pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
     let owner = disk::owner(&settings);
     let opened = Disk::open(&data, owner, settings.synced, inbox.clone())?;
     let link = Link::start(&settings, listener, peer, inbox.clone());
+    let key = settings.key.clone();
+    let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
     let member = Member::new(settings, executor, opened.checkpoint, opened.kept);
     let running = Running {
         member,
@@ -169,6 +176,7 @@ pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
         link,
         instance,
         base,
+        signer,
         inbox: inbox.clone(),
         data,
         tickets: HashMap::new(),
@@ -253,34 +261,23 @@ impl Running {
             }
             Effect::Checkpoint(checkpoint) => self.disk.save(*checkpoint),
             Effect::Tell(message) => self.link.tell(message),
-            Effect::Post { post, path, body } => {
-                let (base, inbox) = (self.base.clone(), self.inbox.clone());
-                tokio::spawn(async move {
-                    let (answer, proof) = base.post(path, body).await;
-                    let input = Input::Based { post, answer, proof };
-                    let _ = inbox.send(Event::Input(input)).await;
-                });
-            }
-            Effect::Look => {
-                let (base, inbox) = (self.base.clone(), self.inbox.clone());
-                tokio::spawn(async move {
-                    let size = base.size().await;
-                    let _ = inbox.send(Event::Input(Input::Looked(size))).await;
-                });
-            }
+            Effect::Post { post, path, body } => self.ask_base(|base| async move {
+                let (answer, proof) = base.post(path, body).await;
+                Input::Based { post, answer, proof }
+            }),
+            Effect::Look => self.ask_base(|base| async move { Input::Looked(base.size().await) }),
             Effect::Fetch(entry) => {
-                let (base, inbox) = (self.base.clone(), self.inbox.clone());
-                tokio::spawn(async move {
-                    let request = base.forced(entry).await;
-                    let _ = inbox.send(Event::Input(Input::Fetched(entry, request))).await;
+                let signer = self.signer.clone();
+                self.ask_base(|base| async move {
+                    Input::Fetched(entry, base.forced(entry, signer).await)
                 });
             }
-            Effect::ReadBase(from) => {
-                let (base, inbox) = (self.base.clone(), self.inbox.clone());
-                tokio::spawn(async move {
-                    let (derived, answer) = base.read(from).await;
-                    let _ = inbox.send(Event::Input(Input::BaseRead(derived, answer))).await;
-                });
+            Effect::ReadBase(from) => self.ask_base(|base| async move {
+                let (derived, answer) = base.read(from).await;
+                Input::BaseRead(derived, answer)
+            }),
+            Effect::AskAccepted(entry) => {
+                self.ask_base(|_| async move { Input::Accepted(entry, false) });
             }
             Effect::Restart => {
                 self.instruct(InstanceJob::Restart, |done| done.map(|()| Input::Restarted))
@@ -294,6 +291,15 @@ impl Running {
             Effect::Note(note) => info!(note, "layer 2"),
             Effect::Final(_) => self.tell_final(),
         }
+    }
+
+    /// Asks the base layer, and gives the member the answer.
+    fn ask_base<F>(&self, question: impl FnOnce(Base) -> F)
+    where
+        F: Future<Output = Input> + Send + 'static,
+    {
+        let (answer, inbox) = (question(self.base.clone()), self.inbox.clone());
+        tokio::spawn(async move { _ = inbox.send(Event::Input(answer.await)).await });
     }
 
     /// Gives the instance a job, and the member what came of it.

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The longest body of a request: a batch must fit into a request of the base layer.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 
+/// The longest record that a sequencer makes or takes from the other one.
+pub const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + (128 << 10);
+
 /// `[thresholds]` in `sequencer.toml`. Each default is also the highest value.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]

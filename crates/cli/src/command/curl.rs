@@ -324,7 +324,7 @@ impl Curl {
             default("content-type", "application/x-www-form-urlencoded");
         }
         if self.wait == Wait::Final {
-            default("prefer", "wait=final");
+            default("prefer", "proof=final, wait=final");
         }
         default("user-agent", concat!("quorate/", env!("CARGO_PKG_VERSION")));
         let method = match &self.method {

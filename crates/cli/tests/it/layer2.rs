@@ -1,6 +1,7 @@
 //! `quorate dev --layer2`: real processes, killed where it hurts.
 
 mod faults;
+mod forced;
 mod mounts;
 mod program;
 

@@ -79,9 +79,8 @@ impl Turn<'_> {
     }
 
     /// A request that waits, for sequencers.
-    pub(super) fn forced(&self, entry: &str) -> Response {
-        let entry = entry.parse().map(Index).ok();
-        match entry.and_then(|entry| self.state.get(stored::request_name(entry))) {
+    pub(super) fn forced(&self, entry: Option<u64>) -> Response {
+        match entry.and_then(|entry| self.state.get(stored::request_name(Index(entry)))) {
             Some(request) => {
                 Response::new(200).with_body("application/octet-stream", request.clone())
             }

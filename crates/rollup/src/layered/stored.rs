@@ -1,8 +1,8 @@
 //! Where layer 2 lies in the replicated map.
 
 use crate::{
-    keys::{Keys, Window},
-    layer::Layer,
+    keys::{Keys, SignedKey, Window},
+    layer::{Layer, Upgraded},
 };
 use quorate_service::State;
 use quorate_types::{Index, Wire as _};
@@ -29,10 +29,16 @@ fn block_name(number: u64) -> Vec<u8> {
     name(&format!("keys/{number}"))
 }
 
+fn signed_name(number: u64) -> Vec<u8> {
+    name(&format!("signed/{number}"))
+}
+
 /// The layer's state; the beginning where there is none.
 pub(super) fn layer(state: &State) -> Layer {
     let bytes = state.get(name("layer"));
-    bytes.and_then(|bytes| Layer::from_wire(bytes, BYTES_MAX).ok()).unwrap_or_default()
+    let layer = bytes.and_then(|bytes| Layer::from_wire(bytes, BYTES_MAX).ok()).unwrap_or_default();
+    let bytes = state.get(name("upgraded"));
+    Layer { upgraded: bytes.and_then(|it| Upgraded::from_wire(it, BYTES_MAX).ok()), ..layer }
 }
 
 /// The first block that is still stored when so many places are filled.
@@ -49,15 +55,44 @@ pub(super) fn keys(state: &State, window: Window, layer: &Layer) -> Keys {
             keys.load(block);
         }
     }
+    let from = layer.upgraded.map_or(u64::MAX, |it| it.signed_from / window.block());
+    let blocks = (from..layer.next.div_ceil(window.block())).map(signed_name);
+    for block in blocks.filter_map(|name| state.get(name)) {
+        keys.signed.load(Vec::<SignedKey>::from_wire(block, BYTES_MAX).unwrap_or_default());
+    }
+    keys.signed.forget_expired(layer.time);
     keys
 }
 
 /// Writes what changed since `before` places were filled.
-pub(super) fn save(state: &mut State, layer: &Layer, (before, keys): (u64, &Keys)) {
+pub(super) fn save(state: &mut State, layer: &mut Layer, (before, keys): (u64, &mut Keys)) {
     state.put(name("layer"), layer.to_wire());
-    if layer.next == before {
-        return;
+    if layer.next != before {
+        save_keys(state, layer, before, keys);
+        save_signed(state, layer, before, keys);
     }
+    if let Some(upgraded) = layer.upgraded {
+        state.put(name("upgraded"), upgraded.to_wire());
+    }
+}
+
+fn save_signed(state: &mut State, layer: &mut Layer, before: u64, keys: &mut Keys) {
+    let Some(upgraded) = &mut layer.upgraded else { return };
+    let size = keys.window().block();
+    keys.signed.forget_expired(layer.time);
+    let from = keys.signed.first_place().unwrap_or(layer.next);
+    for number in std::mem::replace(&mut upgraded.signed_from, from) / size..from / size {
+        state.delete(signed_name(number));
+    }
+    for number in before.max(from) / size..layer.next.div_ceil(size) {
+        let block = keys.signed.within(number * size..(number + 1) * size);
+        if !block.is_empty() {
+            state.put(signed_name(number), block.to_wire());
+        }
+    }
+}
+
+fn save_keys(state: &mut State, layer: &Layer, before: u64, keys: &Keys) {
     let window = keys.window();
     let first = keys.first_block().max(before / window.block());
     for number in first..layer.next.div_ceil(window.block()) {

@@ -1,34 +1,30 @@
-//! The standby: it executes what the leader ordered, and seals what it has on its own disk.
+//! The standby: it executes what the leader ordered.
 
-use super::{Kept, Member, Role, not_leading, order::Group, order::root};
+use super::{Kept, Member, Role, not_leading, order::root};
 use crate::{
     answers::{Answered, Sealed},
     layer::Step,
     message::{Answer, Evidence, Signed},
     port::{Copied, Effect, PeerMessage},
     record::{Asked, chained},
+    thresholds::{RECORD_BYTES_MAX, Thresholds},
 };
 use quorate_proof::{
     Strict,
-    receipt::{BatchProof, Seal, Word},
+    receipt::{BatchProof, Word},
 };
 use quorate_types::{Digest, Signature};
-use std::sync::Arc;
-
-/// How many requests are offered to the leader in one message.
-const OFFERS_MAX: usize = 8;
 
 impl Member {
     /// Becomes the standby of the other member.
     pub(super) fn follow(&mut self, out: &mut Vec<Effect>) {
         self.step_down(out);
         self.role = Role::Following;
-        self.hand_over_offers(out);
         self.want(out);
     }
 
     pub(super) fn want(&mut self, out: &mut Vec<Effect>) {
-        if self.reading || !self.vouching.is_empty() {
+        if self.reading.is_some() || !self.vouching.is_empty() {
             // It asks when it has the base layer's answer.
             return;
         }
@@ -62,52 +58,20 @@ impl Member {
             return;
         }
         self.peer.follows = leads;
-        let (tip, in_groups) = (self.chain.tip().next, self.groups.front());
-        let until = match in_groups {
-            Some(group) if leads => group.copied.first,
-            None if leads => tip - self.open,
-            _ => tip,
-        };
+        let groups = || self.groups.iter().filter(|_| leads);
+        let grouped = groups().find(|group| !group.copied.records.is_empty());
+        let ungrouped = self.chain.tip().next - if leads { self.open } else { 0 };
+        let until = grouped.map_or(ungrouped, |group| group.copied.first);
         let mut from = next;
         while from < until {
-            let Some(piece) = self.piece(from, until) else { break };
-            from = piece.seal.next;
+            let next = self.chain.piece_end(from, until, &self.settings.thresholds);
+            let Some((piece, _)) = self.piece(from, next) else { break };
+            from = next;
             out.push(Effect::Tell(PeerMessage::Copy(piece)));
         }
         // Also those that the standby has: it seals them again, in this epoch.
-        for group in self.groups.iter().filter(|_| leads) {
-            out.push(Effect::Tell(PeerMessage::Copy(group.copied.clone())));
-        }
-    }
-
-    /// Records that were answered already, under one seal.
-    fn piece(&self, from: u64, until: u64) -> Option<Copied> {
-        let before = self.chain.point(from)?;
-        let (mut records, mut forced, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut after, mut end) = (before, u64::MAX);
-        let next = self.chain.piece_end(from, until, &self.settings.thresholds);
-        for link in self.chain.links_from(from).take_while(|link| link.after.next <= next) {
-            records.push(link.bytes.clone());
-            forced.extend(link.forced.clone());
-            leaves.push(link.leaf);
-            (after, end) = (link.after, end.min(link.end));
-        }
-        let seal = Seal {
-            epoch: self.layer.epoch,
-            first: from,
-            next: after.next,
-            chain: after.chain,
-            outcomes: root(&leaves),
-            clock: self.layer.clock,
-            end,
-            hold: end,
-            synced: self.settings.synced,
-        };
-        let signature = match self.role {
-            Role::Leading => self.sign(&seal, Word::Seal),
-            _ => self.settings.key.sign(self.tail_text(&seal).as_bytes()),
-        };
-        Some(Copied { before: before.chain, first: from, records, forced, seal, signature })
+        let again = groups().flat_map(|it| [Some(it.copied.clone()), it.order_alone()]).flatten();
+        out.extend(again.map(|copied| Effect::Tell(PeerMessage::Copy(copied))));
     }
 
     /// The leader has other records than this member.
@@ -129,9 +93,10 @@ impl Member {
         self.want(out);
     }
 
-    /// What was sealed for a leader is not given up before its hold: it is posted instead.
+    /// What was sealed for a leader is not given up before its deadline: it is posted instead.
     pub(super) fn is_bound(&self) -> bool {
-        self.bound.is_some_and(|bound| bound.next > self.settled && self.layer.clock <= bound.hold)
+        !self.is_void()
+            && self.seals.iter().any(|it| it.by.len() > 1 && it.seal.next > self.settled)
     }
 
     /// Takes records back, and has their requests ordered again.
@@ -146,6 +111,8 @@ impl Member {
             self.role = Role::Claiming;
         }
         self.answers.rewind(next);
+        self.sealing.cancel();
+        self.sealing.checked = self.sealing.checked.min(next);
         self.seals.retain(|sealed| sealed.seal.next <= next);
         self.ages.retain(|(place, _)| *place <= next);
         // Others will stand at these places: who waits asks again, under the same key.
@@ -157,16 +124,7 @@ impl Member {
             return;
         }
         out.push(Effect::Note(format!("{} requests are ordered again", undone.len())));
-        self.offers.extend(undone);
-        if self.role == Role::Following {
-            self.hand_over_offers(out);
-        }
-    }
-
-    fn hand_over_offers(&mut self, out: &mut Vec<Effect>) {
-        let offers = Vec::from(std::mem::take(&mut self.offers));
-        let parts = offers.chunks(OFFERS_MAX).map(|part| PeerMessage::Offer(part.to_vec()));
-        out.extend(parts.map(Effect::Tell));
+        self.offers.push_undone(next, undone);
     }
 
     /// What not all have sealed goes into new groups.
@@ -189,7 +147,8 @@ impl Member {
         let count = copied.records.len() as u64;
         let is_whole =
             seal.first == copied.first && seal.first.checked_add(count) == Some(seal.next);
-        if !takes || !is_whole || !self.is_signed(&copied) {
+        let is_saved = seal.first < self.chain.start().0.next && seal.next <= self.settled;
+        if !takes || !is_whole || is_saved || !self.is_signed(&copied) {
             return;
         }
         let Some(mut leaves) = self.known_part(&copied) else {
@@ -202,7 +161,7 @@ impl Member {
             return;
         };
         let known = leaves.len();
-        if !self.vouches(&copied, known, out) {
+        if !self.has_room(&copied, known, out) || !self.vouches(&copied, known, out) {
             return;
         }
         self.peer.epoch = self.peer.epoch.max(seal.epoch);
@@ -215,12 +174,33 @@ impl Member {
             return;
         }
         if known < copied.records.len() {
-            self.persist(&Kept::Group(Box::new(copied.clone())), out);
+            // The sync can wait for the seal, unless that waits for an instance.
+            let is_urgent = self.chain.executor().is_outside();
+            self.persist_as(&Kept::Taken(Box::new(copied.clone())), is_urgent, out);
         }
         if self.role == Role::Following {
             let sealed = Sealed { seal, leaves, by: vec![(self.other(), copied.signature)] };
-            self.groups.push_back(Group { sealed, copied, written: self.written, since: self.now });
+            self.queue_seal(sealed, out);
         }
+    }
+
+    /// Whether the new records of a copy, and the tail with them, are within a leader's limits.
+    fn has_room(&mut self, copied: &Copied, known: usize, out: &mut Vec<Effect>) -> bool {
+        let sizes = || copied.records.iter().skip(known).map(|record| record.len());
+        if sizes().any(|size| size > RECORD_BYTES_MAX) {
+            out.push(Effect::Note("the other sequencer sent a record that is too long".to_owned()));
+            return false;
+        }
+        let Thresholds { tail_records, tail_bytes, .. } = Thresholds::MAX;
+        let bytes = self.chain.bytes_from(self.settled) + sizes().sum::<usize>() as u64;
+        // A leader takes one more record as long as the tail is below its limits.
+        let has_room = copied.seal.next.saturating_sub(self.settled) <= tail_records
+            && bytes <= tail_bytes + RECORD_BYTES_MAX as u64;
+        if !has_room {
+            // More may be final than is known here.
+            self.read_base(out);
+        }
+        has_room
     }
 
     /// What convicts the leader, if it sealed another order of the same places in one epoch.
@@ -277,37 +257,6 @@ impl Member {
         leaves
     }
 
-    /// Seals what is on the disk.
-    pub(super) fn seal_stored(&mut self, out: &mut Vec<Effect>) {
-        if self.role != Role::Following {
-            return;
-        }
-        let (persisted, epoch) = (self.persisted, self.layer.epoch);
-        // An epoch that the base layer has not told yet is asked for first.
-        let is_due = |group: &Group| group.written <= persisted && group.sealed.seal.epoch <= epoch;
-        let stands = self.may_seal() && self.is_paired() && self.layer.leader == Some(self.other());
-        while let Some(Group { sealed: Sealed { seal, .. }, since, .. }) =
-            self.groups.front().filter(|it| is_due(it))
-            && let Some(is_confirmed) = self.confirms(seal.first..seal.next, *since)
-        {
-            let Some(Group { mut sealed, .. }) = self.groups.pop_front() else { break };
-            if !stands || sealed.seal.epoch < epoch {
-                continue;
-            }
-            if !is_confirmed {
-                out.push(Effect::Tell(PeerMessage::Doubt(sealed.seal)));
-                continue;
-            }
-            let signature = self.sign(&sealed.seal, Word::Seal);
-            sealed.by.push((self.settings.me, signature));
-            self.bound = Some(sealed.seal);
-            out.push(Effect::Tell(PeerMessage::Ack { seal: sealed.seal, signature }));
-            let sealed = Arc::new(sealed);
-            self.answers.seal(&sealed);
-            self.seals.push_back(sealed);
-        }
-    }
-
     /// The leader asks for this member's word as its standby.
     pub(super) fn agree(&mut self, epoch: u64, next: u64, chain: Digest, out: &mut Vec<Effect>) {
         if self.role != Role::Following || epoch < self.layer.epoch {
@@ -324,6 +273,7 @@ impl Member {
         if proof.verify(&self.settings.policy, &Strict).is_ok()
             && let Some(answer) = Answer::parse(&proof.answer)
         {
+            self.learn(&answer, (None, Some(proof.facts.index)), out);
             self.proven(&answer, proof, out);
         }
     }

@@ -9,7 +9,7 @@
 //!   and their clients wait for the quorum.
 //! - An instance that executed what the order does not hold starts anew, and executes all records.
 
-use super::{Member, Role, not_leading};
+use super::{Member, Role, not_leading, offers::Expiry, replay::Replay};
 use crate::{
     answers::Answered,
     chain::Point,
@@ -17,7 +17,7 @@ use crate::{
     port::{Effect, Ticket},
     record::RequestId,
 };
-use quorate_types::{Call, Index, Refusal, Request, Response};
+use quorate_types::{Call, Digest, Index, Refusal, Request, Response};
 use std::{
     collections::{BTreeSet, VecDeque},
     ops::Range,
@@ -30,7 +30,7 @@ const WAITING_MS_MAX: u64 = 10_000;
 /// How long the standby waits for its instance before it seals the order alone.
 const CONFIRM_MS_MAX: u64 = 500;
 
-/// How often at most an instance is restored for answers that are not the quorum's.
+/// How often at most an instance is restored for answers that the quorum did not confirm.
 const RESTORE_EVERY_MS: u64 = 60_000;
 
 /// For whom a request is ordered.
@@ -38,8 +38,8 @@ const RESTORE_EVERY_MS: u64 = 60_000;
 pub(super) enum Source {
     /// A client that waits.
     Client(Ticket),
-    /// It was ordered in vain before.
-    Offer,
+    /// Its first record was taken back.
+    Offer(Expiry),
     /// The base layer has it in this entry.
     Forced(Index),
 }
@@ -56,8 +56,19 @@ pub(super) struct Instance {
     doubted: BTreeSet<u64>,
     /// When it may be restored for its answers.
     restore_after: u64,
-    /// Forced requests that it did not answer: they are left to the replicas.
-    pub(super) failed: BTreeSet<Index>,
+    pub(super) replay: Replay,
+}
+
+impl Instance {
+    /// Whether another request may wait for it.
+    pub(super) fn has_room(&self) -> bool {
+        self.waiting.len() < WAITING_MAX
+    }
+
+    /// Has it restarted before its next call.
+    pub(super) fn restore(&mut self) {
+        self.holds = None;
+    }
 }
 
 #[derive(Debug)]
@@ -72,7 +83,7 @@ enum Job {
 impl Member {
     /// Has a request wait for the instance.
     pub(super) fn enqueue(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
-        if matches!(source, Source::Client(_)) && self.instance.waiting.len() >= WAITING_MAX {
+        if matches!(source, Source::Client(_)) && !self.instance.has_room() {
             return self.turn_away(source, request, busy(), out);
         }
         self.instance.waiting.push_back((source, request, self.now));
@@ -81,7 +92,7 @@ impl Member {
     fn turn_away(&mut self, source: Source, request: Request, why: Refusal, out: &mut Vec<Effect>) {
         match source {
             Source::Client(ticket) => out.push(Effect::Answer(ticket, Err(why))),
-            Source::Offer => self.offers.push_back(request),
+            Source::Offer(expiry) => self.offers.push(request, expiry),
             Source::Forced(entry) => _ = self.forced.remove(&entry),
         }
     }
@@ -97,11 +108,18 @@ impl Member {
         {
             self.turn_away(source, request, if leads { busy() } else { not_leading() }, out);
         }
-        while self.instance.job.is_none() {
+        self.instance.replay.ask(now, out);
+        while self.instance.job.is_none() && !self.instance.replay.is_open() {
             let Some(holds) = self.instance_point() else {
                 (self.instance.holds, self.instance.job) = (None, Some(Job::Restart));
                 return out.push(Effect::Restart);
             };
+            if !self.instance.replay.is_ready(now) {
+                return;
+            }
+            if holds.next >= self.settled {
+                self.instance.replay.reached(self.settled);
+            }
             if let Some(after) = self.chain.point(holds.next + 1) {
                 match self.chain.call(holds.next) {
                     Some(call) => {
@@ -110,6 +128,9 @@ impl Member {
                     }
                     None => self.instance.holds = Some(after),
                 }
+            } else if self.instance.doubted.range(self.settled..).next().is_some() {
+                // The quorum has yet to say whether the instance is at fault, or the record.
+                return;
             } else if let Some((source, request, _)) = self.instance.waiting.pop_front() {
                 self.call_ahead(source, request, out);
             } else {
@@ -129,7 +150,7 @@ impl Member {
             return;
         }
         let at = At { place: self.chain.tip().next, time: self.next_time() };
-        if !self.chain.executor().admits(at, &request, self.chain.keys()) {
+        if !self.chain.admits(at.time, &request) {
             return self.order(source, request, at.time, None);
         }
         let call = self.chain.executor().call(at, request);
@@ -141,6 +162,7 @@ impl Member {
     pub(super) fn restarted(&mut self) {
         (self.instance.holds, self.instance.job) = (Some(Point::START), None);
         self.instance.doubted.clear();
+        self.instance.replay.begin(self.now);
     }
 
     /// The instance answered, or did not.
@@ -149,11 +171,14 @@ impl Member {
         match (self.instance.job.take(), answer) {
             (Some(Job::Follow(call, after)), Some(answer)) => {
                 self.instance.holds = held.and(Some(after));
-                self.compare(&call, answer);
+                if self.instance_point().is_some() {
+                    self.compare(&call, answer);
+                }
             }
             (Some(Job::Lead(call, source)), Some(answer)) => {
                 let request = Request::clone(&call.request);
-                if self.role != Role::Leading || held != Some(self.chain.tip()) {
+                let is_trusted = self.role == Role::Leading && !self.instance.replay.is_open();
+                if !is_trusted || held != Some(self.chain.tip()) {
                     return self.turn_away(source, request, not_leading(), out);
                 }
                 let answered = self.chain.executor().answered(&request, answer);
@@ -164,9 +189,7 @@ impl Member {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
                 out.push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
             }
-            (Some(Job::Lead(_, Source::Forced(entry))), None) => {
-                _ = self.instance.failed.insert(entry)
-            }
+            // A forced request stays among those that were asked for: it is left to the replicas.
             _ => {}
         }
     }
@@ -175,8 +198,15 @@ impl Member {
         let (place, time, request) = (call.index.0, call.time, &call.request);
         let (response, exchange) = self.chain.executor().answered(request, answer);
         let leaf = At { place, time }.outcome(exchange).leaf();
-        if self.chain.link(place).is_none_or(|link| link.leaf != leaf) {
-            self.instance.doubted.extend((place >= self.settled).then_some(place));
+        let Some(claimed) = self.chain.link(place).map(|link| link.leaf) else { return };
+        if claimed != leaf {
+            // What the replicas executed by themselves has no claim.
+            let has_claim = claimed != At { place, time }.outcome(Digest::ZERO).leaf();
+            if place >= self.settled {
+                self.instance.doubted.insert(place);
+            } else if has_claim && !self.answers.is_unconfirmed(place) {
+                self.instance.replay.differs(place);
+            }
         } else if self.answers.at(place).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
             self.answers.keep(place, Answered { id, time, salt, response, sealed: None });
@@ -194,6 +224,9 @@ impl Member {
         if places.is_empty() {
             return Some(true);
         }
+        if self.instance.replay.is_open() {
+            return Some(false);
+        }
         if self.is_unexecuted(places.end - 1) {
             return (self.now.saturating_sub(since) > CONFIRM_MS_MAX).then_some(false);
         }
@@ -202,13 +235,25 @@ impl Member {
         Some(!is_doubted && !settled.any(|place| self.answers.is_unconfirmed(place)))
     }
 
-    /// Restores an instance that judged the claims at final places otherwise than the quorum.
-    pub(super) fn judge_instance(&mut self, mut places: Range<u64>, out: &mut Vec<Effect>) {
+    /// Compares what the instance made of the claims in a final batch with what the quorum did.
+    pub(super) fn judge_instance(
+        &mut self,
+        mut places: Range<u64>,
+        entry: Index,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.chain.executor().is_outside() {
+            self.instance.replay.note_batch(places.start, entry);
+        }
         let Some(holds) = self.instance_point() else { return };
         let later = self.instance.doubted.split_off(&places.end);
         let doubted = std::mem::replace(&mut self.instance.doubted, later);
+        let confirmed =
+            doubted.range(places.clone()).filter(|it| !self.answers.is_unconfirmed(**it));
+        confirmed.for_each(|place| self.instance.replay.differs(*place));
         places.end = places.end.min(holds.next);
-        let differs = |place: &u64| doubted.contains(place) != self.answers.is_unconfirmed(*place);
+        // It gave the claimed answer, and the quorum did not: the request may be at fault, too.
+        let differs = |place: &u64| !doubted.contains(place) && self.answers.is_unconfirmed(*place);
         let Some(place) = places.find(differs) else { return };
         out.push(Effect::Note(format!(
             "the instance's answer at place {place} is not the quorum's"

@@ -1,12 +1,15 @@
 //! What a member has on its disk, and how it goes on from that.
 
-use super::{Member, Peer, Role, Settings, instance::Instance};
+use super::{
+    Member, Peer, Role, Settings, check::Sealing, instance::Instance, known::Known, offers::Offers,
+    upgrade::Progress,
+};
 use crate::{
     answers::{Answers, Sealed, Settled},
     chain::{Chain, Point},
     execute::Executor,
-    keys::{Keys, Window},
-    layer::Layer,
+    keys::{Keys, SignedKey, Window},
+    layer::{Layer, Upgrade},
     port::{Copied, Effect},
     record::chained,
 };
@@ -24,7 +27,8 @@ use std::{
 #[expect(clippy::large_enum_variant, reason = "each is written at once")]
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Kept {
-    /// Records of this member as leader, or of its leader.
+    /// Records that this sequencer may have sealed: its own as leader, and all that a build
+    /// without [`Kept::Taken`] wrote.
     Group(Box<Copied>),
     /// Who signed a seal.
     Seal(Seal, Vec<(u8, Signature)>),
@@ -36,6 +40,10 @@ pub enum Kept {
     Passed(Point, Bytes),
     /// The places from one to before another are final, and the instances agreed on no answer.
     Disputed(u64, u64),
+    /// Records of the other sequencer. They count as checked once a [`Kept::Seal`] covers them.
+    Taken(Box<Copied>),
+    /// The base layer raised the version.
+    Upgraded(Upgrade),
 }
 
 /// A final state, from which the writes after it lead on.
@@ -51,6 +59,10 @@ pub struct Checkpoint {
     pub cursor: Index,
     /// The newest batches before it, for final receipts.
     pub batches: Vec<Settled>,
+    /// The upgrade of the layer, if one is known.
+    pub upgrade: Option<Upgrade>,
+    /// The keys of signed requests that are still remembered.
+    pub signed: Vec<SignedKey>,
 }
 
 impl Checkpoint {
@@ -58,7 +70,8 @@ impl Checkpoint {
     #[must_use]
     pub fn start() -> Self {
         let (at, state) = (Point::START, State::new());
-        Self { at, state, keys: (0, Vec::new()), cursor: Index(1), batches: Vec::new() }
+        let (batches, upgrade, signed) = (Vec::new(), None, Vec::new());
+        Self { at, state, keys: (0, Vec::new()), cursor: Index(1), batches, upgrade, signed }
     }
 }
 
@@ -71,29 +84,31 @@ impl Member {
         checkpoint: Checkpoint,
         kept: impl IntoIterator<Item = Kept>,
     ) -> Self {
-        let Checkpoint { at, state, keys: (first, blocks), cursor, batches } = checkpoint;
+        let Checkpoint { at, state, keys: (first, blocks), cursor, batches, upgrade, signed } =
+            checkpoint;
         let mut keys = Keys::starting_at(Window::of(&settings.policy), first);
         keys.keep_for(at.next);
         blocks.iter().for_each(|block| keys.load(block));
         keys.rewind(at.next);
+        keys.signed.load(signed);
+        let mut chain = Chain::new(executor, at, state, keys);
+        upgrade.into_iter().for_each(|upgrade| chain.set_upgrade(upgrade));
         let mut member = Self {
             answers: Answers::new(settings.thresholds, batches),
             settings,
             role: Role::Looking(0),
             now: 0,
-            chain: Chain::new(executor, at, state, keys),
+            chain,
             instance: Instance::default(),
             layer: Layer::default(),
-            learned: 0,
-            size: 0,
-            looked: 0,
-            unchanged: 0,
+            known: Known::default(),
+            upgrade: Progress::default(),
             cursor,
             settled: at.next,
             peer: Peer::default(),
             open: 0,
             groups: VecDeque::new(),
-            reading: false,
+            reading: None,
             differed: false,
             holds_on: false,
             tickets: BTreeMap::new(),
@@ -105,8 +120,8 @@ impl Member {
             posts: 0,
             post_after: 0,
             forced: BTreeSet::new(),
-            offers: VecDeque::new(),
-            bound: None,
+            offers: Offers::default(),
+            sealing: Sealing::default(),
             spent: None,
             vouching: BTreeSet::new(),
             vouched: BTreeMap::new(),
@@ -115,6 +130,8 @@ impl Member {
         kept.into_iter().for_each(|kept| member.recall(kept));
         // Nothing of that was written now.
         member.written = 0;
+        // Records that were replaced had been offered before the restart.
+        member.offers = Offers::default();
         member
     }
 
@@ -127,28 +144,13 @@ impl Member {
     fn recall(&mut self, kept: Kept) {
         match kept {
             Kept::Group(copied) => {
-                let Some(copied) = self.behind_checkpoint(*copied) else { return };
-                // Records that were sealed again do not undo those behind them.
-                if let Some(known) = self.known_part(&copied) {
-                    self.execute_copied(&copied, known.len());
-                    return;
-                }
-                self.take_back(copied.first, &mut Vec::new());
-                self.offers.clear();
-                if self.chain.tip().chain == copied.before {
-                    self.execute_copied(&copied, 0);
-                }
+                let seal = copied.seal;
+                self.recall_records(*copied);
+                self.recall_checked(&seal);
             }
-            Kept::Seal(seal, by) => {
-                if seal.first < self.chain.start().0.next {
-                    return;
-                }
-                let leaves = self.chain.links_from(seal.first).map(|link| link.leaf);
-                let count = usize::try_from(seal.next - seal.first).unwrap_or(0);
-                let sealed = Arc::new(Sealed { seal, leaves: leaves.take(count).collect(), by });
-                self.answers.seal(&sealed);
-                self.seals.push_back(sealed);
-            }
+            Kept::Taken(copied) => self.recall_records(*copied),
+            Kept::Seal(seal, by) => self.recall_seal(seal, by),
+            Kept::Upgraded(upgrade) => self.switch_version(upgrade, &mut Vec::new()),
             Kept::Settled(proof, cursor) => {
                 self.cursor = self.cursor.max(cursor);
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
@@ -159,19 +161,52 @@ impl Member {
             Kept::Disputed(first, next) => self.answers.unconfirm(first..next),
             Kept::Passed(before, bytes) => {
                 self.take_back(before.next, &mut Vec::new());
-                self.offers.clear();
                 if self.chain.tip() == before {
                     self.chain.pass(bytes);
                 }
             }
             Kept::Base(before, bytes, forced) => {
                 self.take_back(before.next, &mut Vec::new());
-                self.offers.clear();
                 if self.chain.tip() == before {
                     self.chain.push(bytes, forced);
                 }
             }
         }
+    }
+
+    fn recall_records(&mut self, copied: Copied) {
+        let Some(copied) = self.behind_checkpoint(copied) else { return };
+        // Records that were sealed again do not undo those behind them.
+        if let Some(known) = self.known_part(&copied) {
+            self.execute_copied(&copied, known.len());
+            return;
+        }
+        self.take_back(copied.first, &mut Vec::new());
+        if self.chain.tip().chain == copied.before {
+            self.execute_copied(&copied, 0);
+        }
+    }
+
+    /// Counts the records under a seal as checked. Whether it has those records.
+    fn recall_checked(&mut self, seal: &Seal) -> bool {
+        let has = self.chain.point(seal.next).is_some_and(|point| point.chain == seal.chain);
+        if has {
+            self.sealing.checked = self.sealing.checked.max(seal.next);
+        }
+        has
+    }
+
+    fn recall_seal(&mut self, seal: Seal, by: Vec<(u8, Signature)>) {
+        if !self.recall_checked(&seal) {
+            return;
+        }
+        let leaves = self.chain.links_between(seal.first, seal.next).map(|link| link.leaf);
+        let sealed = Arc::new(Sealed { seal, leaves: leaves.collect(), by });
+        // Without its first outcomes a seal makes no receipt, but it can still be posted.
+        if seal.first >= self.chain.start().0.next {
+            self.answers.seal(&sealed);
+        }
+        self.seals.push_back(sealed);
     }
 
     /// The part of a group that a checkpoint does not hold.
@@ -193,15 +228,15 @@ impl Member {
         Some(copied)
     }
 
-    /// Has something written; `self.written` is its number.
+    /// Has something written with the next sync; `self.written` is its number.
     pub(super) fn persist(&mut self, kept: &Kept, out: &mut Vec<Effect>) {
-        self.written += 1;
-        let (number, place) = (self.written, self.chain.tip().next);
-        let urgent = matches!(kept, Kept::Group(_));
-        out.push(Effect::Persist { number, place, urgent, bytes: kept.to_wire().into() });
+        self.persist_as(kept, false, out);
     }
 
-    pub(super) fn persist_seal(&mut self, sealed: &Sealed, out: &mut Vec<Effect>) {
-        self.persist(&Kept::Seal(sealed.seal, sealed.by.clone()), out);
+    /// The same; if it is urgent, the disk is synced at once.
+    pub(super) fn persist_as(&mut self, kept: &Kept, urgent: bool, out: &mut Vec<Effect>) {
+        self.written += 1;
+        let (number, place) = (self.written, self.chain.tip().next);
+        out.push(Effect::Persist { number, place, urgent, bytes: kept.to_wire().into() });
     }
 }

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     answers::{Answered, Sealed},
-    layer::{FORCED_MS, WINDOW_MS},
+    execute::TOO_MANY_SIGNED,
+    layer::{FORCED_MS, NOTICE_MS, WINDOW_MS},
     port::{Copied, Effect, PeerMessage, SoftAnswer, Ticket},
     record::{Asked, Record, RequestId},
     thresholds::{BODY_BYTES_MAX, Thresholds},
@@ -35,8 +36,22 @@ pub(super) struct Group {
     pub(super) copied: Copied,
     /// The write that holds them.
     pub(super) written: u64,
-    /// When the group was made.
-    pub(super) since: u64,
+}
+
+impl Group {
+    /// The seal without outcomes that replaced the group's own, if the standby doubted that.
+    pub(super) fn order_alone(&self) -> Option<Copied> {
+        let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.by.first()?);
+        let (before, first, records, forced) = (seal.chain, seal.next, Vec::new(), Vec::new());
+        (seal != self.copied.seal).then_some(Copied {
+            before,
+            first,
+            records,
+            forced,
+            seal,
+            signature,
+        })
+    }
 }
 
 impl Member {
@@ -61,12 +76,13 @@ impl Member {
         let id = RequestId::of(request);
         let ticket = match source {
             Source::Client(ticket) => ticket,
-            Source::Offer => return self.chain.keys().lookup(&id).is_none(),
-            // The leader before this one may have taken it.
-            Source::Forced(entry) => return !self.chain.has_forced(entry),
+            Source::Offer(expiry) => return self.admits_offer(request, expiry),
+            Source::Forced(entry) => return self.admits_forced(entry),
         };
-        let refusal = match self.chain.keys().lookup(&id) {
-            _ if self.role != Role::Leading => not_leading(),
+        let refusal = match self.lookup(&id) {
+            _ if self.role != Role::Leading => {
+                self.instance.replay.stopped().map_or_else(not_leading, |it| it.refusal())
+            }
             Some((place, asked)) if asked == self.chain.fingerprint(request) => {
                 self.answer_again(ticket, place, out);
                 return false;
@@ -85,38 +101,65 @@ impl Member {
         false
     }
 
-    /// Intake stops well before a promise is at risk.
+    fn admits_forced(&mut self, entry: Index) -> bool {
+        // The leader before this one may have taken it.
+        let waits = self.layer.waiting.iter().any(|it| it.entry == entry);
+        if !waits || self.chain.has_forced(entry) {
+            return false;
+        }
+        let is_behind = self.behind().is_some();
+        if is_behind {
+            self.forced.remove(&entry);
+        }
+        !is_behind
+    }
+
+    /// Why a client's new request is refused, if it is.
     fn overload(&self, request: &Request) -> Option<Refusal> {
         if request.body.len() > BODY_BYTES_MAX {
-            let detail = format!("a sequencer takes contents of up to {BODY_BYTES_MAX} bytes");
+            let detail = format!("a sequencer takes bodies of up to {BODY_BYTES_MAX} bytes");
             return Some(Refusal::new(413, "body-too-large", detail));
         }
-        // The replicas will put a forced request that this member cannot take before the tail.
-        let mut left =
-            self.layer.waiting.iter().filter(|it| self.instance.failed.contains(&it.entry));
-        if left.any(|it| it.due < self.clock().saturating_add(AGE_MS_MAX)) {
-            let detail = "the replicas are about to execute a forced request themselves";
-            return Some(Refusal::new(503, "layer2-behind", detail).retry_after(1));
-        }
-        let waiting = self.chain.tip().next.saturating_sub(self.settled);
-        let unheard = self.now.saturating_sub(self.learned.max(self.unchanged));
-        let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
-        let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
-        if self.age_ms() < AGE_MS_MAX && has_room && unheard < LEARNED_MS_MAX {
-            return None;
-        }
-        let detail = format!(
-            "the replicas are behind: {waiting} requests wait for them, the oldest for {} ms",
-            self.age_ms()
-        );
+        let is_full = request.signature.is_some() && self.chain.keys().is_full(self.next_time());
+        let detail = if is_full { TOO_MANY_SIGNED.to_owned() } else { self.behind()? };
         Some(Refusal::new(503, "layer2-behind", detail).retry_after(1))
     }
 
-    /// The layer's clock at most: it never goes faster than time, and stands while nothing is
-    /// ordered.
-    fn clock(&self) -> u64 {
-        let since = self.learned.max(self.unchanged);
-        self.layer.clock.saturating_add(self.now.saturating_sub(since))
+    /// Why nothing is ordered now, if so. Intake stops well before a promise is at risk.
+    pub(super) fn behind(&self) -> Option<String> {
+        let (clock, tip) = (self.clock(), self.chain.tip().next);
+        if self.is_upgrading() {
+            return Some("the sequencer is raising the version of layer 2".to_owned());
+        }
+        // The replicas will put a forced request that is not taken in time before the tail.
+        if self.first_due(tip) < clock.saturating_add(AGE_MS_MAX) {
+            return Some(
+                "the replicas are about to execute a forced request themselves".to_owned(),
+            );
+        }
+        let waiting = tip.saturating_sub(self.settled);
+        let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
+        let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
+        // A restart resets the age of the tail, but not its deadline.
+        let is_young = self.age_ms() < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
+        (!has_room || !is_young || self.unheard_ms() >= LEARNED_MS_MAX).then(|| {
+            format!(
+                "the replicas are behind: {waiting} requests wait for them, the oldest for {} ms",
+                self.age_ms()
+            )
+        })
+    }
+
+    /// The deadline of the first record that is not final.
+    pub(super) fn tail_deadline(&self) -> u64 {
+        self.chain.link(self.settled).map_or(u64::MAX, |link| link.end)
+    }
+
+    /// When the first known forced request is due that no record before a position took.
+    pub(super) fn first_due(&self, place: u64) -> u64 {
+        let waiting = self.layer.waiting.iter();
+        let left = waiting.filter(|it| !self.chain.has_forced_before(it.entry, place));
+        left.map(|it| it.due).min().unwrap_or(u64::MAX)
     }
 
     /// The time of the next record.
@@ -134,12 +177,13 @@ impl Member {
     ) {
         let (asked, forced) = match source {
             Source::Forced(entry) => (Asked::Forced(entry), Some((entry, request))),
-            Source::Client(_) | Source::Offer => (Asked::Here(request), None),
+            Source::Client(_) | Source::Offer(_) => (Asked::Here(request), None),
         };
         let (response, claim) = answered.unzip();
         // Forced requests that are not known here must not overtake a promise.
         let known = self.layer.clock.saturating_add(FORCED_MS);
-        let end = self.clock().saturating_add(WINDOW_MS).min(known);
+        let due = self.first_due(self.chain.tip().next);
+        let end = self.clock().saturating_add(WINDOW_MS).min(known).min(due);
         let record = Record { asked, time, end };
         let (place, bytes) = (self.chain.tip().next, record.encoded_with(claim));
         let executed = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
@@ -164,14 +208,6 @@ impl Member {
             Some(answer) => out.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
             None if self.is_unexecuted(place) => out.push(Effect::Answer(ticket, Err(busy()))),
             None => self.tickets.entry(place).or_default().push(ticket),
-        }
-    }
-
-    /// Orders what waits: requests that were ordered in vain, under their old keys.
-    pub(super) fn take_offers(&mut self, out: &mut Vec<Effect>) {
-        while self.role == Role::Leading {
-            let Some(request) = self.offers.pop_front() else { break };
-            self.take(Source::Offer, request, out);
         }
     }
 
@@ -205,48 +241,63 @@ impl Member {
         self.groups.back().is_some_and(|group| group.written > self.persisted)
     }
 
-    /// Seals the tail anew, since old seals are of an epoch that is over.
+    /// Seals the tail again, since old seals are of a term that is over. The records that were
+    /// answered get one seal without outcomes for each piece, so that every batch can be short.
     pub(super) fn seal_again(&mut self, out: &mut Vec<Effect>) {
-        if self.chain.tip().next > self.settled || self.open > 0 {
-            self.cut_group(out);
+        self.reopen();
+        let (mut next, answered) = (self.settled, self.chain.tip().next - self.open);
+        while next < answered {
+            next = self.chain.piece_end(next, answered, &self.settings.thresholds);
+            self.send_group(next, next, out);
         }
     }
 
     fn cut_group(&mut self, out: &mut Vec<Effect>) {
-        let first = self.chain.tip().next - self.open;
-        let Some(before) = self.chain.point(first) else { return };
-        let (mut records, mut forced) = (Vec::new(), Vec::new());
-        let (mut leaves, mut after, mut end) = (Vec::new(), before, u64::MAX);
-        let next = self.chain.piece_end(first, self.chain.tip().next, &self.settings.thresholds);
-        for link in self.chain.links_from(first).take_while(|link| link.after.next <= next) {
-            records.push(link.bytes.clone());
-            forced.extend(link.forced.clone());
-            leaves.push(link.leaf);
-            (after, end) = (link.after, end.min(link.end));
-        }
-        self.open = self.chain.tip().next - after.next;
-        let latest = self.clock().saturating_add(WINDOW_MS);
-        let end = end.min(latest);
-        let hold = self.chain.link(self.settled).map_or(end, |link| link.end);
-        let seal = Seal {
-            epoch: self.layer.epoch,
-            first,
-            next: after.next,
-            chain: after.chain,
-            outcomes: root(&leaves),
-            clock: self.clock(),
-            end,
-            hold,
-            synced: self.settings.synced,
-        };
-        let signature = self.sign(&seal, Word::Seal);
-        let copied = Copied { before: before.chain, first, records, forced, seal, signature };
-        self.persist(&super::Kept::Group(Box::new(copied.clone())), out);
+        let (tip, first) = (self.chain.tip().next, self.chain.tip().next - self.open);
+        let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
+        self.open = tip - next;
+        self.send_group(first, next, out);
+    }
+
+    fn send_group(&mut self, first: u64, next: u64, out: &mut Vec<Effect>) {
+        let Some((copied, leaves)) = self.piece(first, next) else { return };
+        self.persist_as(&super::Kept::Group(Box::new(copied.clone())), true, out);
+        self.sealing.checked = self.sealing.checked.max(next);
         if self.peer.follows {
             out.push(Effect::Tell(PeerMessage::Copy(copied.clone())));
         }
-        let sealed = Sealed { seal, leaves, by: vec![(self.settings.me, signature)] };
-        self.groups.push_back(Group { sealed, copied, written: self.written, since: self.now });
+        let by = vec![(self.settings.me, copied.signature)];
+        let sealed = Sealed { seal: copied.seal, leaves, by };
+        self.groups.push_back(Group { sealed, copied, written: self.written });
+    }
+
+    /// The records from one position to before another under this sequencer's signature, and their
+    /// outcomes.
+    pub(super) fn piece(&self, first: u64, next: u64) -> Option<(Copied, Vec<Digest>)> {
+        let (before, after) = (self.chain.point(first)?, self.chain.point(next)?);
+        let links = || self.chain.links_between(first, next);
+        let leaves: Vec<_> = links().map(|link| link.leaf).collect();
+        let hold = self.chain.link(self.settled.min(first))?.end;
+        let end = links().map(|link| link.end).min().unwrap_or(hold);
+        let seal = Seal {
+            epoch: self.layer.epoch,
+            first,
+            next,
+            chain: after.chain,
+            outcomes: root(&leaves),
+            // The estimate is an upper bound, and a receipt must leave time to post its record.
+            clock: self.clock().clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS)),
+            end,
+            hold,
+            synced: self.settings.synced && !(self.peer.is_unsynced && self.is_paired()),
+        };
+        let signature = match self.role {
+            Role::Leading => self.sign(&seal, Word::Seal),
+            _ => self.settings.key.sign(self.tail_text(&seal).as_bytes()),
+        };
+        let records = links().map(|link| link.bytes.clone()).collect();
+        let forced = links().filter_map(|link| link.forced.clone()).collect();
+        Some((Copied { before: before.chain, first, records, forced, seal, signature }, leaves))
     }
 
     /// The standby has a group.
@@ -276,11 +327,9 @@ impl Member {
         }
         let signature = self.sign(&bare, Word::Seal);
         let Some(group) = self.groups.iter_mut().find(is_it) else { return };
-        let (before, first, records, forced) = (bare.chain, bare.next, Vec::new(), Vec::new());
         group.sealed =
             Sealed { seal: bare, leaves: Vec::new(), by: vec![(self.settings.me, signature)] };
-        let copied = Copied { before, first, records, forced, seal: bare, signature };
-        out.push(Effect::Tell(PeerMessage::Copy(copied)));
+        out.extend(group.order_alone().map(|it| Effect::Tell(PeerMessage::Copy(it))));
     }
 
     /// Answers the groups that are where they must be.
@@ -291,14 +340,16 @@ impl Member {
         let is_ready = |member: &Self, group: &Group| {
             let stored = group.written <= member.persisted;
             let Seal { end, next, .. } = group.sealed.seal;
-            let in_time = end >= member.layer.clock || next <= member.settled;
+            // What the leader alone sealed counts only after the notice period.
+            let earliest = member.layer.clock.max(member.layer.notice);
+            let in_time = end.min(member.tail_deadline()) >= earliest || next <= member.settled;
             stored && in_time && (!member.is_paired() || group.sealed.by.len() > 1)
         };
         while self.groups.front().is_some_and(|group| is_ready(self, group)) {
             let Some(group) = self.groups.pop_front() else { break };
             let sealed = Arc::new(group.sealed);
             self.answers.seal(&sealed);
-            self.persist_seal(&sealed, out);
+            self.persist(&super::Kept::Seal(sealed.seal, sealed.by.clone()), out);
             let promise = self.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
             for (place, path) in (sealed.seal.first..).zip(paths) {

@@ -3,19 +3,17 @@
 //! One post is on its way at a time. The driver sends the same bytes again until the base layer has
 //! answered, so that its errors delay posts and nothing else.
 
-use super::{Member, Role};
+use super::{Member, Role, upgrade::Progress};
 use crate::{
     answers::Sealed,
-    layer::{AHEAD_MS_MAX, Layer, SLOT_MS_MAX, Skip, Step},
-    message::{Answer, Batch, Signed},
+    layer::{AHEAD_MS_MAX, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, Skip, Step, WINDOW_MS},
+    message::{Answer, BATCH_RECORDS_MAX, Batch, Signed},
     port::{Effect, PeerMessage},
+    thresholds::RECORD_BYTES_MAX,
 };
 use quorate_proof::receipt::BatchProof;
 use quorate_types::{Digest, Signature, Wire as _};
 use std::sync::Arc;
-
-/// How often an idle leader looks whether the base layer's log has grown.
-const LOOK_EVERY_MS: u64 = 3_000;
 
 /// How long the leader says nothing to the base layer at most: meanwhile its clock and the agreed
 /// time go apart.
@@ -51,14 +49,20 @@ pub(super) struct Post {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum What {
-    Batch { first: u64, next: u64 },
+    Batch { first: u64, next: u64, epoch: u64 },
     Step(Step),
 }
 
 impl Member {
     /// Sends the next post, if there is one to send.
     pub(super) fn post_next(&mut self, out: &mut Vec<Effect>) {
-        if self.post.is_some() || self.reading || self.now < self.post_after {
+        if self.post.is_some() || self.now < self.post_after || self.role == Role::Broken {
+            return;
+        }
+        if self.role != Role::Leading {
+            self.save_tail(out);
+        }
+        if self.post.is_some() || self.reading.is_some() {
             return;
         }
         match self.role {
@@ -74,28 +78,51 @@ impl Member {
         }
     }
 
-    fn post_as_standby(&mut self, out: &mut Vec<Effect>) {
-        let is_late = self.age_ms() > UNPOSTED_MS_MAX;
-        if is_late {
+    /// Posts what a pair sealed once the leader is late, or the pair has ended. The other sequencer
+    /// cannot prevent that, neither by silence nor by what makes this one read the base layer.
+    fn save_tail(&mut self, out: &mut Vec<Effect>) {
+        let is_due = !self.is_paired() || self.age_ms() > UNPOSTED_MS_MAX;
+        if is_due {
             self.post_batch(out);
         }
-        // A leader that goes on alone may never tell what it posted.
-        if !self.is_paired() {
-            self.look(out);
-        }
-        let is_stale = is_late && self.now.saturating_sub(self.learned) > UNPOSTED_MS_MAX;
-        if self.post.is_none() && (is_stale || self.peer.epoch > self.layer.epoch) {
+    }
+
+    fn post_as_standby(&mut self, out: &mut Vec<Effect>) {
+        self.look(out);
+        let is_quiet = self.now.saturating_sub(self.known.answered) > UNPOSTED_MS_MAX;
+        let is_late = is_quiet && self.age_ms() > UNPOSTED_MS_MAX;
+        if is_late || self.known.is_stale || self.peer.epoch > self.layer.epoch {
             self.post_after = self.now + PAUSE_MS;
             self.post_step(Step::Tick, Vec::new(), out);
         }
     }
 
     fn post_as_leader(&mut self, out: &mut Vec<Effect>) {
-        let epoch = self.layer.epoch;
         if self.is_void() {
             // Whatever kept the tail from being posted, it does not stand in the way for ever.
             return self.read_base(out);
         }
+        let has_tail = self.chain.tip().next > self.settled;
+        if has_tail || !self.is_upgrading() {
+            self.post_tail_or_pairing(out);
+        } else if let Some(step) = self.upgrade_step() {
+            self.post_step(step, Vec::new(), out);
+        }
+        if self.post.is_some() {
+            return;
+        }
+        // Every slot moves the layer's clock by little: who waits for it has to ask for slots.
+        let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
+        let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
+        if self.known.is_stale || self.now.saturating_sub(self.known.answered) >= pause {
+            self.post_step(Step::Tick, Vec::new(), out);
+        } else {
+            self.look(out);
+        }
+    }
+
+    fn post_tail_or_pairing(&mut self, out: &mut Vec<Effect>) {
+        let epoch = self.layer.epoch;
         if self.is_paired() && self.is_silent() {
             out.push(Effect::Note("the standby is silent: going on alone".to_owned()));
             return self.post_step(Step::Drop, Vec::new(), out);
@@ -110,7 +137,7 @@ impl Member {
             self.post_batch(out);
         }
         let is_welcome = self.peer.follows && !self.is_silent() && self.peer.asked <= self.now;
-        if self.post.is_none() && is_welcome {
+        if self.post.is_none() && is_welcome && (self.is_paired() || self.is_tail_fresh()) {
             let agreed = self.peer.agreed.take().filter(|(of, _)| *of == epoch);
             if let Some((_, signature)) = agreed {
                 let other = self.other();
@@ -125,44 +152,33 @@ impl Member {
         if !self.is_paired() {
             self.post_batch(out);
         }
-        // Every slot moves the layer's clock by little: who waits for it has to ask for slots.
-        let waits = self.chain.tip().next > self.settled || !self.instance.failed.is_empty();
-        let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
-        if self.post.is_some() {
-            return;
-        }
-        if self.now.saturating_sub(self.learned) >= pause {
-            self.post_step(Step::Tick, Vec::new(), out);
-        } else {
-            self.look(out);
-        }
     }
 
-    fn look(&mut self, out: &mut Vec<Effect>) {
-        if self.now.saturating_sub(self.learned.max(self.looked)) >= LOOK_EVERY_MS {
-            self.looked = self.now;
-            out.push(Effect::Look);
-        }
-    }
-
-    /// The base layer's log is so long. Where it has grown, there may be forced requests, or
-    /// another leader; else everything is as it was, its clock included.
-    pub(super) fn looked(&mut self, size: Option<u64>, out: &mut Vec<Effect>) {
-        if size == Some(self.size) {
-            self.unchanged = self.looked;
-        } else if matches!(self.role, Role::Leading | Role::Following) && self.post.is_none() {
-            self.post_step(Step::Tick, Vec::new(), out);
-        }
+    /// Whether a new standby would seal the tail, with time left to drop one that does not. An
+    /// older tail is posted alone first.
+    fn is_tail_fresh(&self) -> bool {
+        self.chain.link(self.settled).is_none_or(|first| {
+            first.end >= self.clock() + UNSEALED_MS_MAX + NOTICE_MS + LEASE_MS
+                && first.after.time.0.saturating_add(WINDOW_MS / 2) >= self.agreed_time().0
+        })
     }
 
     /// Whether the base layer would take records under this seal now.
-    fn counts(&self, sealed: &Sealed) -> bool {
+    pub(super) fn counts(&self, sealed: &Sealed) -> bool {
         let by: Vec<_> = sealed.by.iter().map(|(member, _)| *member).collect();
         self.layer.admits(&sealed.seal, &by).is_ok()
     }
 
     fn post_batch(&mut self, out: &mut Vec<Effect>) {
-        let first = self.settled;
+        if self.seals.is_empty() {
+            return;
+        }
+        // The base layer may have more than was read here.
+        let first = self.settled.max(self.layer.next);
+        let Some(before) = self.chain.point(first) else { return };
+        if first > self.settled && before.chain != self.layer.chain {
+            return;
+        }
         let mut best: Option<&Arc<Sealed>> = None;
         let mut smallest: Option<&Arc<Sealed>> = None;
         let reach = self.reach(first);
@@ -176,24 +192,29 @@ impl Member {
             }
         }
         let Some(sealed) = best.or(smallest) else { return };
-        let Some(before) = self.chain.point(first) else { return };
         let (seal, signatures) = (sealed.seal, sealed.by.clone());
+        let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
+        let bytes = self.chain.bytes_between(first, seal.next);
+        if count > BATCH_RECORDS_MAX || bytes > RECORD_BYTES_MAX as u64 {
+            // Older builds sealed a whole tail at once. The replicas would refuse that for ever.
+            return;
+        }
         let latest = self.layer.seen.0.saturating_add(AHEAD_MS_MAX);
         if self.chain.point(seal.next).is_some_and(|point| point.time.0 > latest) {
             // The replicas might pass over records that were executed here: their time comes first.
             return;
         }
-        let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
-        let records = self.chain.links_from(first).take(count);
+        let records = self.chain.links_between(first, seal.next);
         let records = records.map(|link| link.bytes.clone()).collect();
         let batch = Batch { first, before: before.chain, seal, signatures, records };
-        self.post(What::Batch { first, next: seal.next }, "batch", batch.to_wire(), out);
+        let what = What::Batch { first, next: seal.next, epoch: seal.epoch };
+        self.post(what, "batch", batch.to_wire(), out);
     }
 
     /// How far a batch goes that is not too long.
     fn reach(&self, first: u64) -> u64 {
         let (mut bytes, mut next) = (0, first);
-        for link in self.chain.links_from(first).take(crate::message::BATCH_RECORDS_MAX) {
+        for link in self.chain.links_from(first).take(BATCH_RECORDS_MAX) {
             bytes += link.bytes.len() as u64;
             if bytes > self.settings.thresholds.batch_bytes {
                 break;
@@ -210,8 +231,11 @@ impl Member {
         out: &mut Vec<Effect>,
     ) {
         let member = self.settings.me;
-        let known = self.chain.point(self.settled).filter(|_| step == Step::Lead);
-        let (next, chain) = known.map_or((0, Digest::ZERO), |point| (point.next, point.chain));
+        let (next, chain) = match (step, self.chain.point(self.settled)) {
+            (Step::Lead | Step::Upgrade(_), Some(point)) => (point.next, point.chain),
+            (Step::Tick, _) => (self.known.size.saturating_sub(1), Digest::ZERO),
+            _ => (0, Digest::ZERO),
+        };
         let epoch = self.layer.epoch;
         let mut signed = Signed { step, member, epoch, next, chain, signatures: Vec::new() };
         let text = signed.text(self.origin());
@@ -226,25 +250,6 @@ impl Member {
         out.push(Effect::Post { post: self.posts, path, body: body.into() });
     }
 
-    /// Takes over how the base layer stands.
-    pub(super) fn learn(&mut self, answer: &Answer, out: &mut Vec<Effect>) {
-        let age = |layer: &Layer| (layer.seen, layer.epoch, layer.next);
-        if age(&answer.layer) < age(&self.layer) {
-            return;
-        }
-        let epoch = std::mem::replace(&mut self.layer, answer.layer.clone()).epoch;
-        self.learned = self.now;
-        if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
-            out.push(Effect::Note("another member leads now".to_owned()));
-            self.step_down(out);
-            self.read_base(out);
-        } else if self.role == Role::Leading && self.layer.epoch != epoch {
-            // The standby seals in the newest epoch alone.
-            self.reopen();
-            self.seal_again(out);
-        }
-    }
-
     /// The base layer answered.
     pub(super) fn based(
         &mut self,
@@ -254,15 +259,18 @@ impl Member {
         out: &mut Vec<Effect>,
     ) {
         let Some(post) = self.post.take_if(|post| post.number == number) else { return };
-        self.learn(answer, out);
-        self.size = self.size.max(proof.facts.index.next().0);
+        self.learn(answer, (Some(post.since), Some(proof.facts.index)), out);
+        if self.now - post.since > UNSEALED_MS_MAX {
+            // The standby may have waited for the base layer, too.
+            self.unsealed = None;
+        }
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
         if reached > self.settled {
             // The other member posted, or the replicas executed forced requests themselves.
             self.read_base(out);
         }
         match (post.what, answer.skipped) {
-            (What::Batch { first, next }, None) => {
+            (What::Batch { first, next, .. }, None) => {
                 if next - first >= LARGE {
                     self.post_after = post.since + PACE_MS;
                 } else if self.chain.tip().next > next {
@@ -271,7 +279,10 @@ impl Member {
                 out.push(Effect::Tell(PeerMessage::Settled(Box::new(proof.clone()))));
                 self.proven(answer, proof, out);
             }
-            (What::Batch { .. }, Some(skip)) => self.batch_skipped(skip, out),
+            (What::Batch { next, epoch, .. }, Some(skip)) => {
+                self.batch_skipped((epoch, next), skip, out);
+            }
+            (What::Step(Step::Upgrade(_)), Some(skip)) => self.upgrade_skipped(skip, out),
             (What::Step(Step::Lead), None) => self.lead(out),
             (What::Step(Step::Lead), Some(Skip::Conflict)) => self.read_base(out),
             (What::Step(step), skipped) => {
@@ -294,20 +305,19 @@ impl Member {
         }
         self.role = Role::Leading;
         self.peer.leading = false;
-        self.reopen();
+        self.upgrade = Progress::Untried;
         self.forced.clear();
         out.push(Effect::Note(format!("leading in epoch {}", self.layer.epoch)));
         self.greet(out);
         self.seal_again(out);
     }
 
-    fn batch_skipped(&mut self, skip: Skip, out: &mut Vec<Effect>) {
+    fn batch_skipped(&mut self, sealed: (u64, u64), skip: Skip, out: &mut Vec<Effect>) {
         self.post_after = self.now + PAUSE_MS;
         match skip {
             Skip::Early => {}
-            // Sealed in an epoch that is over: the tail is sealed again.
-            Skip::Ended if self.role == Role::Leading => self.seal_again(out),
-            Skip::Ended => {}
+            // Its term or its pair is over. The leader seals the tail again in each term.
+            Skip::Ended => self.seals.retain(|it| (it.seal.epoch, it.seal.next) != sealed),
             Skip::Known | Skip::Conflict | Skip::Late => self.read_base(out),
             Skip::Malformed | Skip::Unsigned => {
                 out.push(Effect::Note(format!("the base layer skipped a batch: {skip}")));
@@ -323,7 +333,9 @@ impl Member {
         }
         let waiting: Vec<_> = self.layer.waiting.iter().map(|waiting| waiting.entry).collect();
         self.forced.retain(|entry| waiting.contains(entry));
-        self.instance.failed.retain(|entry| waiting.contains(entry));
+        if self.behind().is_some() {
+            return;
+        }
         for entry in waiting {
             if self.forced.insert(entry) {
                 out.push(Effect::Fetch(entry));

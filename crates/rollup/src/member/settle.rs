@@ -68,9 +68,10 @@ impl Member {
             return;
         }
         self.persist(&Kept::Settled(Box::new(proof.clone()), self.cursor), out);
+        let entry = proof.facts.index;
         self.answers.settle(first, facts.into_iter(), proof);
         self.answers.unconfirm(unconfirmed);
-        self.judge_instance(first..next, out);
+        self.judge_instance(first..next, entry, out);
         self.settled_through(next, out);
     }
 
@@ -95,12 +96,15 @@ impl Member {
         let keys = self.chain.keys();
         let blocks = keys.first_block()..at.next.div_ceil(keys.window().block());
         let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
-        Checkpoint { at, state, keys, cursor: self.cursor, batches: self.answers.to_save(at.next) }
+        let (batches, upgrade) = (self.answers.to_save(at.next), self.chain.upgrade());
+        let signed = self.chain.keys().signed.within(0..at.next);
+        Checkpoint { at, state, keys, cursor: self.cursor, batches, upgrade, signed }
     }
 
     /// Takes over what the base layer executed, and gives up what it never will.
     pub(super) fn adopt(&mut self, derived: Vec<Derived>, answer: &Answer, out: &mut Vec<Effect>) {
-        self.reading = false;
+        self.take_version(&answer.layer, out);
+        let asked = self.reading.take();
         let tip = self.chain.tip();
         for derived in derived {
             if !self.adopt_entry(derived, out) {
@@ -110,7 +114,7 @@ impl Member {
         if self.role == Role::Leading && self.chain.tip() != tip {
             self.reopen();
         }
-        self.learn(answer, out);
+        self.learn(answer, (asked, None), out);
         // Before this start it may have sealed what its disk does not hold.
         self.spent.get_or_insert(self.layer.epoch);
         let (next, chain) = (answer.layer.next, answer.layer.chain);
@@ -132,7 +136,7 @@ impl Member {
 
     /// Whether the oldest record that is not final can never be.
     pub(super) fn is_void(&self) -> bool {
-        self.chain.link(self.settled).is_some_and(|link| link.end < self.layer.clock)
+        self.tail_deadline() < self.layer.clock
     }
 
     /// Whether reading can go on.

@@ -15,7 +15,7 @@ use crate::{
     record::Asked,
 };
 use quorate_proof::receipt::{Seal, Word};
-use quorate_types::{Index, Request, UnixMillis};
+use quorate_types::{Index, Request};
 use std::collections::BTreeSet;
 
 /// How many forced requests are asked for, or kept, for records that the other member sent.
@@ -25,11 +25,6 @@ impl Member {
     /// Whether it may seal in the newest epoch that it knows.
     pub(super) fn may_seal(&self) -> bool {
         self.spent.is_some_and(|spent| spent < self.layer.epoch)
-    }
-
-    /// The agreed time, as far as this member can tell.
-    pub(super) fn agreed_time(&self) -> UnixMillis {
-        UnixMillis(self.layer.seen.0.saturating_add(self.now.saturating_sub(self.learned)))
     }
 
     /// What a member that does not lead signs for the records that it hands over. It is no seal,

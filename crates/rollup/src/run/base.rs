@@ -1,24 +1,23 @@
 //! The base layer, as a member sees it: it orders posts, and tells what it executed.
 //!
 //! Nothing here gives up. A post is sent again under one key until a quorum has answered; what is
-//! read is believed only with its proof.
+//! read is trusted only with its proof. Nothing waits for one replica: see `race`.
 
-use super::warn_of;
+use super::{race::Race, warn_of};
 use crate::{
     accusation::Accusation,
     derive::{derive, executed, is_disputed, overdue_entries, queued, resolved},
     execute::signature_holds,
-    layer::Step,
     message::{Answer, Batch, PREFIX, Signed},
     port::Derived,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use quorate_client::{Authorities, Call, Client, Endpoint, Options};
+use quorate_client::{Authorities, Call, Client, Endpoint, Options, RequestSigner};
 use quorate_ledger::tile::{TILE_WIDTH, TileKind, TilePath};
 use quorate_proof::{
-    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, Strict, content_digest,
-    exchange_digest, receipt::BatchProof, verify_checkpoint, verify_proof_text,
+    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, SentRequest, Strict,
+    content_digest, exchange_digest, receipt::BatchProof, verify_checkpoint, verify_proof_text,
 };
 use quorate_types::{
     ClientSignature, Digest, EntryFacts, Exchange, FaultModel, Index, PublicKey, Request, Response,
@@ -34,14 +33,26 @@ use std::{
     },
     time::Duration,
 };
-use tokio::task::JoinSet;
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
-/// The pauses between two tries.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause before an answered post is made again under a new key.
+const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long one round of tries may take.
+/// How long one gateway may take for a post, and all of them under one key.
 const DEADLINE: Duration = Duration::from_secs(10);
+const KEY_DEADLINE: Duration = Duration::from_secs(60);
+
+/// How long a gateway has before the next one is asked too, and that much more for each MiB.
+const HEAD_START: Duration = Duration::from_millis(300);
+
+/// Above this size a request is not sent twice without a reason.
+const LARGE_BYTES: usize = 64 << 10;
+
+/// How long the replicas may take to tell the size of their logs.
+const SIZE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The replicas' gateways. A clone is a handle to the same connections.
 #[derive(Clone, Debug)]
@@ -49,6 +60,8 @@ pub struct Base {
     client: Client,
     endpoints: Arc<Vec<Endpoint>>,
     policy: Arc<Policy>,
+    /// The gateway that was the first to answer the last ordered request.
+    fastest: Arc<AtomicUsize>,
     /// How often the log was read: each time elsewhere, since a gateway may leave entries out.
     readings: Arc<AtomicUsize>,
 }
@@ -69,13 +82,19 @@ impl Base {
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, authorities: Authorities) -> Self {
         let options = Options { authorities, deadline: DEADLINE, ..Options::default() };
         let client = Client::new(Arc::clone(&policy), endpoints.clone(), options);
-        Self { client, endpoints: Arc::new(endpoints), policy, readings: Arc::default() }
+        let (fastest, readings) = (Arc::default(), Arc::default());
+        Self { client, endpoints: Arc::new(endpoints), policy, fastest, readings }
     }
 
     /// The batch that a proof is about, from the first gateway that shows it.
     pub async fn batch(&self, proof: &BatchProof) -> Option<Batch> {
+        let mut asked = JoinSet::new();
         for endpoint in self.endpoints.iter() {
-            let Ok(exchange) = self.exchange(endpoint, proof.facts.index.0).await else { continue };
+            let (base, endpoint, index) = (self.clone(), endpoint.clone(), proof.facts.index.0);
+            asked.spawn(async move { base.exchange(&endpoint, index).await });
+        }
+        while let Some(shown) = asked.join_next().await {
+            let Ok(Ok(exchange)) = shown else { continue };
             let content = content_digest(&exchange.request.body);
             let is_it = proof.exchange.contains(&format!("\n\"content-digest\";req: {content}\n"));
             if let Some(batch) = executed(&exchange).filter(|_| is_it) {
@@ -92,36 +111,18 @@ impl Base {
 
     /// Has something ordered, however long that takes.
     pub(super) async fn post(&self, path: &str, body: Bytes) -> (Box<Answer>, Box<BatchProof>) {
-        let call = |body| Call {
-            method: "POST".to_owned(),
-            path: format!("{PREFIX}{path}"),
-            query: "?".to_owned(),
-            fields: Vec::new(),
-            body,
-        };
-        let mut pause = PAUSE_FIRST;
+        let call = message(path, body);
         loop {
-            match self.try_post(call(body.clone())).await {
+            match self.try_post(call.clone()).await {
                 Ok(answer) => return answer,
                 Err(error) => warn_of("the base layer did not answer a post", &error),
             }
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
+            sleep(PAUSE).await;
         }
     }
 
-    /// Sends one request again and again under one key, until a quorum has answered it.
     async fn try_post(&self, call: Call) -> Result<(Box<Answer>, Box<BatchProof>), Unread> {
-        let prepared = self.client.prepare(call).map_err(|error| Unread(error.to_string()))?;
-        let mut pause = PAUSE_FIRST;
-        let answer = loop {
-            match self.client.send_prepared(prepared.clone()).await {
-                Ok(answer) => break answer,
-                Err(error) => warn_of("the base layer is out of reach", &error),
-            }
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
-        };
+        let answer = self.order(&self.client, call).await?;
         let text = String::from_utf8_lossy(&answer.response.body).into_owned();
         let parsed = Answer::parse(&text).filter(|_| answer.response.status == 200);
         let parsed = parsed.ok_or_else(|| Unread(format!("it said: {text}")))?;
@@ -130,44 +131,84 @@ impl Base {
         Ok((Box::new(parsed), Box::new(proof)))
     }
 
-    /// A request that waits in the forced queue; none where it waits no longer.
-    pub(super) async fn forced(&self, entry: Index) -> Option<Request> {
-        let mut pause = PAUSE_FIRST;
-        loop {
-            let call = Call::get(format!("{PREFIX}forced/{entry}"), "?");
-            match self.client.send(call).await {
-                Ok(answer) if answer.response.status == 200 => {
-                    let body = &answer.response.body;
-                    return Request::from_wire(body, body.len()).ok();
+    /// Sends one request under one key to one gateway after another, until a quorum has answered.
+    async fn order(&self, client: &Client, call: Call) -> Result<quorate_client::Answer, Unread> {
+        let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(0);
+        let is_large = call.body.len() > LARGE_BYTES;
+        let sent = client.prepare(call).map_err(|error| Unread(error.to_string()))?;
+        let race = self.race(self.fastest.load(Ordering::Relaxed), HEAD_START * (1 + mebibytes));
+        let tries = AtomicUsize::new(0);
+        let ask = |place: usize| {
+            let (client, sent, at) = (client.clone(), sent.clone(), self.endpoints[place].clone());
+            let is_repeated = tries.fetch_add(1, Ordering::Relaxed) > 0;
+            async move {
+                if is_large && is_repeated {
+                    // If the whole base layer is slow, a second copy only adds to its load. So a
+                    // tick first has to show that this gateway gets something ordered.
+                    let tick = message("step", Signed::anonymous_tick().to_wire().into());
+                    let tick = client.prepare(tick).map_err(|error| Unread(error.to_string()))?;
+                    send(&client, &at, tick).await?;
                 }
-                Ok(_) => return None,
+                send(&client, &at, sent).await
+            }
+        };
+        let won = timeout(KEY_DEADLINE, race.run("a replica did not order a request", ask)).await;
+        let (place, answer) = won.map_err(|_| Unread("no quorum answers".to_owned()))?;
+        self.fastest.store(place, Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    fn race(&self, first: usize, head_start: Duration) -> Race {
+        let replicas = self.endpoints.len();
+        let faulty = match self.policy.origin().model {
+            FaultModel::Bft => self.policy.witnesses().len().saturating_sub(1) / 3,
+            FaultModel::Hybrid => self.policy.witnesses().len().saturating_sub(1) / 2,
+        };
+        Race { replicas, first, at_once: faulty + 1, head_start }
+    }
+
+    /// A request that waits in the forced queue; none where it waits no longer. The replicas show
+    /// it only to a request that a sequencer signed.
+    pub(super) async fn forced(&self, entry: Index, signer: RequestSigner) -> Option<Request> {
+        let client = self.client.clone().signing_as(signer);
+        loop {
+            match self.order(&client, Call::get(format!("{PREFIX}forced/{entry}"), "?")).await {
+                Ok(answer) => {
+                    let (status, body) = (answer.response.status, answer.response.body);
+                    if !matches!(status, 200 | 404) {
+                        warn_of("a forced request is not shown", &String::from_utf8_lossy(&body));
+                    }
+                    return Request::from_wire(&body, body.len()).ok().filter(|_| status == 200);
+                }
                 Err(error) => warn_of("a forced request cannot be had", &error),
             }
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
+            sleep(PAUSE).await;
         }
     }
 
-    /// How many entries the certified log has. A quorum has to tell: one of them signed the newest
-    /// head, and is correct. With trusted counters that takes all.
+    /// How many entries the certified log has, as soon as a quorum has told: one of them signed the
+    /// newest head, and is correct. With trusted counters that takes all.
     pub(super) async fn size(&self) -> Option<u64> {
         let mut asked = JoinSet::new();
         for place in 0..self.endpoints.len() {
             let base = self.clone();
-            asked.spawn(async move { (place, base.size_at(place).await) });
+            asked.spawn(async move { (place, timeout(SIZE_DEADLINE, base.size_at(place)).await) });
         }
-        let (mut told, mut largest) = (vec![false; self.endpoints.len()], None);
+        let (mut told, mut largest) = (vec![false; self.endpoints.len()], 0);
         while let Some(Ok((place, size))) = asked.join_next().await {
-            if let (Some(told), Some(size)) = (told.get_mut(place), size) {
-                *told = true;
-                largest = largest.max(Some(size));
+            let Ok(Some(size)) = size else { continue };
+            (told[place], largest) = (true, largest.max(size));
+            let is_enough = match self.policy.origin().model {
+                FaultModel::Bft => self.policy.is_satisfied(&told),
+                FaultModel::Hybrid => !told.contains(&false),
+            };
+            if is_enough {
+                // The others end by themselves, and so keep their connections.
+                asked.detach_all();
+                return Some(largest);
             }
         }
-        let is_enough = match self.policy.origin().model {
-            FaultModel::Bft => self.policy.is_satisfied(&told),
-            FaultModel::Hybrid => !told.contains(&false),
-        };
-        largest.filter(|_| is_enough)
+        None
     }
 
     async fn size_at(&self, place: usize) -> Option<u64> {
@@ -178,20 +219,24 @@ impl Base {
 
     /// What the base layer executed from an entry on, and how it stands.
     pub(super) async fn read(&self, from: Index) -> (Vec<Derived>, Box<Answer>) {
-        let (step, member, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
-        let tick = Signed { step, member, epoch: 0, next: 0, chain, signatures: Vec::new() };
-        let (answer, proof) = self.post("step", tick.to_wire().into()).await;
-        let mut pause = PAUSE_FIRST;
-        loop {
-            let place = self.readings.fetch_add(1, Ordering::Relaxed);
-            let endpoint = &self.endpoints[place % self.endpoints.len().max(1)];
-            match self.read_from(endpoint, from.0..proof.facts.index.0).await {
-                Ok(derived) => return (derived, answer),
-                Err(error) => warn_of("the base layer's log cannot be read", &error),
-            }
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
-        }
+        let (answer, proof) = self.post("step", Signed::anonymous_tick().to_wire().into()).await;
+        let entries = from.0..proof.facts.index.0;
+        let derived = self.read_anywhere(|base, endpoint| {
+            let entries = entries.clone();
+            async move { base.read_from(&endpoint, entries).await }
+        });
+        (derived.await, answer)
+    }
+
+    /// Reads the log at whichever gateway is the first to show it.
+    async fn read_anywhere<T, F>(&self, read: impl Fn(Self, Endpoint) -> F) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Unread>> + Send + 'static,
+    {
+        let race = self.race(self.readings.fetch_add(1, Ordering::Relaxed), HEAD_START);
+        let ask = |place: usize| read(self.clone(), self.endpoints[place].clone());
+        race.run("the base layer's log cannot be read", ask).await.1
     }
 
     async fn read_from(
@@ -232,8 +277,8 @@ impl Base {
 
     /// Asks the replicas what a disputed entry executed.
     async fn resolve(&self, index: u64, exchange: Exchange) -> Result<Exchange, Unread> {
-        let answer = self.client.send(Call::get(format!("{PREFIX}entry/{index}"), "?")).await;
-        let told = answer.map_err(|error| Unread(error.to_string()))?.response;
+        let call = Call::get(format!("{PREFIX}entry/{index}"), "?");
+        let told = self.order(&self.client, call).await?.response;
         match told.status {
             200 => Ok(resolved(&exchange, &String::from_utf8_lossy(&told.body))),
             // The service does not run outside, so the answer was its own.
@@ -329,6 +374,21 @@ impl Base {
         }
         Ok(texts)
     }
+}
+
+fn message(path: &str, body: Bytes) -> Call {
+    Call { method: "POST".to_owned(), body, ..Call::get(format!("{PREFIX}{path}"), "?") }
+}
+
+async fn send(
+    client: &Client,
+    at: &Endpoint,
+    sent: SentRequest,
+) -> Result<quorate_client::Answer, Unread> {
+    client.ask(std::slice::from_ref(at), sent).await.map_err(|errors| {
+        let error = errors.last().map(|(_, error)| error.to_string());
+        Unread(format!("{at}: {}", error.unwrap_or_default()))
+    })
 }
 
 fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, Unread> {

@@ -3,7 +3,7 @@
 //! Format 1 has [`Stored`]. Format 2 has [`Added`] behind it.
 
 use super::disk::DiskFailure;
-use crate::{answers::Settled, chain::Point, member::Checkpoint};
+use crate::{answers::Settled, chain::Point, keys::SignedKey, layer::Upgrade, member::Checkpoint};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_ledger::{Disk as _, DiskError, FileDisk};
@@ -29,13 +29,16 @@ struct Stored {
 #[derive(BorshDeserialize, BorshSerialize, Default)]
 struct Added {
     batches: Vec<Settled>,
+    upgrade: Option<Upgrade>,
+    signed: Vec<SignedKey>,
 }
 
 /// Replaces the folder's checkpoint, whole or not at all.
 pub(super) fn save(disk: &FileDisk, checkpoint: Checkpoint) -> Result<(), DiskFailure> {
-    let Checkpoint { at, state, keys: (first_block, blocks), cursor, batches } = checkpoint;
+    let Checkpoint { at, state, keys, cursor, batches, upgrade, signed } = checkpoint;
+    let ((first_block, blocks), added) = (keys, Added { batches, upgrade, signed });
     let state = state.iter().map(|(key, value)| (key.to_vec(), value.clone())).collect();
-    let stored = (Stored { at, cursor, first_block, blocks, state }, Added { batches }).to_wire();
+    let stored = (Stored { at, cursor, first_block, blocks, state }, added).to_wire();
     disk.truncate(UNFINISHED, 0).or_else(|error| match error {
         DiskError::Missing { .. } => Ok(()),
         error => Err(error),
@@ -76,9 +79,10 @@ fn parse(bytes: &[u8]) -> Option<Checkpoint> {
         FORMAT_2 => <(Stored, Added)>::from_wire(stored, usize::MAX).ok()?,
         _ => return None,
     };
-    let (Stored { at, cursor, first_block, blocks, state }, Added { batches }) = (stored, added);
+    let Stored { at, cursor, first_block, blocks, state } = stored;
+    let Added { batches, upgrade, signed } = added;
     let (state, keys) = (state.into_iter().collect(), (first_block, blocks));
-    Some(Checkpoint { at, state, keys, cursor, batches })
+    Some(Checkpoint { at, state, keys, cursor, batches, upgrade, signed })
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use quorate_rollup::{
     chain::{Chain, Point},
     execute::Executor,
     keys::Keys,
+    layer::WINDOW_MS,
     member::Role as Doing,
     message::Batch,
     port::{Copied, Input, PeerMessage, SoftAnswer},
@@ -135,7 +136,8 @@ fn copy_of(epoch: u64, record: &Record, forced: Option<(Index, Request)>) -> Inp
     let mut chain = Chain::new(executor, Point::START, State::new(), Keys::default());
     let outcomes = chain.push(record.encoded(), forced.clone()).outcome.leaf();
     let records = vec![record.encoded()];
-    let seal = Seal { outcomes, ..seal_of(epoch, &records) };
+    let (clock, end) = (record.end - WINDOW_MS, record.end);
+    let seal = Seal { outcomes, clock, end, hold: end, ..seal_of(epoch, &records) };
     let (forced, signature) = (forced.into_iter().collect(), signed(&seal, Word::Seal));
     let before = Digest::ZERO;
     Input::Heard(PeerMessage::Copy(Copied { before, first: 0, records, forced, seal, signature }))
@@ -161,7 +163,7 @@ fn a_standby_seals_nothing_that_could_convict_it_later() {
         let forced = case.contains(' ').then(|| (entry, request.clone()));
         let asked =
             if forced.is_some() { Asked::Forced(entry) } else { Asked::Here(request.clone()) };
-        let record = Record { asked, time, end: u64::MAX };
+        let record = Record { asked, time, end: net.base.layer.clock + WINDOW_MS };
         for _ in 0..3 {
             net.handle(1, copy_of(epoch, &record, forced.clone()));
             net.run(60);

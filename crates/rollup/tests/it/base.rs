@@ -8,19 +8,20 @@ use quorate_proof::{
     origin::Origin,
     proof_text,
     receipt::{BatchProof, LayerMember, layer_lines},
-    sha256,
+    sha256, signature_base, signature_params,
 };
 use quorate_rollup::{
     Layered,
     derive::{derive, executed, is_disputed, queued, resolved},
+    layer::{Layer, Step},
     layered::Hosted,
-    message::{Answer, Batch, PREFIX},
+    message::{Answer, BATCH_BYTES_MAX, Batch, PREFIX, Signed},
     port::Derived,
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{
-    Call, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, ReplicaId, Request,
-    Response, Salt, UnixMillis,
+    Call, ClientSignature, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index,
+    ReplicaId, Request, Response, Salt, Signature, UnixMillis, Wire as _,
 };
 use std::{
     collections::BTreeMap,
@@ -39,6 +40,20 @@ pub(crate) fn key(role: Role, number: u8) -> SecretKey {
     let name = [role as u8, number];
     let make = || SecretKey::from_seed(role, &sha256(&name).0);
     KEYS.lock().unwrap().entry(name).or_insert_with(make).clone()
+}
+
+/// A request with the signature of a client, made at this time. Clients 0 and 1 are the sequencers.
+pub(crate) fn signed(mut request: Request, client: u8, time: UnixMillis) -> Request {
+    let key = key(Role::Client, client);
+    if request.field("idempotency-key").is_none() {
+        request.fields.push(("idempotency-key".to_owned(), format!("\"{:032}\"", time.0)));
+    }
+    let params = signature_params(time.seconds(), &key.public());
+    let mut signature =
+        ClientSignature { key: key.public(), params, signature: Signature([0; 64]) };
+    let base = signature_base(&request, "dev.localhost", &signature).unwrap();
+    signature.signature = key.sign(base.as_bytes());
+    Request { signature: Some(signature), ..request }
 }
 
 /// The members of layer 2.
@@ -77,6 +92,10 @@ pub(crate) struct Base {
     pub(crate) hosted: Option<(Hosted, Program)>,
     /// Whether the instances agree on no answer to the next batch.
     pub(crate) disputes: bool,
+    /// Whether the replicas run a build that cannot read the step `Upgrade`.
+    pub(crate) is_old: bool,
+    /// The state in the last answer to a message.
+    pub(crate) layer: Layer,
     pub(crate) state: State,
     pub(crate) policy: Arc<Policy>,
     pub(crate) time: UnixMillis,
@@ -108,6 +127,8 @@ impl Base {
                 (Hosted::new(Coverage::default(), members(), policy.clone()), Program::new(2))
             }),
             disputes: false,
+            is_old: false,
+            layer: Layer::default(),
             state: State::new(),
             policy: policy.clone(),
             time: UnixMillis(GENESIS),
@@ -183,6 +204,10 @@ impl Base {
 
     /// Orders a message of layer 2.
     pub(crate) fn post(&mut self, now: u64, path: &str, body: &[u8]) -> (Answer, BatchProof) {
+        assert!(body.len() <= BATCH_BYTES_MAX, "a gateway refuses {} bytes for ever", body.len());
+        let is_upgrade = |it: Signed| matches!(it.step, Step::Upgrade(_));
+        let is_unknown = self.is_old && Signed::from_wire(body, 4096).is_ok_and(is_upgrade);
+        let body = if is_unknown { &[] } else { body };
         let mut request = drive::request("POST", &format!("{PREFIX}{path}"), body.to_vec());
         request.salt = Salt(std::array::from_fn(|at| sha256(body).0[at]));
         let (response, proof) = self.order(now, request);
@@ -191,13 +216,30 @@ impl Base {
         }
         assert_eq!(response.status, 200, "every message has an answer");
         let text = std::str::from_utf8(&response.body).unwrap();
-        (Answer::parse(text).expect("an answer has one form"), proof)
+        let answer = Answer::parse(text).expect("an answer has one form");
+        self.layer = answer.layer.clone();
+        (answer, proof)
+    }
+
+    /// Orders a step that one sequencer signed in the current term.
+    pub(crate) fn step(&mut self, now: u64, member: u8, step: Step, next: u64) -> Answer {
+        let (epoch, chain) = (self.layer.epoch, self.layer.chain);
+        let mut signed = Signed { step, member, epoch, next, chain, signatures: Vec::new() };
+        let signature = key(Role::Client, member).sign(signed.text(ORIGIN).as_bytes());
+        signed.signatures.push((member, signature));
+        self.post(now, "step", &signed.to_wire()).0
+    }
+
+    /// The exchange in an entry.
+    pub(crate) fn exchange(&self, entry: Index) -> Option<Exchange> {
+        self.exchanges.get(&entry.0).map(|(exchange, _)| exchange.clone())
     }
 
     /// A request that waits.
     pub(crate) fn forced(&mut self, now: u64, entry: Index) -> Option<Request> {
         let path = format!("{PREFIX}forced/{entry}");
-        let (response, _) = self.order(now, drive::request("GET", &path, ""));
+        let request = signed(drive::request("GET", &path, ""), 0, self.time);
+        let (response, _) = self.order(now, request);
         let read = |response: &Response| {
             quorate_types::Wire::from_wire(&response.body, response.body.len()).ok()
         };

@@ -4,9 +4,15 @@
 mod accusations;
 mod base;
 mod derivation;
+mod forced;
 mod net;
+mod offers;
 mod outside;
+mod pieces;
 mod receipts;
+mod replays;
 mod restarts;
 mod rules;
+mod standby;
 mod swarm;
+mod versions;

@@ -13,7 +13,6 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     execute::Executor,
-    layer::Step,
     member::{Checkpoint, Fate, Kept, Member, Role as Doing, Settings},
     message::Signed,
     port::{Effect, Input, PeerMessage, SoftAnswer, Ticket},
@@ -57,16 +56,24 @@ pub(crate) struct Net {
     pub(crate) base_up: bool,
     pub(crate) link_up: bool,
     thresholds: Thresholds,
+    /// Whether each sequencer syncs its disk before it answers, from its next start on.
+    pub(crate) synced: [bool; 2],
     /// How long a post may be on its way.
     pub(crate) post_ms_max: u64,
+    /// How long the answer to a post is on its way.
+    pub(crate) answer_ms: u64,
     machines: [Machine; 2],
     /// The members' instances of a service that runs outside.
     pub(crate) programs: [Program; 2],
+    /// For how long after its start each instance listens, and loses what it is sent.
+    pub(crate) starting_ms: [u64; 2],
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
     pub(crate) rng: Rng,
     pub(crate) asked: BTreeMap<Ticket, Asked>,
     pub(crate) notes: Vec<String>,
+    /// The entries in which operators accept a difference.
+    pub(crate) accepted: Vec<quorate_types::Index>,
     /// How often evidence held.
     pub(crate) convicted: usize,
     /// Messages between the members that are lost.
@@ -100,17 +107,21 @@ impl Net {
             now: 0,
             base,
             thresholds,
+            synced: [true; 2],
             programs: [0, 1].map(Program::new),
             base_up: true,
             link_up: true,
             machines: [machine(), machine()],
+            starting_ms: [0; 2],
             events: BTreeMap::new(),
             sequence: 0,
             rng: Rng::new(digest),
             asked: BTreeMap::new(),
             notes: Vec::new(),
+            accepted: Vec::new(),
             convicted: 0,
             post_ms_max: 20,
+            answer_ms: 10,
             loses: |_| false,
             sealed: BTreeMap::new(),
         };
@@ -132,6 +143,11 @@ impl Net {
         self.machines[number].checkpoint.at.next
     }
 
+    /// What is on a sequencer's disk.
+    pub(crate) fn disk(&mut self, number: usize) -> &mut Vec<Kept> {
+        &mut self.machines[number].kept
+    }
+
     /// Starts a member from its disk.
     pub(crate) fn boot(&mut self, number: usize) {
         let settings = Settings {
@@ -139,7 +155,7 @@ impl Net {
             members: members(),
             policy: self.base.policy.clone(),
             key: key(Role::Client, u8::try_from(number).unwrap()),
-            synced: true,
+            synced: self.synced[number],
             thresholds: self.thresholds,
         };
         let machine = &mut self.machines[number];
@@ -189,13 +205,18 @@ impl Net {
 
     /// Sends a `PUT` of a fresh key to a member; the ticket names it.
     pub(crate) fn put(&mut self, number: usize) -> Ticket {
-        let ticket = self.asked.len() as u64 + 1;
+        let request = self.request((self.asked.len() + 1).to_string().into());
+        self.send(number, request)
+    }
+
+    /// A `PUT` under a fresh key.
+    pub(crate) fn request(&mut self, body: Vec<u8>) -> Request {
         let path = format!("/kv/{}", self.rng.below(20));
-        let mut request = drive::request("PUT", &path, ticket.to_string());
+        let mut request = drive::request("PUT", &path, body);
         request.salt = Salt(self.rng.bytes());
         let key = format!("\"{:032x}\"", u128::from_be_bytes(self.rng.bytes()));
         request.fields.push(("idempotency-key".to_owned(), key));
-        self.send(number, request)
+        request
     }
 
     /// Sends a request to the base layer; tells the path of its answer.
@@ -259,6 +280,16 @@ impl Net {
         }
     }
 
+    /// Lets time pass for one sequencer, while the other one is paused and still seems to lead.
+    pub(crate) fn run_only(&mut self, number: usize, for_ms: u64) {
+        let paused = self.machines[1 - number].member.take();
+        let status = paused.as_ref().expect("it runs").status();
+        let hello = PeerMessage::Hello { epoch: status.epoch, leading: true, next: status.soft };
+        self.handle(number, Input::Heard(hello));
+        self.run(for_ms);
+        self.machines[1 - number].member = paused;
+    }
+
     pub(crate) fn handle(&mut self, number: usize, input: Input) {
         let Some(member) = &mut self.machines[number].member else { return };
         let mut out = Vec::new();
@@ -289,13 +320,11 @@ impl Net {
                 let (answer, proof) = self.base.post(self.now, path, &body);
                 if self.machines[from].start == start {
                     let (answer, proof) = (Box::new(answer), Box::new(proof));
-                    self.input(from, 10, Input::Based { post, answer, proof });
+                    self.input(from, self.answer_ms, Input::Based { post, answer, proof });
                 }
             }
             Event::Read { from, start, entry } => {
-                let (step, member, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
-                let signatures = Vec::new();
-                let tick = Signed { step, member, epoch: 0, next: 0, chain, signatures };
+                let tick = Signed::anonymous_tick();
                 let (answer, _) = self.base.post(self.now, "step", &tick.to_wire());
                 if self.machines[from].start == start {
                     let derived = self.base.read(entry);
@@ -321,10 +350,10 @@ impl Net {
                     assert!(asked.answer.is_none(), "a request is answered once");
                     (asked.answer, asked.answered) = (Some(answer), self.now);
                 }
-                Effect::Persist { number: written, bytes, .. } => {
+                Effect::Persist { number: written, bytes, urgent, .. } => {
                     let kept = Kept::from_wire(&bytes, usize::MAX).unwrap();
                     self.machines[number].unsynced.push_back((written, kept));
-                    let after = 1 + self.rng.below(4);
+                    let after = if urgent { 1 + self.rng.below(4) } else { 200 };
                     self.schedule(after, Event::Synced(number, start, written));
                 }
                 Effect::Tell(message) => self.tell(1 - number, message),
@@ -355,12 +384,17 @@ impl Net {
                 }
                 Effect::Restart => {
                     self.programs[number] = Program::new(number);
+                    self.programs[number].ready_at = self.now + self.starting_ms[number];
                     let after = self.rng.below(900);
                     self.input(number, after, Input::Restarted);
                 }
                 Effect::Call(call) => {
-                    let (answer, after) = (self.programs[number].call(&call), self.rng.below(5));
+                    let answer = self.programs[number].call_at(self.now, &call);
+                    let after = self.rng.below(5);
                     self.input(number, after, Input::Called(answer));
+                }
+                Effect::AskAccepted(entry) => {
+                    self.input(number, 10, Input::Accepted(entry, self.accepted.contains(&entry)));
                 }
                 Effect::Final(_) => {}
             }

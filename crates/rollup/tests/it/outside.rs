@@ -9,11 +9,16 @@ use quorate_types::{Call, Digest, Index, Response, Salt, UnixMillis};
 pub(crate) struct Program {
     number: usize,
     state: State,
+    pub(crate) ready_at: u64,
 }
 
 impl Program {
     pub(crate) fn new(number: usize) -> Self {
-        Self { number, state: State::new() }
+        Self { number, state: State::new(), ready_at: 0 }
+    }
+
+    pub(crate) fn call_at(&mut self, now: u64, call: &Call) -> Option<Response> {
+        if now < self.ready_at { Some(Response::new(503)) } else { self.call(call) }
     }
 
     pub(crate) fn call(&mut self, call: &Call) -> Option<Response> {
@@ -37,7 +42,7 @@ impl Program {
     }
 }
 
-fn pair(seed: u64) -> Net {
+pub(crate) fn pair(seed: u64) -> Net {
     let mut net = Net::with(seed, true);
     net.until("a pair", Net::is_calm);
     assert_eq!(ask(&mut net, "PUT", "/kv/a"), Ok(201));
@@ -45,7 +50,7 @@ fn pair(seed: u64) -> Net {
 }
 
 /// The status of s0's answer, or the code of its refusal.
-fn ask(net: &mut Net, method: &str, path: &str) -> Result<u16, String> {
+pub(crate) fn ask(net: &mut Net, method: &str, path: &str) -> Result<u16, String> {
     let mut request = drive::request(method, path, "");
     request.salt = Salt(net.rng.bytes());
     let ticket = net.send(0, request);

@@ -6,7 +6,12 @@ use crate::{
     base::{Base, SMALL_WINDOW},
     net::Net,
 };
-use quorate_rollup::{member::Fate, port::PeerMessage, record::RequestId, thresholds::Thresholds};
+use quorate_rollup::{
+    member::Fate,
+    port::{PeerMessage, SoftAnswer},
+    record::RequestId,
+    thresholds::Thresholds,
+};
 use quorate_service::Rng;
 use std::panic::catch_unwind;
 
@@ -20,10 +25,22 @@ fn a_thousand_plans_of_faults_break_no_promise_and_convict_nobody() {
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
 }
 
-/// In these the leader dies before its disk has a record that the standby sealed.
+/// The leader dies before its disk has a record that the standby sealed.
 #[test]
 fn a_standby_that_held_on_to_a_record_pairs_again() {
-    [10_111, 32_209].into_iter().for_each(run);
+    let mut net = crate::rules::pair(90);
+    net.loses = |message| matches!(message, PeerMessage::Ack { .. });
+    let (before, ticket) = (net.disk(0).len(), net.put(0));
+    net.run(20);
+    net.kill(0);
+    net.disk(0).truncate(before);
+    net.loses = |message| matches!(message, PeerMessage::Copy(_));
+    net.boot(0);
+    net.run(1_000);
+    net.loses = |_| false;
+    net.until("a pair again", Net::is_calm);
+    let id = RequestId::of(&net.asked[&ticket].request);
+    assert!(matches!(net.member(0).fate(&id), Fate::Final(_)));
 }
 
 /// Half of the seeds draw thresholds that a few requests cross.
@@ -86,7 +103,12 @@ fn run(seed: u64) {
         net.until("a forced answer", |net| matches!(net.base_status(&path), 201 | 204));
     }
     // Who got no answer asks again. Every request is final in the end, the void ones too.
-    let unanswered = net.asked.values().filter(|it| !matches!(it.answer, Some(Ok(_))));
+    // Behind a full tail a void request waits in memory, and is lost if its holder dies.
+    let Thresholds { tail_bytes, tail_records, .. } = draw_thresholds(seed);
+    let may_wait = tail_bytes <= 1_000 || tail_records <= 6;
+    let is_safe = |it: &SoftAnswer| !may_wait || it.receipt.second.is_some();
+    let unanswered =
+        net.asked.values().filter(|it| !matches!(&it.answer, Some(Ok(it)) if is_safe(it)));
     let mut again: Vec<_> = unanswered.map(|it| it.request.clone()).collect();
     net.until("an answer for all", |net| {
         let leader = net.leader().unwrap_or(0);

@@ -6,6 +6,7 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};
+use quorate_rollup::thresholds::Thresholds;
 use serde::Serialize;
 use serde_json::json;
 use std::{
@@ -91,8 +92,11 @@ impl Layer2Arguments {
         let member = |(position, name): (u16, &'static str)| {
             let folder = dir.join(name);
             let config = folder.join("sequencer.toml");
-            // What only an operator sets is kept.
-            let before = SequencerFile::load(&config).ok();
+            // Only an operator writes this table, so it is kept, and a mistake in it is named.
+            let thresholds = match fs::read_to_string(&config) {
+                Ok(text) if text.contains("thresholds") => SequencerFile::load(&config)?.thresholds,
+                _ => Thresholds::default(),
+            };
             let file = SequencerFile {
                 member: u8::try_from(position).unwrap_or(0),
                 policy: "../policy.txt".into(),
@@ -105,7 +109,7 @@ impl Layer2Arguments {
                 peer: at(listen.replica, 1 - position),
                 replicas: gateways.clone(),
                 synced: !self.layer2_unsynced,
-                thresholds: before.as_ref().map(|it| it.thresholds).unwrap_or_default(),
+                thresholds,
             };
             let text = toml::to_string(&file)
                 .map_err(|error| Failure::failed("sequencer-config", error))?;

@@ -59,16 +59,19 @@ impl Front {
     }
 
     async fn ready(&self) -> Result<SequencerPage, Refusal> {
-        match self.status().await?.role {
-            Role::Leading => Ok(page(200, TEXT, "ready\n".to_owned())),
-            role => Err(codes::NOT_READY.refusal(format!("it is {}", word(role)))),
+        let MemberStatus { role, difference, .. } = self.status().await?;
+        match (role, difference) {
+            (_, Some(difference)) => Err(codes::NOT_READY.refusal(difference.reason())),
+            (Role::Leading, _) => Ok(page(200, TEXT, "ready\n".to_owned())),
+            _ => Err(codes::NOT_READY.refusal(format!("it is {}", word(role)))),
         }
     }
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
-        let MemberStatus { role, epoch, leader, paired, soft, settled, unposted_bytes, age_ms } =
-            self.status().await?;
-        let body = json!({
+        let status = self.status().await?;
+        let MemberStatus { role, epoch, leader, paired, soft, settled, unposted_bytes, .. } =
+            status;
+        let mut body = json!({
             "sequencer": &*self.name,
             "origin": self.policy.origin_text(),
             "role": word(role),
@@ -78,8 +81,13 @@ impl Front {
             "soft": soft,
             "final": settled,
             "unposted_bytes": unposted_bytes,
-            "oldest_pending_ms": age_ms,
+            "oldest_pending_ms": status.age_ms,
+            "layer_version": status.version,
         });
+        if let Some(it) = status.difference {
+            body["difference"] =
+                json!({ "place": it.place, "entry": it.entry.0, "reason": it.reason() });
+        }
         Ok(page(200, JSON, body.to_string()))
     }
 

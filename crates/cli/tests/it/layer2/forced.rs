@@ -1,0 +1,74 @@
+//! With one replica paused: a take-over, and then a forced request with no sequencer at all.
+
+use super::{faults::pids, free_ports, paired_leader, sequencer};
+use crate::{
+    binary::Person,
+    running::{Dev, SOON, gateway, pid, wait_for},
+};
+use quorate_client::{Call, Url, plain};
+use quorate_proof::ReceivedResponse;
+use rustix::process::{Signal, kill_process};
+
+fn send(gateway: &str, call: Call) -> ReceivedResponse {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(plain(&Url::parse(gateway).unwrap().endpoint, call, SOON)).unwrap()
+}
+
+fn put(name: &str) -> Call {
+    let fields =
+        [("prefer", "proof=final".to_owned()), ("idempotency-key", format!("\"{name:x<32}\""))];
+    let fields = fields.map(|(name, value)| (name.to_owned(), value)).to_vec();
+    Call { method: "PUT".to_owned(), fields, ..Call::get(format!("/kv/{name}"), "?") }
+}
+
+fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
+    response.fields.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
+}
+
+/// Lets a paused process go on, also when the test fails.
+struct Paused(u64);
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        let _ = kill_process(pid(self.0), Signal::CONT);
+    }
+}
+
+#[test]
+fn a_paused_replica_stops_neither_a_take_over_nor_a_forced_request_that_nobody_asks_for() {
+    let person = Person::new();
+    let dev = Dev::start(&person, &["--layer2", "--no-restart", "--port", &free_ports()]);
+    let ready = dev.event("ready");
+    let (leader, sequencers) = (paired_leader(&ready), pids(&ready, "sequencers"));
+    let paused = Paused(pids(&ready, "replicas")[0]);
+    kill_process(pid(paused.0), Signal::STOP).unwrap();
+    kill_process(pid(sequencers[leader]), Signal::KILL).unwrap();
+    let other = sequencer(&ready, 1 - leader);
+    wait_for("a final answer", || header(&send(&other, put("a")), "quorate-final").is_some());
+
+    kill_process(pid(sequencers[1 - leader]), Signal::KILL).unwrap();
+    let (replica, mut queued) = (gateway(&ready, 1), None);
+    wait_for("a forced request", || {
+        queued = header(&send(&replica, put("b")), "quorate-index").map(str::to_owned);
+        queued.is_some()
+    });
+    let mut entry: u64 = queued.unwrap().parse().unwrap();
+    let read = Call::get(format!("/.well-known/quorate-layer2/forced/{entry}"), "?");
+    wait_for("a refusal to show it", || {
+        let status = send(&replica, read.clone()).status;
+        assert_ne!(status, 200);
+        status == 404
+    });
+    // Reading the log orders nothing, so only the replicas' own ticks move the clock.
+    wait_for("the replicas to execute it", || {
+        loop {
+            let shown =
+                send(&replica, Call::get(format!("/.well-known/quorate/exchange/{entry}"), "?"));
+            let is_it = String::from_utf8_lossy(&shown.body).contains("layer2-overdue");
+            if is_it || shown.status != 200 {
+                return is_it;
+            }
+            entry += 1;
+        }
+    });
+}

@@ -1,0 +1,77 @@
+//! The change of the layer's version; [`crate::layer`] has the base layer's rules for it.
+//!
+//! A leader that finds an older version takes no request. It posts its tail, ends the pair, waits
+//! for the notice period, and posts the step. Replicas of an older build cannot read the step; the
+//! leader then goes on under their version, and tries again when it next begins to lead.
+
+use super::{Kept, Member, Role};
+use crate::{
+    layer::{Layer, Skip, Step, Upgrade, VERSION},
+    port::Effect,
+};
+
+/// What the leader has learned about the replicas' build.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) enum Progress {
+    /// Nothing yet. The pair is not ended for a step that may be unknown.
+    #[default]
+    Untried,
+    /// They know the step, and a pair or its notice period is in the way.
+    Early,
+    /// They do not know the step.
+    Unknown,
+}
+
+impl Member {
+    /// Whether it leads, and has yet to raise the version.
+    pub(super) fn is_upgrading(&self) -> bool {
+        let is_old = self.layer.version() < VERSION;
+        self.role == Role::Leading && is_old && self.upgrade != Progress::Unknown
+    }
+
+    /// The next step of a leader whose tail is posted; none while it waits for the notice period.
+    pub(super) fn upgrade_step(&self) -> Option<Step> {
+        match self.upgrade {
+            Progress::Early if self.is_paired() => Some(Step::Drop),
+            Progress::Early if self.layer.clock < self.layer.notice => None,
+            _ => Some(Step::Upgrade(VERSION)),
+        }
+    }
+
+    /// The base layer skipped the step.
+    pub(super) fn upgrade_skipped(&mut self, skip: Skip, out: &mut Vec<Effect>) {
+        match skip {
+            Skip::Early => self.upgrade = Progress::Early,
+            Skip::Malformed => {
+                self.upgrade = Progress::Unknown;
+                out.push(Effect::Note(format!(
+                    "the replicas do not know version {VERSION} of layer 2: upgrade them, then \
+                     restart this sequencer"
+                )));
+            }
+            _ => self.read_base(out),
+        }
+    }
+
+    /// Takes over the version of a state of the base layer, if that is new here.
+    pub(super) fn take_version(&mut self, layer: &Layer, out: &mut Vec<Effect>) {
+        let Some(upgrade) = layer.upgraded.map(|it| it.upgrade) else { return };
+        if self.chain.upgrade() == Some(upgrade) {
+            return;
+        }
+        let tip = self.chain.tip();
+        self.switch_version(upgrade, out);
+        self.persist(&Kept::Upgraded(upgrade), out);
+        let Upgrade { version, since } = upgrade;
+        out.push(Effect::Note(format!("version {version} of layer 2 holds from position {since}")));
+        if self.role == Role::Following && self.chain.tip() != tip {
+            self.want(out);
+        }
+    }
+
+    /// Records from the upgrade's position on were executed under the wrong version.
+    pub(super) fn switch_version(&mut self, upgrade: Upgrade, out: &mut Vec<Effect>) {
+        self.take_back(upgrade.since.max(self.settled), out);
+        self.chain.set_upgrade(upgrade);
+    }
+}

@@ -1,0 +1,99 @@
+//! A replica's part in forced inclusion: it orders ticks while forced requests wait.
+//!
+//! Only entries move the layer's clock. With no sequencer running and no client asking, a forced
+//! request would never become due. A replica learns from its own log whether one waits, so a chain
+//! without forced requests gets no ticks.
+
+use crate::{
+    derive::queued,
+    message::{Answer, PREFIX, Signed},
+};
+use quorate_types::{Exchange, Index, ReplicaId, Request, Salt, Wire as _};
+
+/// How often the log is read while nothing waits, and while something does.
+const IDLE_MS: u64 = 250;
+const STEP_MS: u64 = 50;
+
+/// How long the clock stands before the first replica ticks. The next three wait a step longer
+/// each, so that one tick is usually enough.
+const QUIET_MS: u64 = 150;
+
+/// How often that time doubles while ticks get no answer.
+const DOUBLINGS_MAX: u32 = 7;
+
+/// The most entries that are read at a time. Where they say nothing, the answer to a tick does.
+const ENTRIES_MAX: u64 = 64;
+
+/// Decides when one replica orders a tick.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticker {
+    quiet_ms: u64,
+    /// The first entry that was not read.
+    next: u64,
+    waits: bool,
+    /// When it last saw the clock move, or ticked.
+    moved_at: u64,
+    /// How many ticks it ordered since then without an answer, as when no instance serves.
+    unanswered: u32,
+}
+
+impl Ticker {
+    /// That of a replica which has read nothing yet.
+    #[must_use]
+    pub fn new(replica: ReplicaId) -> Self {
+        let quiet_ms = QUIET_MS + STEP_MS * u64::from(replica.0 % 4);
+        Self { quiet_ms, next: 1, waits: false, moved_at: 0, unanswered: 0 }
+    }
+
+    /// How long to wait before the next [`Self::is_due`].
+    #[must_use]
+    pub fn pause_ms(&self) -> u64 {
+        if self.waits { STEP_MS } else { IDLE_MS }
+    }
+
+    /// Reads the end of a log of this size, and tells whether to order a [`tick`] now.
+    pub fn is_due(
+        &mut self,
+        now: u64,
+        size: u64,
+        exchange: impl Fn(Index) -> Option<Exchange>,
+    ) -> bool {
+        let first = self.next.max(size.saturating_sub(ENTRIES_MAX));
+        match (first..size).rev().find_map(|index| leaves_waiting(&exchange(Index(index))?)) {
+            Some(waits) => (self.waits, self.moved_at, self.unanswered) = (waits, now, 0),
+            None => self.waits |= first > self.next,
+        }
+        self.next = self.next.max(size);
+        let quiet_ms = self.quiet_ms << self.unanswered;
+        let is_due = self.waits && now.saturating_sub(self.moved_at) >= quiet_ms;
+        if is_due {
+            (self.moved_at, self.unanswered) = (now, DOUBLINGS_MAX.min(self.unanswered + 1));
+        }
+        is_due
+    }
+}
+
+/// The request that moves the clock.
+#[must_use]
+pub fn tick(salt: Salt) -> Request {
+    Request {
+        method: "POST".to_owned(),
+        path: format!("{PREFIX}step"),
+        query: "?".to_owned(),
+        fields: Vec::new(),
+        body: Signed::anonymous_tick().to_wire().into(),
+        salt,
+        signature: None,
+    }
+}
+
+/// Whether forced requests wait after an entry, if the entry tells.
+fn leaves_waiting(exchange: &Exchange) -> Option<bool> {
+    if queued(exchange).is_some() {
+        return Some(true);
+    }
+    let Exchange { request, response } = exchange;
+    let is_message = request.method == "POST" && request.path.starts_with(PREFIX);
+    let text = std::str::from_utf8(&response.body).ok().filter(|_| is_message)?;
+    Some(!Answer::parse(text)?.layer.waiting.is_empty())
+}

@@ -1,0 +1,262 @@
+//! What a standby seals for a Byzantine leader, and how it keeps its promises alone.
+
+use crate::{
+    base::{ORIGIN, key},
+    net::Net,
+    rules::pair,
+};
+use quorate_crypto::Role;
+use quorate_proof::{
+    Frontier,
+    receipt::{Seal, Word},
+};
+use quorate_rollup::{
+    chain::{Chain, Point},
+    execute::Executor,
+    keys::Keys,
+    layer::{FORCED_MS, Step, WINDOW_MS},
+    message::{Batch, Signed},
+    port::{Copied, Input, PeerMessage},
+    record::{Asked, Record},
+    thresholds::RECORD_BYTES_MAX,
+};
+use quorate_service::{Kv, State};
+use quorate_types::{Digest, UnixMillis, Wire as _};
+
+/// A pair whose standby gets its records from the test, under the leader's key.
+struct Byzantine {
+    net: Net,
+    chain: Chain,
+}
+
+impl Byzantine {
+    fn new() -> Self {
+        let executor = Executor::new(Box::new(Kv), "dev.localhost");
+        Self {
+            net: pair(40),
+            chain: Chain::new(executor, Point::START, State::new(), Keys::default()),
+        }
+    }
+
+    /// A record as an honest leader makes it.
+    fn record(&mut self, bytes: usize) -> Record {
+        let asked = Asked::Here(self.net.request(vec![1; bytes]));
+        Record { asked, time: self.net.base.time, end: self.net.base.layer.clock + WINDOW_MS }
+    }
+
+    fn copy(&mut self, records: &[Record], change: fn(&mut Seal)) -> Copied {
+        let (before, mut outcomes) = (self.chain.tip(), Frontier::new());
+        let end = records.iter().map(|record| record.end).min().unwrap();
+        let records: Vec<_> = records.iter().map(Record::encoded).collect();
+        for record in &records {
+            outcomes.push(self.chain.push(record.clone(), None).outcome.leaf());
+        }
+        let mut seal = Seal {
+            epoch: self.net.base.layer.epoch,
+            first: before.next,
+            next: self.chain.tip().next,
+            chain: self.chain.tip().chain,
+            outcomes: outcomes.root(),
+            clock: end.saturating_sub(WINDOW_MS),
+            end,
+            hold: self.chain.link(0).unwrap().end,
+            synced: true,
+        };
+        change(&mut seal);
+        let signature = key(Role::Client, 0).sign(seal.text(Word::Seal, ORIGIN).as_bytes());
+        let forced = Vec::new();
+        Copied { before: before.chain, first: before.next, records, forced, seal, signature }
+    }
+
+    /// Whether the standby seals these records.
+    fn gets_sealed(&mut self, records: &[Record], change: fn(&mut Seal)) -> bool {
+        let copied = self.copy(records, change);
+        let seal = copied.seal;
+        self.net.handle(1, Input::Heard(PeerMessage::Copy(copied)));
+        self.net.run(250);
+        self.net.sealed.get(&(1, seal.epoch, seal.next)) == Some(&seal.chain)
+    }
+
+    fn tick(&mut self, count: usize) {
+        for _ in 0..count {
+            self.net.now += 250;
+            self.net.base.post(self.net.now, "step", &Signed::anonymous_tick().to_wire());
+        }
+    }
+}
+
+#[test]
+fn a_standby_refuses_a_seal_with_any_false_field() {
+    let changes: [fn(&mut Seal); 8] = [
+        |_| {},
+        |seal| seal.end = 0,
+        |seal| seal.end += 1,
+        |seal| seal.end -= 1,
+        |seal| seal.hold = 0,
+        |seal| seal.hold += 1,
+        |seal| seal.clock = seal.end,
+        |seal| seal.outcomes = Digest::ZERO,
+    ];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut leader = Byzantine::new();
+        let record = leader.record(1);
+        assert_eq!(leader.gets_sealed(&[record], change), case == 0, "case {case}");
+    }
+}
+
+#[test]
+fn a_standby_refuses_a_record_with_a_false_deadline_or_an_old_time_and_all_behind_it() {
+    let changes: [fn(&mut Record); 5] = [
+        |_| {},
+        |record| record.end = 0,
+        |record| record.end -= 6_100,
+        |record| record.end += 60_000,
+        |record| record.time = UnixMillis(record.time.0 - WINDOW_MS - 100),
+    ];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut leader = Byzantine::new();
+        leader.tick(8);
+        let (mut record, behind) = (leader.record(1), leader.record(1));
+        change(&mut record);
+        assert_eq!(leader.gets_sealed(&[record], |_| {}), case == 0, "case {case}");
+        leader.net.kill(1);
+        leader.net.boot(1);
+        leader.net.run(600);
+        let sealed = leader.gets_sealed(&[behind], |_| {});
+        assert!(case == 0 || !sealed, "behind case {case}");
+    }
+}
+
+#[test]
+fn a_standby_refuses_what_fits_in_no_batch() {
+    for (sizes, is_sealed) in [
+        (vec![1 << 21], true),
+        (vec![600_000; 2], false),
+        (vec![1; 4_097], false),
+        (vec![RECORD_BYTES_MAX], false),
+    ] {
+        let mut leader = Byzantine::new();
+        let records: Vec<_> = sizes.iter().map(|size| leader.record(*size)).collect();
+        assert_eq!(leader.gets_sealed(&records, |_| {}), is_sealed, "{} records", sizes.len());
+    }
+    // A small piece is far from the last seal when the one before it was refused.
+    let mut leader = Byzantine::new();
+    let (large, small) = (leader.record(1 << 21), leader.record(1));
+    assert!(!leader.gets_sealed(&[large], |seal| seal.hold = 0));
+    assert!(!leader.gets_sealed(&[small], |_| {}));
+}
+
+#[test]
+fn a_standby_refuses_a_deadline_behind_a_forced_request() {
+    for (behind, is_sealed) in [(0, true), (1, false)] {
+        let mut leader = Byzantine::new();
+        leader.net.force("/kv/forced");
+        leader.tick(9);
+        // Only the standby gets the time to learn of it.
+        leader.net.run_only(1, 200);
+        let due = leader.net.base.layer.waiting[0].due;
+        let record = Record { end: due + behind, ..leader.record(1) };
+        let copied = leader.copy(&[record], |_| {});
+        leader.net.handle(1, Input::Heard(PeerMessage::Copy(copied.clone())));
+        leader.net.run_only(1, 200);
+        assert!(due <= leader.net.base.layer.clock + FORCED_MS - 2_000);
+        assert_eq!(leader.net.sealed.contains_key(&(1, copied.seal.epoch, 1)), is_sealed);
+    }
+}
+
+#[test]
+fn a_standby_refuses_records_that_do_not_continue_the_base_layer() {
+    let mut leader = Byzantine::new();
+    leader.net.kill(1);
+    leader.net.run(200);
+    leader.tick(17);
+    // The leader posts one record alone, and shows its next standby another one.
+    let (mut other, record) = (Byzantine::new(), leader.record(1));
+    other.net.base.layer = leader.net.base.layer.clone();
+    let Copied { before, records, seal, signature, .. } = other.copy(&[record], |_| {});
+    let batch = Batch { first: 0, before, seal, signatures: vec![(0, signature)], records };
+    leader.net.boot(1);
+    leader.net.loses = |message| matches!(message, PeerMessage::Agree { .. });
+    leader.net.run(300);
+    assert_eq!(leader.net.base.post(leader.net.now, "batch", &batch.to_wire()).0.count, 1);
+    leader.net.loses = |_| false;
+    while leader.net.base.layer.pair.is_none() {
+        leader.net.run(1);
+    }
+    let record = leader.record(2);
+    assert!(!leader.gets_sealed(&[record], |_| {}));
+}
+
+#[test]
+fn a_receipt_says_synced_only_if_both_disks_are() {
+    let mut leader = Byzantine::new();
+    leader.net.synced[1] = false;
+    leader.net.kill(1);
+    leader.net.boot(1);
+    leader.net.run(1_000);
+    leader.net.until("a pair", Net::is_calm);
+    let ticket = leader.net.put(0);
+    leader.net.until("all final", |net| net.member(1).status().settled == 1);
+    let receipt = &leader.net.asked[&ticket].answer.as_ref().unwrap().as_ref().unwrap().receipt;
+    assert!(receipt.second.is_some() && !receipt.seal.synced);
+    let link = leader.net.disk(0).iter().find_map(|kept| match kept {
+        quorate_rollup::member::Kept::Group(copied) => copied.records.first().cloned(),
+        _ => None,
+    });
+    leader.chain.push(link.unwrap(), None);
+    let record = leader.record(1);
+    assert!(!leader.gets_sealed(&[record], |seal| seal.hold = seal.end));
+    assert!(leader.net.notes.last().unwrap().contains("`synced`"), "{:#?}", leader.net.notes);
+}
+
+#[test]
+fn a_standby_that_restarts_posts_what_it_sealed_within_the_notice_period() {
+    for restarts in [false, true] {
+        let mut leader = Byzantine::new();
+        let record = leader.record(1);
+        assert!(leader.gets_sealed(&[record], |_| {}));
+        // The leader ends the pair, says nothing more to the standby, and keeps its lease.
+        let net = &mut leader.net;
+        net.kill(0);
+        if restarts {
+            net.kill(1);
+        }
+        let notice = net.base.step(net.now, 0, Step::Drop, 0).layer.notice;
+        if restarts {
+            net.boot(1);
+        }
+        while net.base.layer.next == 0 {
+            assert!(net.base.layer.clock < notice - 3_000, "{:#?}", net.notes);
+            net.run(100);
+            net.base.step(net.now, 0, Step::Tick, net.base.size() - 1);
+        }
+        assert_eq!(net.base.layer.chain, leader.chain.tip().chain);
+    }
+}
+
+#[test]
+fn a_leader_that_posts_one_record_at_a_time_does_not_make_the_standbys_batch_stale() {
+    let mut leader = Byzantine::new();
+    for _ in 0..4 {
+        let record = leader.record(1);
+        assert!(leader.gets_sealed(&[record], |_| {}));
+    }
+    let net = &mut leader.net;
+    net.kill(0);
+    let seals = net.disk(1).clone().into_iter().filter_map(|kept| match kept {
+        quorate_rollup::member::Kept::Seal(seal, by) => Some((seal, by)),
+        _ => None,
+    });
+    let batches: Vec<_> = seals
+        .map(|(seal, signatures)| {
+            let records = leader.chain.links_between(0, seal.next).map(|it| it.bytes.clone());
+            Batch { first: 0, before: Digest::ZERO, seal, signatures, records: records.collect() }
+        })
+        .collect();
+    for (at, executed) in [(0, (0, 1)), (3, (1, 3)), (2, (0, 0))] {
+        let answer = net.base.post(net.now, "batch", &batches[at].to_wire()).0;
+        assert_eq!((answer.first, answer.count), executed);
+    }
+    net.until("it has read them", |net| net.member(1).status().settled == 4);
+    assert!(net.member(1).computed(3).is_some());
+}

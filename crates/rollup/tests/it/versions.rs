@@ -1,0 +1,245 @@
+//! The step `Upgrade`, and what version 2 of the layer executes differently.
+
+use crate::{
+    base::{Base, SMALL_WINDOW, signed},
+    net::Net,
+    rules::pair,
+};
+use proptest::prelude::*;
+use quorate_rollup::{
+    layer::{LEASE_MS, Layer, Skip, Step, Upgrade, Upgraded},
+    member::Fate,
+    message::{Answer, PREFIX, Signed},
+    port::{Input, PeerMessage},
+    thresholds::Thresholds,
+};
+use quorate_service::drive;
+use quorate_types::{Request, Wire as _};
+
+/// A base layer of this version that s0 leads alone.
+fn led(version: u32) -> Base {
+    let mut base = Base::new(false);
+    base.step(0, 0, Step::Lead, 0);
+    if version > 1 {
+        base.step(0, 0, Step::Upgrade(version), 0);
+    }
+    assert_eq!(base.layer.version(), version);
+    base
+}
+
+#[test]
+fn only_a_leader_without_a_pair_raises_the_version_and_only_to_a_known_one() {
+    let mut base = led(1);
+    let unsigned = Signed { step: Step::Upgrade(2), member: 0, ..Signed::anonymous_tick() };
+    assert_eq!(base.post(0, "step", &unsigned.to_wire()).0.skipped, Some(Skip::Malformed));
+    for (member, version, next, skip) in [
+        (0, 3, 0, Skip::Malformed),
+        (0, 1, 0, Skip::Known),
+        (1, 2, 0, Skip::Ended),
+        (0, 2, 1, Skip::Conflict),
+    ] {
+        assert_eq!(base.step(0, member, Step::Upgrade(version), next).skipped, Some(skip));
+    }
+    assert_eq!(base.state.len(), 1, "version 1 stores nothing new");
+    let term = base.layer.epoch;
+    assert_eq!(base.step(0, 0, Step::Upgrade(2), 0).layer.epoch, term + 1);
+    assert_eq!(base.step(0, 0, Step::Upgrade(2), 0).skipped, Some(Skip::Known));
+
+    let mut base = Base::new(false);
+    base.is_old = true;
+    let mut net = Net::on(50, base, Thresholds::MAX);
+    net.until("a pair", Net::is_calm);
+    net.base.is_old = false;
+    for step in [Step::Tick, Step::Drop] {
+        net.base.step(net.now, 0, step, 0);
+        assert_eq!(net.base.step(net.now, 0, Step::Upgrade(2), 0).skipped, Some(Skip::Early));
+    }
+}
+
+#[test]
+fn an_upgrade_under_load_and_crashes_breaks_no_promise() {
+    for seed in 0..24 {
+        let mut base = Base::new(seed % 3 == 0);
+        base.is_old = true;
+        let mut net = Net::on(seed, base, Thresholds { checkpoint_records: 4, ..Thresholds::MAX });
+        net.until("a pair", Net::is_calm);
+        net.base.is_old = false;
+        for round in 0..3 {
+            for _ in 0..6 {
+                net.put(net.leader().unwrap_or(0));
+                net.run(2);
+            }
+            let victim = if round == 0 { 0 } else { usize::from(net.rng.below(2) == 1) };
+            net.kill(victim);
+            net.boot(victim);
+            let pause = net.rng.below(4_000);
+            net.run(pause);
+        }
+        net.until("the upgrade", |net| net.is_calm() && net.member(1).status().version == 2);
+        net.put(net.leader().unwrap());
+        net.run(1_000);
+        assert!(net.check_promises() > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_tick_renews_the_lease_once_from_version_2_on() {
+    for (version, is_renewed) in [(1, true), (2, false)] {
+        let mut base = led(version);
+        let seen = base.size() - 1;
+        let first = base.step(200, 0, Step::Tick, seen).layer;
+        assert_eq!(first.lease, first.clock + LEASE_MS);
+        for (now, seen) in [(400, seen), (600, seen - 1), (800, u64::MAX)] {
+            assert_eq!(base.step(now, 0, Step::Tick, seen).layer.lease > first.lease, is_renewed);
+        }
+        let later = base.step(1_000, 0, Step::Tick, base.size() - 1).layer;
+        assert_eq!(later.lease, later.clock + LEASE_MS);
+    }
+}
+
+#[test]
+fn only_sequencers_read_a_waiting_forced_request_from_version_2_on() {
+    for (version, to_others) in [(1, 200), (2, 404)] {
+        let mut base = led(version);
+        let read = drive::request("GET", &format!("{PREFIX}forced/{}", base.size()), "");
+        base.order(0, drive::request("PUT", "/kv/a", "private"));
+        let by = |client| signed(read.clone(), client, base.time);
+        let forged = Request { method: "HEAD".to_owned(), ..by(0) };
+        for (request, status) in
+            [(by(0), 200), (by(1), 200), (by(2), to_others), (forged, to_others), (read, to_others)]
+        {
+            assert_eq!(base.order(0, request).0.status, status);
+        }
+    }
+}
+
+#[test]
+fn a_key_without_quotes_is_accepted_from_version_2_on() {
+    for (is_old, status) in [(true, 400), (false, 201)] {
+        let mut base = Base::new(false);
+        base.is_old = is_old;
+        let mut net = Net::on(54, base, Thresholds::MAX);
+        net.until("a pair", Net::is_calm);
+        let mut request = drive::request("PUT", "/kv/a", "");
+        request.fields.push(("idempotency-key".to_owned(), "7".repeat(32)));
+        net.send(0, request);
+        net.until("it is final", |net| net.member(1).status().settled == 1);
+        assert_eq!(net.soft().next().unwrap().1.response.status, status);
+    }
+}
+
+/// Orders so many requests that the window has passed all earlier ones.
+fn fill(net: &mut Net) {
+    for _ in 0..2 * SMALL_WINDOW {
+        net.put(net.leader().unwrap());
+    }
+    net.run(100);
+    net.until("all final", Net::is_calm);
+}
+
+fn restart_both(net: &mut Net) {
+    for number in 0..2 {
+        net.kill(number);
+        net.boot(number);
+    }
+    net.run(100);
+    net.until("a pair", Net::is_calm);
+}
+
+/// Sends a request to the leader, and tells whether it got a new position.
+fn is_ordered(net: &mut Net, request: &Request) -> bool {
+    let (leader, before) = (net.leader().unwrap(), net.member(0).status().soft);
+    net.send(leader, request.clone());
+    net.handle(leader, Input::Heard(PeerMessage::Offer(vec![request.clone()])));
+    net.run(1_000);
+    net.until("all final", Net::is_calm);
+    net.member(0).status().soft > before
+}
+
+#[test]
+fn a_signed_request_is_executed_once_while_its_signature_is_valid_from_version_2_on() {
+    for is_old in [true, false] {
+        let mut base = Base::with_small_window(false);
+        base.is_old = is_old;
+        let mut net = Net::on(51, base, Thresholds { checkpoint_records: 8, ..Thresholds::MAX });
+        net.until("a pair", Net::is_calm);
+        let request = signed(net.request(vec![1]), 7, net.base.time);
+        assert!(is_ordered(&mut net, &request));
+        fill(&mut net);
+        fill(&mut net);
+        restart_both(&mut net);
+        assert!(net.checkpoint(0) > SMALL_WINDOW);
+        assert_eq!(is_ordered(&mut net, &request), is_old);
+    }
+}
+
+#[test]
+fn signed_requests_are_refused_while_their_table_is_full_and_it_empties_with_time() {
+    let mut net = Net::on(52, Base::with_small_window(false), Thresholds::MAX);
+    net.until("a pair", Net::is_calm);
+    let mut sizes = Vec::new();
+    for _ in 0..3 {
+        net.base.step(net.now, 1, Step::Tick, 0);
+        let send = |net: &mut Net| {
+            let request = signed(net.request(vec![1]), 7, net.base.time);
+            net.send(0, request)
+        };
+        let tickets: Vec<_> = (0..=SMALL_WINDOW).map(|_| send(&mut net)).collect();
+        net.run(1_000);
+        let answers = tickets.iter().map(|it| net.asked[it].answer.clone().unwrap());
+        let (taken, refused): (Vec<_>, Vec<_>) = answers.partition(Result::is_ok);
+        assert_eq!((taken.len() as u64, refused.len()), (SMALL_WINDOW, 1));
+        let mut fates = taken.iter().map(|it| net.member(1).fate(&it.as_ref().unwrap().id));
+        assert!(fates.all(|fate| matches!(fate, Fate::Final(_))));
+        sizes.push(net.base.state.iter().filter(|(name, _)| name.len() > 1024).count());
+        net.run(302_000);
+    }
+    assert_eq!(sizes[0], sizes[2], "expired keys leave the base layer's state");
+}
+
+#[test]
+fn a_leader_dates_an_answer_of_the_base_layer_by_when_it_asked() {
+    let mut net = pair(53);
+    net.kill(1);
+    net.put(0);
+    while net.member(0).status().settled == 0 {
+        net.run(20);
+    }
+    net.put(0);
+    net.answer_ms = 9_000;
+    net.run(200);
+    net.answer_ms = 10;
+    // While the answer is on its way, the clock runs and the other sequencer takes over.
+    net.base_up = false;
+    for _ in 0..36 {
+        net.run(250);
+        net.base.step(net.now, 1, Step::Lead, 2);
+    }
+    assert_eq!((net.member(0).status().settled, net.base.layer.leader), (2, Some(1)));
+    let late = net.put(0);
+    net.run(100);
+    assert!(matches!(net.asked[&late].answer, Some(Err(_))), "it promised by an old state");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 100,
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn the_version_is_read_back_from_an_answer(
+        upgrade in prop::option::of((any::<u32>(), any::<u64>())),
+        unconfirmed in prop::option::of(prop::collection::vec(any::<u64>(), 0..3)),
+        junk in "[ -~]{0,12}",
+    ) {
+        let upgrade = upgrade.map(|(version, since)| Upgrade { version, since });
+        let upgraded = upgrade.map(|upgrade| Upgraded { upgrade, ticked: 0, signed_from: 0 });
+        let layer = Layer { upgraded, ..Layer::default() };
+        let answer = Answer { layer, unconfirmed, ..Answer::default() };
+        prop_assert_eq!(Answer::parse(&format!("{}version x{junk}\n", answer.text())), None);
+        prop_assert_eq!(Answer::parse(&answer.text()), Some(answer));
+    }
+}
