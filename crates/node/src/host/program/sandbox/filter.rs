@@ -31,6 +31,8 @@ const SYS_FILE_SETATTR: c_long = 469;
 const F_SETOWN_EX: i32 = 15;
 const FIOSETOWN: i32 = 0x8901;
 const SIOCSPGRP: i32 = 0x8902;
+const FS_IOC_SETFLAGS: i32 = 0x4008_6602;
+const FS_IOC_FSSETXATTR: i32 = 0x401c_5820;
 const TIOCSTI: i32 = 0x5412;
 const TIOCLINUX: i32 = 0x541c;
 
@@ -153,6 +155,9 @@ impl Denials {
         let remove = [libc::SYS_removexattr, libc::SYS_lremovexattr, libc::SYS_fremovexattr];
         let newer = [SYS_REMOVEXATTRAT, SYS_FILE_SETATTR];
         self.deny_all(EOPNOTSUPP, &[&set[..], &remove, &newer].concat());
+        for request in [FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR] {
+            self.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, request)]);
+        }
     }
 
     fn unix_sockets(&mut self) {

@@ -81,8 +81,8 @@ impl Kernel {
             (
                 "private-tmp",
                 mounts,
-                "/tmp is closed, so the program must use TMPDIR, and /dev/shm is shared; needs \
-                 namespaces",
+                "/tmp is closed, so the program must use TMPDIR, and it shares /dev/shm and the \
+                 terminals of its user; needs namespaces",
             ),
         ]
     }

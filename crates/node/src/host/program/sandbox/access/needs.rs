@@ -46,7 +46,10 @@ const PARTS: [&str; 5] = ["bin", "lib", "lib64", "libexec", "pyvenv.cfg"];
 const ABOVE: [&str; 4] = ["node_modules", "package.json", ".python-version", ".tool-versions"];
 
 /// Endings of files that load other files from beside them.
-const SCRIPTS: [&str; 10] = ["cjs", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh", "ts"];
+const SCRIPTS: [&str; 11] = ["cjs", "dll", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh", "ts"];
+
+/// What marks the top folder of a project, which holds templates and the like.
+const PROJECTS: [&str; 2] = ["package.json", "pyproject.toml"];
 
 /// The most paths that are looked at, and the most bytes that are read of a script.
 const PATHS_MAX: usize = 40_000;
@@ -182,12 +185,14 @@ impl Search {
         let is_software = is_commands || is_packages(there) || is_system(there);
         let list = if is_software { &mut self.needs.installed } else { &mut self.needs.named };
         list.insert(path.to_owned());
+        if !is_software {
+            self.pending.extend(entries(there).filter(|it| files::is_only_read(it)));
+        }
         if is_commands {
             self.installation(&there.with_file_name(""));
         }
         // The system's own commands lead nowhere else, and there are thousands of them.
-        let is_own = !is_system(there) || there.starts_with("/usr/local");
-        if is_own && (is_commands || self.commands.iter().any(|it| it == path)) {
+        if is_own(there) && (is_commands || self.commands.iter().any(|it| it == path)) {
             entries(there).filter(|it| it.is_symlink()).for_each(|it| self.link(&it));
         }
         if there.ends_with("node_modules") {
@@ -205,7 +210,9 @@ impl Search {
     /// Opens the folder that holds a `bin`.
     fn installation(&mut self, prefix: &Path) {
         let prefix = real(prefix);
-        if self.is_wide(&prefix) {
+        // Many tools keep their tokens beside their `bin`, in a hidden folder.
+        let is_software = ["lib", "libexec", "shims"].iter().any(|it| prefix.join(it).exists());
+        if self.is_wide(&prefix) || name(&prefix).starts_with('.') && !is_software {
             self.needs.installed.extend(PARTS.map(|part| prefix.join(part)));
         } else if is_system(&prefix) {
             self.needs.installed.insert(prefix.clone());
@@ -240,12 +247,11 @@ impl Search {
             return;
         }
         self.scripts.push(there.to_owned());
-        if is_commands(folder) || SCRIPTS.contains(&ending) || beginning(there, 2) == b"#!" {
-            self.above(folder);
-            self.pending.push(folder.to_owned());
-        } else if !is_system(folder) {
-            let is_library = |it: &PathBuf| name(it) == "lib" || name(it).contains(".so");
-            self.needs.installed.extend(entries(folder).filter(is_library));
+        self.above(folder);
+        self.pending.push(folder.to_owned());
+        if !is_commands(folder) {
+            let is_project = |above: &&Path| PROJECTS.iter().any(|it| above.join(it).exists());
+            self.pending.extend(folder.ancestors().find(is_project).map(Path::to_owned));
         }
     }
 
@@ -253,10 +259,9 @@ impl Search {
     fn script(&mut self, path: &Path) {
         let text = text(path);
         let first = text.lines().next().and_then(|line| line.strip_prefix("#!"));
-        let is_shell = name(path).ends_with(".sh") || first.is_some_and(|it| it.ends_with("sh"));
-        let is_own = self.files.as_ref().is_some_and(|files| path.starts_with(files))
-            || !is_system(path) && !path.parent().is_some_and(is_commands);
-        self.command_line(if is_shell && is_own { &text } else { first.unwrap_or_default() });
+        let names_shell = first.is_some_and(|line| words(line).any(|word| word.ends_with("sh")));
+        let is_shell = names_shell || name(path).ends_with(".sh");
+        self.command_line(if is_shell && is_own(path) { &text } else { first.unwrap_or_default() });
     }
 
     fn above(&mut self, path: &Path) {
@@ -265,7 +270,7 @@ impl Search {
     }
 
     fn is_wide(&self, path: &Path) -> bool {
-        self.wide.iter().any(|wide| wide.starts_with(path))
+        self.wide.iter().any(|wide| wide.starts_with(path)) || path.parent() == Some(&real("/home"))
     }
 }
 
@@ -278,6 +283,11 @@ pub(super) fn is_packages(folder: &Path) -> bool {
 
 fn is_commands(folder: &Path) -> bool {
     ["bin", "sbin", "shims"].iter().any(|name| folder.ends_with(name))
+}
+
+/// Whether an operator put something there, and not the system's package manager.
+fn is_own(path: &Path) -> bool {
+    !is_system(path) || path.starts_with("/usr/local")
 }
 
 fn is_system(path: &Path) -> bool {
@@ -300,5 +310,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 /// What may be an absolute path in a text: a word, or all between quotes or on one line.
 pub(super) fn paths_in(text: &str) -> impl Iterator<Item = PathBuf> {
     let quoted = text.split(['\'', '"', ':', '=', '\n']).map(str::trim);
-    words(text).chain(quoted).filter(|it| it.starts_with('/')).map(PathBuf::from)
+    let all = words(text).chain(quoted).map(|it| it.trim_start_matches("-I"));
+    all.filter(|it| it.starts_with('/')).map(|it| {
+        // A pattern stands for its folder.
+        Path::new(it).iter().take_while(|part| !part.as_encoded_bytes().contains(&b'*')).collect()
+    })
 }

@@ -105,6 +105,20 @@ fn linked_packages_and_what_a_start_script_names_are_open() {
 }
 
 #[test]
+fn a_program_that_is_installed_elsewhere_finds_what_lies_beside_it() {
+    let home = Home::new();
+    let open = ["a/static/x", "b/views/x", "python/lib/x", "d/lib/x.jar", "e/X.pm"];
+    let closed = ["d/other", ".cloud/token"];
+    let others = ["a/shop", "b/package.json", "b/dist/shop.js", "python/bin/x", ".cloud/bin/x"];
+    open.iter().chain(&closed).chain(&others).for_each(|name| home.write(name, ""));
+    home.write("c/.venv/pyvenv.cfg", "home = ~/python/bin");
+    home.write("c/.venv/bin/python", "");
+    home.write("bin/shop", "#!/bin/bash -e\nexec ~/a/shop");
+    let line = "shop; node ~/b/dist/shop.js; cd ~/c; java -cp ~/d/lib/*.jar; perl -I~/e";
+    home.check((line, "~/bin:~/.cloud/bin"), &open, &closed);
+}
+
+#[test]
 fn a_link_that_the_program_made_opens_nothing() {
     let home = Home::new();
     home.link("shop/r0/data/program/work/mine", "~/.ssh");
