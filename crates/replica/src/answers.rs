@@ -4,7 +4,7 @@
 //! at all replicas.
 
 use crate::{
-    deploy,
+    acceptance, deploy,
     execute::{Rules, key_reused, replay_table_full, signature_outside_window},
     outcome::Agreed,
 };
@@ -65,7 +65,8 @@ pub(crate) fn admitted(
     let mut answers = answers.into_iter();
     let one = |call: &Call| {
         let request = &call.request;
-        let answer = admit(rules, request, answers.next().flatten()?);
+        let given = answers.next().flatten();
+        let answer = admit(rules, request, acceptance::recorded(request).or(given)?);
         bytes = bytes.saturating_add(answer.body.len());
         Some(if bytes > slot_bytes_max(rules.version) {
             TOO_LARGE.covered(rules, request)
@@ -99,7 +100,7 @@ pub fn departure(rules: &Rules, answer: Response, recorded: &Exchange) -> Option
 /// instance from the log gives it these requests and no others.
 #[must_use]
 pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
-    if deploy::is_deployment(chain, &exchange.request) {
+    if deploy::is_deployment(chain, &exchange.request) || acceptance::is_recorded(exchange) {
         return false;
     }
     let answer = &exchange.response;
@@ -108,6 +109,17 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
         return false;
     }
     !(problem && OWN.without_a_call().any(|own| says(&exchange.request, answer, own)))
+}
+
+/// Whether an answer of the log says that too few instances answered.
+#[must_use]
+pub fn is_unanswered(answer: &Response) -> bool {
+    // The answer to a `HEAD` keeps only the length of its body.
+    let length = || answer.field("content-length").and_then(|length| length.parse().ok());
+    let silent = OWN.silent();
+    answer.status == silent.status
+        && (answer.body == silent.body
+            || answer.body.is_empty() && length() == Some(silent.body.len()))
 }
 
 /// Whether an answer pretends to be one that no instance gives.
@@ -127,6 +139,10 @@ static OWN: LazyLock<Own> = LazyLock::new(|| {
 });
 
 impl Own {
+    fn silent(&self) -> &Response {
+        &self.0[3]
+    }
+
     fn without_a_call(&self) -> impl Iterator<Item = &Response> {
         self.0.iter().take(4)
     }

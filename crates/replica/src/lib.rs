@@ -18,11 +18,14 @@
 //! Beside the stream stand [`replay`] (at most once), [`signatures`] (what no exchange covers),
 //! [`snapshot`], [`sync`] (state transfer), [`entries`] (of what others pruned), [`rejoin`] (a
 //! lost disk) and [`bootstrap`] (the first start); `held` says how much each keeps, and may keep.
+//! [`difference`] compares a replayed answer with the log, and [`acceptance`] says which
+//! differences operators have accepted.
 //! [`bodies`] carries large bodies between replicas; `candidates` says when a state is saved.
 //! [`replica`] holds them together: [`Replica::handle`] takes an [`Input`] and pushes [`Effect`]s;
 //! [`port`] says what both are. Nothing here reads a clock, a file or a socket, so the simulator
 //! runs the very same code.
 
+pub mod acceptance;
 pub mod admit;
 pub mod answers;
 pub(crate) mod batch;
@@ -35,6 +38,7 @@ mod collect;
 pub mod config;
 mod demand;
 pub mod deploy;
+pub mod difference;
 pub mod entries;
 pub mod execute;
 mod held;

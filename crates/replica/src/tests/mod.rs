@@ -1,5 +1,6 @@
 //! Tests of the stages, one file a stage; whole clusters run in the simulator.
 
+mod accepting;
 mod admission;
 mod at_most_once;
 mod batching;

@@ -120,7 +120,7 @@ fn a_snapshot_with_another_content_than_its_certificate_names_is_refused() {
 }
 
 #[test]
-fn rule_12_a_state_that_a_liar_led_astray_goes_back_to_where_it_was() {
+fn rule_12_a_state_that_a_forged_slot_changed_goes_back_to_where_it_was() {
     let (log, _, written) = written(3);
     let mut slots = by_slot(log[1..].to_vec());
     let mut execution = execution();
@@ -128,8 +128,10 @@ fn rule_12_a_state_that_a_liar_led_astray_goes_back_to_where_it_was() {
     let before = execution.checkpoint();
     let record = *execution.record();
     let mut forged = slots[1].clone();
-    forged[0].exchange = None;
+    let entry = quorate_proof::Entry::parse(&forged[0].entry).unwrap();
+    forged[0].entry = quorate_proof::Entry { state: digest(9), ..entry }.text();
     assert!(execution.repeat(&forged).is_err());
+    assert_ne!(*execution.record(), record, "the slot was executed before it was refused");
     execution.roll_back(before);
     assert_eq!(*execution.record(), record);
     slots.drain(1..).for_each(|slot| drop(execution.repeat(&slot).unwrap()));
