@@ -1,5 +1,6 @@
 //! The commands: a file each, and this table of them.
 
+mod accept_difference;
 mod archive;
 mod audit;
 mod bench;
@@ -52,6 +53,8 @@ pub(crate) enum Command {
     Start(start::Start),
     /// Have the replicas go on with a new version of the service's program
     Deploy(deploy::Deploy),
+    /// Accept a difference between an instance's replay and the log
+    AcceptDifference(accept_difference::AcceptDifference),
     /// Send a request, verify the answer, print its body
     Curl(curl::Curl),
     /// Check a saved exchange, offline
@@ -118,6 +121,7 @@ impl Command {
             Self::Member(command) => command.run(program, console),
             Self::Start(command) => command.run(program, console),
             Self::Deploy(command) => command.run(console),
+            Self::AcceptDifference(command) => command.run(console),
             Self::Curl(command) => command.run(console),
             Self::Verify(command) => command.run(console),
             Self::Audit(command) => command.run(program, console),

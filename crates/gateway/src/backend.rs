@@ -252,9 +252,9 @@ pub struct LastHead {
 pub struct InstanceStatus {
     /// Where it is.
     pub url: String,
-    /// `in-step`, `restoring` or `fenced`.
+    /// `in-step`, `restoring`, `stopped` or `fenced`.
     pub standing: String,
-    /// The place of the log before which it executed every request; none while it is fenced.
+    /// The place of the log before which it executed every request; none if stopped or fenced.
     pub next: Option<u64>,
     /// Why it is out of step; none while it is in step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -265,6 +265,9 @@ pub struct InstanceStatus {
     /// The version of its program, where the replica runs that itself: 64 hex digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// How its replay differs from the log, while that keeps it from serving.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub difference: Option<DifferenceStatus>,
     /// What the sandbox of that program enforces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<SandboxStatus>,
@@ -297,6 +300,57 @@ pub struct SandboxGap {
     pub name: String,
     /// What follows from that, and what it would take.
     pub reason: String,
+}
+
+/// The first entry that an instance's replay answers differently, and that is not accepted.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct DifferenceStatus {
+    /// The entry.
+    pub entry: u64,
+    /// The method of its request.
+    pub method: String,
+    /// The parts that differ: `status`, `headers`, `body` or `no-answer`.
+    pub differs: Vec<String>,
+    /// How they differ, without quoting the request or an answer.
+    pub summary: String,
+    /// How many later entries are known to differ too.
+    pub later: u64,
+    /// How many attempts have failed.
+    pub attempts: u32,
+    /// The command that accepts all of these differences.
+    pub accept: String,
+    /// The replicas whose operators accept the first one.
+    pub accepted_by: Vec<u16>,
+    /// How many must accept it.
+    pub needed: usize,
+    /// Acceptances before this entry are counted.
+    pub checked: u64,
+}
+
+/// The differences that an operator accepts, as it gives them to its replica.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewAcceptance {
+    /// The entry whose answer may differ.
+    pub entry: u64,
+    /// The parts that may differ, separated by commas.
+    pub differs: String,
+    /// The last of the later entries that may differ in the same parts.
+    pub through: u64,
+    /// The methods of those later entries.
+    pub methods: Vec<String>,
+    /// What their paths begin with.
+    pub path: String,
+    /// A signature by the replica's vote key, as in [`NewVersion`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<String>,
+}
+
+/// What became of a [`NewAcceptance`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RecordedAcceptance {
+    /// The entry of the log that holds it.
+    pub entry: u64,
 }
 
 /// Which version of the service's program the replicas agreed on, and who accepts the next one.

@@ -60,9 +60,10 @@ mod ui;
 mod well_known;
 
 pub use backend::{
-    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, Divergent, Fetch, Fetched,
-    InstanceStatus, Lane, LastHead, Layer2Status, LogStatus, NewVersion, Peer, SandboxGap,
-    SandboxStatus, SequencerStatus, Status, Submitted, TakenVersion, Timing,
+    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, Divergent, Fetch,
+    Fetched, InstanceStatus, Lane, LastHead, Layer2Status, LogStatus, NewAcceptance, NewVersion,
+    Peer, RecordedAcceptance, SandboxGap, SandboxStatus, SequencerStatus, Status, Submitted,
+    TakenVersion, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::unpack;

@@ -1,5 +1,5 @@
 //! The operations listener: `/livez`, `/readyz`, `/metrics`, `/status`, `/ui`, new versions of the
-//! service's program, and fault control.
+//! service's program, accepted differences, and fault control.
 //!
 //! For its page it also serves what is public of the gateway's reserved prefix, the policy and the
 //! log.
@@ -10,7 +10,9 @@
 
 use crate::{
     answer::problem,
-    backend::{Fetch, Fetched, NewVersion, Status, TakenVersion},
+    backend::{
+        Fetch, Fetched, NewAcceptance, NewVersion, RecordedAcceptance, Status, TakenVersion,
+    },
     codes,
     connection::{Answers, Connection},
     counters::Counters,
@@ -73,6 +75,17 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
         let run = version.run;
         async move { Err(codes::NOT_FOUND.refusal(format!("nothing here runs `{run}`"))) }
     }
+
+    /// Records in the log that the operator accepts a difference between a replay and the log.
+    ///
+    /// # Errors
+    /// A [`Refusal`]: the acceptance is malformed or not signed, or it was not ordered.
+    fn accept(
+        &self,
+        _new: NewAcceptance,
+    ) -> impl Future<Output = Result<RecordedAcceptance, Refusal>> + Send {
+        async { Err(codes::NOT_FOUND.refusal("nothing here replays a log")) }
+    }
 }
 
 /// A fault to inject, in JSON `{"fault":"delay","ms":250}`.
@@ -125,6 +138,7 @@ pub fn router<B: OperationsBackend>(backend: B) -> Router {
         .route(&format!("{PREFIX}{{*page}}"), get(published::<B>))
         .route("/fault", post(set_fault::<B>).delete(clear_fault::<B>))
         .route("/deploy", post(deploy::<B>))
+        .route("/accept-difference", post(accept::<B>))
         .fallback(async || no_page())
         .layer(middleware::from_fn(refuse_pages))
         .with_state(backend)
@@ -239,6 +253,14 @@ async fn deploy<B: OperationsBackend>(State(backend): State<B>, request: Request
     }
 }
 
+async fn accept<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
+    let recorded = match json(request, VERSION_BYTES_MAX).await {
+        Ok(new) => backend.accept(new).await,
+        Err(refusal) => Err(refusal),
+    };
+    recorded.map_or_else(|refusal| refused(&refusal), |recorded| told(&recorded))
+}
+
 /// What the JSON of a request says.
 async fn json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> Result<T, Refusal> {
     // A page may send other types across origins without asking first.
@@ -291,7 +313,7 @@ async fn refuse_pages(request: Request, next: Next) -> Response {
     }
     let allowed = match request.uri().path() {
         "/fault" => "POST, DELETE",
-        "/deploy" => "POST",
+        "/deploy" | "/accept-difference" => "POST",
         _ => "GET, HEAD",
     };
     let response = next.run(request).await;

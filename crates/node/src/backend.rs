@@ -9,7 +9,7 @@ use crate::{
     disk_use::DiskUse,
     driver::{MAY_TAKE_EFFECT, wall_clock},
     faults::Faults,
-    host::InstanceState,
+    host::{self, InstanceState},
     inbox::{Inbox, Notice, Submit},
     link::Links,
     pruning::PruningStatus,
@@ -23,7 +23,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
     AnswerStatus, Backend, Counters, Fault, Fetch, Fetched, InstanceStatus, Lane, LastHead,
-    LogStatus, NewVersion, OperationsBackend, Peer, Status, Submitted, TakenVersion, Timing, codes,
+    LogStatus, NewAcceptance, NewVersion, OperationsBackend, Peer, RecordedAcceptance, Status,
+    Submitted, TakenVersion, Timing, codes,
 };
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
@@ -161,7 +162,9 @@ impl<M> Node<M> {
     /// instances answer.
     fn lacks_instances(&self) -> Option<Refusal> {
         let inner = &*self.0;
-        inner.standing.instance()?;
+        if let Some(refusal) = inner.standing.instance()?.unready() {
+            return Some(refusal);
+        }
         let (committee, apart) = (inner.config.committee(), inner.standing.instances_apart());
         let able = committee.replicas().filter(|id| inner.standing.reach.reaches(*id));
         let able = able.filter(|id| !apart.contains(id)).count();
@@ -298,14 +301,15 @@ impl<M> Node<M> {
         let standing = figures.standing();
         let next = match standing {
             InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next.0),
-            InstanceState::Fenced => None,
+            InstanceState::Stopped | InstanceState::Fenced => None,
         };
         let url = figures.address().unwrap_or_else(|| self.0.config.file().service.clone());
         let (code, reason) = figures.trouble().map(|it| (it.code.to_owned(), it.reason)).unzip();
         let (standing, version) = (standing.word().to_owned(), figures.version());
         let version = version.map(|version| version.to_string());
+        let difference = figures.difference();
         let sandbox = self.0.config.sandbox().ok().flatten();
-        Some(InstanceStatus { url, standing, next, reason, code, version, sandbox })
+        Some(InstanceStatus { url, standing, next, reason, code, version, difference, sandbox })
     }
 
     fn log(&self) -> Option<LogStatus> {
@@ -398,6 +402,10 @@ impl<M: Wire + Send + 'static> Backend for Node<M> {
                 return Err(refusal);
             }
         };
+        let instance = inner.standing.instance();
+        if let Some(refusal) = instance.and_then(|it| it.explain_silence(&proven.response)) {
+            return Err(refusal);
+        }
         Ok(Submitted { proven: inner.faults.serve(proven), timing })
     }
 
@@ -465,6 +473,7 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
         let ahead = Duration::from_millis(ahead_ms(&now).unwrap_or(0)).as_secs_f64();
         let help = "By how much the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
+        host::write_metrics(inner.standing.instance(), &mut metrics);
         sequencers::write_metrics(inner.sequencers.as_ref(), &mut metrics);
         let mut text = metrics.into_text();
         if let Some(counters) = inner.counters.get() {
@@ -483,6 +492,10 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
 
     async fn deploy(&self, version: NewVersion) -> Result<TakenVersion, Refusal> {
         self.take_version(version).await
+    }
+
+    async fn accept(&self, new: NewAcceptance) -> Result<RecordedAcceptance, Refusal> {
+        self.order_acceptance(new).await
     }
 
     async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {

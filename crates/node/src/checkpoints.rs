@@ -3,16 +3,18 @@
 //! At the same entries of the log, all instances are started anew with the files that they wrote
 //! ([`crate::host::program::states`]). Here replicas tell each other the hashes of what they hold
 //! there. A state that f + 1 of them name is one that a correct replica holds, so the requests
-//! before it may be pruned. A replica that lacks such requests, after a lost disk, fetches the
-//! state from one of those who hold it.
+//! before it may be pruned. A replica fetches the state from one of those who hold it if its
+//! instance cannot get there by the log: it lacks such requests, after a lost disk or a long
+//! absence, or its replay of them differs.
 //!
 //! Frames of a kind of their own carry this between nodes; the replicas' protocol knows nothing of
 //! it. Replicas without the setting do not link with those who have it.
 
 use crate::{
     config::Config,
-    host::{Reset, program::states::State, program::versions::Versions},
+    host::{InstanceFigures, Reset, program::states::State, program::versions::Versions},
     link::Links,
+    standing::NodeStatus,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -121,7 +123,12 @@ impl Checkpoints {
     }
 
     /// Compares states with the others, for as long as the process lives.
-    pub(crate) async fn run(self: Arc<Self>, links: Links, log: LogReader<FileDisk>) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        links: Links,
+        log: LogReader<FileDisk>,
+        status: Arc<NodeStatus>,
+    ) {
         let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(mut waiting) = waiting else { return };
         let mut talk = Talk::new(self);
@@ -131,7 +138,9 @@ impl Checkpoints {
             let said = tokio::select! {
                 _ = period.tick() => {
                     let up = links.states().filter(|link| link.up).map(|link| link.peer).collect();
-                    talk.tick(up, log.pruned()).await
+                    let blocked = status.instance().and_then(InstanceFigures::blocked_at);
+                    let needed = blocked.map_or(0, |entry| entry.next().0);
+                    talk.tick(up, needed.max(log.pruned())).await
                 }
                 Some((from, word)) = waiting.recv() => talk.hear(from, word).await,
             };
@@ -163,7 +172,7 @@ impl Talk {
     }
 
     /// Looks what changed; tells the replicas that are up what this one holds, and asks for what it
-    /// lacks: the log here was pruned before an entry.
+    /// lacks: a state that replaces the requests before entry `pruned`.
     async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64) -> Said {
         let own = self.in_background(|versions| {
             versions.pack_newest().map_err(io::Error::other)?;

@@ -392,6 +392,38 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
          That proves no lie: a program whose answers depend on its clock, on chance, on hash seeds \
          or on threads does the same. If it is this replica's own, it is restored or fenced.",
     ),
+    (
+        "replay-differs",
+        "The replica's instance replayed the log and answered a request differently, so its state \
+         may lack a write and it does not serve. The replica tries again with longer waits, up to \
+         `start_timeout_ms`, and then stops. `quorate status` names the entry, and \
+         data/differences.txt shows both answers. If the program or its environment changed, undo \
+         that and restart the replica. If the difference is harmless, a quorum of operators runs \
+         `quorate accept-difference`. As a 502 it replaces `copies-silent`, and has no proof.",
+    ),
+    (
+        "difference-malformed",
+        "The acceptance names no entry of this replica's log, an unknown part of an answer, or an \
+         invalid method or path. `quorate status` prints the command to run.",
+    ),
+    (
+        "difference-none",
+        "No instance of the cluster has a replay that differs from the log. Nothing was accepted.",
+    ),
+    (
+        "difference-no-instance",
+        "The service runs inside the replicas. Only instances of an HTTP program replay the log.",
+    ),
+    (
+        "difference-not-signed",
+        "Only the holder of a replica's keys may accept a difference for it. Run \
+         `quorate accept-difference` with that replica's --config.",
+    ),
+    (
+        "difference-unanswered",
+        "Too few replicas answered, or the acceptance was not ordered in time. It is safe to run \
+         `quorate accept-difference` again.",
+    ),
     ("copy-silent", "A replica's instance of the service gave no answer where one was agreed on."),
     (
         "copy-fenced",

@@ -35,6 +35,21 @@ impl Exposition {
         self.metric(name, "gauge", help, value);
     }
 
+    /// Adds a gauge with one label, whose value needs no escaping.
+    pub(crate) fn labelled_gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        (label, text): (&str, &str),
+        value: impl Display,
+    ) {
+        let _ = writeln!(
+            self.0,
+            "# HELP quorate_{name} {help}\n# TYPE quorate_{name} gauge\n\
+             quorate_{name}{{{label}=\"{text}\"}} {value}"
+        );
+    }
+
     /// Adds a value that grows as long as the process lives; its name ends in `_total`.
     pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         debug_assert!(name.ends_with("_total"), "{name}");

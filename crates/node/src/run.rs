@@ -464,6 +464,7 @@ fn start_host(
         past: Past { reader: reader.clone(), rules: replica_rules },
         reset: instance.reset.clone(),
         saves: saves.transpose()?,
+        review: host::ReviewPlan::of(config),
         fresh,
         answered: Arc::new(move |slot, answers| inbox.notify(Notice::Answered { slot, answers })),
     });
@@ -648,7 +649,7 @@ fn links(
         tokio::spawn(shares.gather(links.clone()));
     }
     if let Some(checkpoints) = checkpoints.clone() {
-        tokio::spawn(checkpoints.run(links.clone(), log.clone()));
+        tokio::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(standing)));
     }
     let faults = Arc::new(Faults::new(&Handle::current(), links.clone()));
     let (over, through, by) = (links.clone(), Arc::clone(&faults), Arc::clone(&carrier));

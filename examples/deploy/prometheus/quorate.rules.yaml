@@ -89,11 +89,20 @@ groups:
           summary: "{{ $labels.instance }} keeps more of its log than `[log]` says; `quorate status` tells why"
 
       - alert: QuorateInstanceOut
-        expr: quorate_copy_calls_total > 0 and quorate_copy_in_step == 0
+        expr: quorate_has_instance == 1 and quorate_copy_in_step == 0
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has an instance of the service that is out of step"
+          description: "It may never have started. `quorate status` says why."
+
+      - alert: QuorateReplayDiffers
+        expr: quorate_replay_differs_entry > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $labels.instance }} does not serve: its replay differs from the log at entry {{ $value | printf "%.0f" }} ({{ $labels.differs }})'
+          description: '`quorate status` says more. Undo what changed and restart the replica; or, if the difference is harmless, a quorum of operators runs `quorate accept-difference --config quorate.toml --entry {{ $value | printf "%.0f" }} --differs {{ $labels.differs }}`.'
 
       - alert: QuorateCometBftDown
         expr: quorate_cometbft_down == 1

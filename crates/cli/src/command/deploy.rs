@@ -11,6 +11,7 @@ use quorate_client::{Authorities, Endpoint, plain};
 use quorate_gateway::{DeploymentStatus, NewVersion, Status, TakenVersion};
 use quorate_node::{Config, sign_version};
 use quorate_types::{Committee, FaultModel};
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{
     fmt::Write as _,
@@ -57,12 +58,12 @@ pub(crate) struct Deploy {
 }
 
 /// The replicas that are told, by their operations listeners.
-struct Target {
-    operations: Vec<Endpoint>,
+pub(super) struct Target {
+    pub(super) operations: Vec<Endpoint>,
     /// The folder of the keys, and the chain's origin, where they are needed.
-    keys: Option<(PathBuf, String)>,
+    pub(super) keys: Option<(PathBuf, String)>,
     /// How many replicas must accept.
-    needed: usize,
+    pub(super) needed: usize,
 }
 
 /// How a deployment stands.
@@ -109,7 +110,7 @@ fn folder(path: &Path) -> Result<PathBuf, Failure> {
 }
 
 impl Target {
-    fn of_config(path: &Path) -> Result<Self, Failure> {
+    pub(super) fn of_config(path: &Path) -> Result<Self, Failure> {
         let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
         let operations = config.file().listen.operations.to_string();
         let endpoint = Endpoint::parse(&operations)
@@ -121,7 +122,7 @@ impl Target {
         })
     }
 
-    async fn of_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
+    pub(super) async fn of_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
         let status = status::of(authorities, &parse_url(url)?.endpoint).await?;
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
@@ -189,18 +190,27 @@ impl Target {
             sign_version(&mut new, keys, origin)
                 .map_err(|error| Failure::failed(error.code(), error))?;
         }
-        let body =
-            serde_json::to_vec(&new).map_err(|error| Failure::failed("deploy-malformed", error))?;
-        let call = http::json_call("POST", "/deploy", body);
-        let response = plain(to, call, TAKE_MAX).await.map_err(|error| {
+        post(to, "/deploy", &new).await
+    }
+}
+
+/// Gives an order to a replica's operations listener, and returns its answer.
+pub(super) async fn post<T: DeserializeOwned>(
+    to: &Endpoint,
+    path: &str,
+    order: &impl Serialize,
+) -> Result<T, Failure> {
+    let body =
+        serde_json::to_vec(order).map_err(|error| Failure::failed("deploy-malformed", error))?;
+    let response =
+        plain(to, http::json_call("POST", path, body), TAKE_MAX).await.map_err(|error| {
             Failure::failed(error.code(), format!("{to}: {error}")).hint(way_out(&error))
         })?;
-        if response.status != 200 {
-            return Err(http::unexpected(to, &response));
-        }
-        serde_json::from_slice(&response.body)
-            .map_err(|error| Failure::failed("answer-unexpected", format!("{to}: {error}")))
+    if response.status != 200 {
+        return Err(http::unexpected(to, &response));
     }
+    serde_json::from_slice(&response.body)
+        .map_err(|error| Failure::failed("answer-unexpected", format!("{to}: {error}")))
 }
 
 /// Waits until the replicas that were told run the version; not for other organisations, nor for
@@ -243,10 +253,16 @@ async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress
             continue;
         };
         let instance = status.instance.as_ref();
-        let reason = instance.filter(|it| it.version.as_deref() == Some(version));
+        // The old version must replay its part of the log before the new one can start.
+        let reason =
+            instance.filter(|it| it.version.as_deref() == Some(version) || it.difference.is_some());
         let reason = reason.and_then(|it| Some((it.code.clone()?, it.reason.clone()?)));
         let is_over = Instant::now() >= until;
         match reason {
+            Some((code, reason)) if instance.is_some_and(|it| it.standing == "stopped") => {
+                let message = format!("the new version waits at r{}: {reason}", status.replica);
+                return Err(Failure::failed(code, message));
+            }
             Some((code, reason)) if is_over || code.starts_with("program-") => {
                 let message =
                     format!("the new version does not run at r{}: {reason}", status.replica);

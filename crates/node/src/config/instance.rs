@@ -46,7 +46,8 @@ pub struct InstanceTable {
     /// copy of it, which is made anew for each start; without it, in an empty folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<PathBuf>,
-    /// With `run`: milliseconds that the program may take until it listens.
+    /// With `run`: milliseconds that the program may take until it listens. Also the longest wait
+    /// before a replay that differed is tried again.
     pub start_timeout_ms: u64,
     /// With `run`, for a program that keeps its state in files alone: after how many entries of the
     /// log it is started anew with the files that it wrote. What it held then replaces the requests

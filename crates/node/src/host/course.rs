@@ -9,7 +9,8 @@
 //! is followed by itself, at the end of the slot in which they are reached.
 
 use super::{
-    keeper::{Lost, Past},
+    lost::Lost,
+    past::Past,
     program::{FilesError, Program, ProgramError, ProgramPlan, versions::Base, versions::Versions},
 };
 use quorate_ledger::Disk;
@@ -54,6 +55,11 @@ impl Course {
     /// Whether another version follows at this place.
     pub(super) fn is_followed(&self) -> bool {
         self.next.is_some()
+    }
+
+    /// Whether a state is here that replaces this entry, such as one fetched from other replicas.
+    pub(super) fn has_state_after(&self, entry: Index) -> bool {
+        self.versions.states().last().is_some_and(|state| state.next > entry)
     }
 
     /// Whether a checkpoint follows at the end of the slot that reaches this place.

@@ -1,5 +1,6 @@
 //! How the instance stands, for those who ask.
 
+use super::{findings::Findings, lost::REPLAY_DIFFERS};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_types::{Digest, Index, Slot};
@@ -12,6 +13,8 @@ pub(crate) enum InstanceState {
     InStep { next: Index },
     /// It is being brought back, and is at this place.
     Restoring { next: Index },
+    /// Its replay differs from the log, and it waits for operators.
+    Stopped,
     /// It is out for good.
     Fenced,
 }
@@ -22,6 +25,7 @@ impl InstanceState {
         match self {
             Self::InStep { .. } => "in-step",
             Self::Restoring { .. } => "restoring",
+            Self::Stopped => "stopped",
             Self::Fenced => "fenced",
         }
     }
@@ -41,6 +45,10 @@ pub(crate) struct Trouble {
 pub(crate) struct InstanceFigures {
     standing: Mutex<InstanceState>,
     trouble: Mutex<Option<Trouble>>,
+    /// How its replay differs from the log.
+    findings: Mutex<Option<Findings>>,
+    /// The entry whose request the replay needs and the log lacks.
+    missing: Mutex<Option<Index>>,
     /// Where the program listens that this replica runs.
     address: Mutex<Option<String>>,
     /// The version of that program.
@@ -59,6 +67,8 @@ impl Default for InstanceFigures {
         Self {
             standing,
             trouble: Mutex::default(),
+            findings: Mutex::default(),
+            missing: Mutex::default(),
             address: Mutex::default(),
             version: Mutex::default(),
             late: Mutex::default(),
@@ -76,7 +86,38 @@ impl InstanceFigures {
 
     /// Why it is out of step, if it is.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // Findings say more than the failed attempt did, and they end with an acceptance.
+        trouble.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
+            self.findings().map(|it| Trouble { code: REPLAY_DIFFERS, reason: it.to_string() })
+        })
+    }
+
+    /// How its replay differs from the log, until that is accepted or a replay matches.
+    pub(super) fn findings(&self) -> Option<Findings> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The entry that the replay cannot get past. A later checkpoint would replace it.
+    pub(crate) fn blocked_at(&self) -> Option<Index> {
+        let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
+        stopped.max(*self.missing.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn publish_missing(&self, entry: Index) {
+        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Publishes findings. They replace the reason for which the replay began.
+    pub(super) fn publish_findings(&self, findings: Option<Findings>) {
+        if findings.is_some() {
+            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
     }
 
     /// The last slot in which the instance gave no answer in time and went on all the same: the

@@ -3,197 +3,35 @@
 
 use super::{
     alone::Alone,
-    connection::post,
     course::Course,
     figures::{InstanceFigures, InstanceState, Trouble},
     instance::{NoAnswer, REPEATED_TIMEOUTS, ServiceInstance},
     layer2::{TIMEOUTS, Unbatcher},
-    program::{Program, ProgramError, ProgramPlan},
+    lost::Lost,
+    past::{Past, only_reads},
+    program::{Program, ProgramPlan},
+    reset::Reset,
+    review::{Review, ReviewPlan},
     saves::Saves,
     stumbles::Stumbles,
 };
-use quorate_client::Url;
-use quorate_ledger::{Disk, LogReader};
-use quorate_proof::Entry;
+use quorate_ledger::Disk;
 use quorate_replica::{
-    Rules, answers::slot_bytes_max, departure, entries::lacks_exchange, execute, was_called,
+    acceptance,
+    answers::slot_bytes_max,
+    departure,
+    difference::{Difference, Parts},
 };
-use quorate_types::{Call, Digest, Exchange, Index, LogItem, Request, Response, Slot, UnixMillis};
-use std::{path::PathBuf, process::Stdio, sync::Arc, time::Duration};
-use thiserror::Error;
-use tokio::{process::Command, time::timeout};
+use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
 use tracing::{debug, info, warn};
-
-/// The code of an instance whose version of the program is not here.
-pub(crate) const DEPLOY_MISSING: &str = "deploy-missing";
-
-/// How long a reset may take.
-const RESET_LIMIT: Duration = Duration::from_secs(30);
 
 /// How long a process may take to be gone once its connections broke.
 const CRASH_MAX: Duration = Duration::from_millis(200);
 
 /// Where the service's requests begin: entry 0 is genesis.
 const BEGINNING: Index = Index(1);
-
-/// How an instance is put back to its beginning.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Reset {
-    /// By a POST that is answered 2xx.
-    Url(Url),
-    /// By a program that ends with success, and the folder that it runs in.
-    Command { argv: Vec<String>, folder: PathBuf },
-    /// By a new start in a fresh folder: this replica runs the instance itself.
-    Program(Box<ProgramPlan>),
-}
-
-/// Why it is not known what the instance holds.
-#[derive(Clone, Debug, Error)]
-pub(super) enum Lost {
-    /// Its program was not started yet.
-    #[error("the service's program is to be started")]
-    NotStarted,
-    /// Its program ended, or does not start.
-    #[error(transparent)]
-    Program(#[from] ProgramError),
-    /// Another version of the program goes on, which is not here.
-    #[error(
-        "version {0} of the service's program goes on, and is not here: `quorate deploy --config` \
-         with its command line and files brings it"
-    )]
-    Missing(Digest),
-    /// This process does not know what went before it.
-    #[error("the replica was started again, and the instance may have executed more than is known")]
-    Restarted,
-    /// Another process listens in its place than the one that executed what went before.
-    #[error("the instance was started anew")]
-    Replaced,
-    /// It answered otherwise, or not at all, where an answer was agreed on.
-    #[error("the instance's answers are not those that were agreed on")]
-    Differs,
-    /// It executed what counts as not executed.
-    #[error("it executed a request that too few other instances answered")]
-    Alone,
-    /// A call failed.
-    #[error("entry {}: {none}", .index.0)]
-    Call { index: Index, none: NoAnswer },
-    /// Its program ended while it executed a request.
-    #[error("entry {}: {ended}", .index.0)]
-    Crashed { index: Index, ended: ProgramError },
-    /// It could not be reset.
-    #[error("the instance was not reset: {0}")]
-    Reset(String),
-    /// Its saved state could not be put back.
-    #[error("the instance did not take its saved state back: {0}")]
-    Load(String),
-    /// After its saved state was put back, it did not answer as was agreed.
-    #[error("entry {}: with its saved state the instance answers otherwise than was agreed", .0.0)]
-    Departs(Index),
-    /// What it executed was pruned from the log.
-    #[error(
-        "the log lacks the request of entry {}, and no later state of the instance is here yet: \
-         the other replicas have one",
-        .0.0
-    )]
-    Pruned(Index),
-    /// The log does not show what it executed.
-    #[error("the log cannot be read here: {0}")]
-    Log(String),
-}
-
-impl Lost {
-    /// A stable code that `quorate explain` knows.
-    pub(super) fn code(&self) -> &'static str {
-        match self {
-            Self::NotStarted => "program-starting",
-            Self::Program(error) | Self::Crashed { ended: error, .. } => error.code(),
-            Self::Missing(_) => DEPLOY_MISSING,
-            Self::Restarted => "copy-unknown",
-            Self::Replaced => "copy-replaced",
-            Self::Differs => "copy-differs",
-            Self::Alone => "copies-silent",
-            Self::Call { none, .. } => none.code(),
-            Self::Reset(_) => "copy-reset-failed",
-            Self::Load(_) => "copy-load-failed",
-            Self::Departs(_) => "copy-snapshot-unusable",
-            Self::Pruned(_) => "state-missing",
-            Self::Log(_) => "log-unreadable",
-        }
-    }
-}
-
-impl Lost {
-    /// Whether a program waits for replicas that never ran.
-    pub(super) fn is_early(&self) -> bool {
-        matches!(self, Self::Program(error) if error.is_early())
-    }
-
-    /// Whether it came with a request that the instance may have seen.
-    fn is_requests_doing(&self) -> bool {
-        match self {
-            Self::Call { none, .. } => none.may_have_arrived(),
-            Self::Crashed { .. } => true,
-            _ => false,
-        }
-    }
-}
-
-/// The log, as requests for an instance.
-#[derive(Debug)]
-pub(crate) struct Past<D> {
-    /// The log.
-    pub(crate) reader: LogReader<D>,
-    /// By which the replicas make entries of answers.
-    pub(crate) rules: Rules,
-}
-
-impl<D: Disk> Past<D> {
-    pub(super) fn end(&self) -> Index {
-        Index(self.reader.size())
-    }
-
-    /// What the log holds at a place before its end.
-    pub(super) fn item(&self, index: Index) -> Result<LogItem, Lost> {
-        let item = self.reader.item(index).map_err(|error| Lost::Log(error.to_string()))?;
-        let item = item.ok_or_else(|| Lost::Log("the entry is not there".to_owned()))?;
-        if lacks_exchange(&item) { Err(Lost::Pruned(index)) } else { Ok(item) }
-    }
-
-    /// What the instances executed at a place of the log, if anything, and what came of it.
-    fn call(&self, index: Index, item: &LogItem) -> Result<Option<(Call, Exchange)>, Lost> {
-        let was_called = |it: &&Exchange| was_called(self.rules.version, it);
-        let Some(exchange) = item.exchange.as_ref().filter(was_called).cloned() else {
-            return Ok(None);
-        };
-        let entry = Entry::parse(&item.entry).map_err(|error| Lost::Log(error.to_string()))?;
-        let time = entry.time;
-        let seed = execute::seed(&self.rules.chain, index, &exchange.request);
-        let request = Arc::clone(&exchange.request);
-        Ok(Some((Call { index, time, seed, request }, exchange)))
-    }
-
-    /// Whether an instance that gave this answer holds what the log leads to at a place.
-    fn judge(&self, index: Index, answer: &Response, has_reads: bool) -> Result<(), Lost> {
-        let recorded = self.reader.exchange(index).ok().flatten().flatten();
-        let recorded = recorded.ok_or(Lost::Differs)?;
-        if departure(&self.rules, answer.clone(), &recorded).is_none() {
-            Ok(())
-        } else if was_called(self.rules.version, &recorded) {
-            Err(Lost::Differs)
-        } else if has_reads && only_reads(&recorded.request) {
-            Ok(())
-        } else {
-            Err(Lost::Alone)
-        }
-    }
-
-    /// Whether the last request was executed by enough instances.
-    fn is_answered(&self) -> bool {
-        let last = self.end().0.checked_sub(1).map(Index);
-        let recorded = last.and_then(|last| self.reader.exchange(last).ok().flatten().flatten());
-        recorded.is_some_and(|it| was_called(self.rules.version, &it))
-    }
-}
 
 /// See the module.
 pub(super) struct Keeper<D> {
@@ -218,6 +56,7 @@ pub(super) struct Keeper<D> {
     listeners: Option<Vec<u64>>,
     /// The last slot whose calls the instance executed, until it is known whether it kept up.
     served: Option<Served>,
+    review: Review,
     stumbles: Stumbles,
     alone: Alone,
     /// Whether the instance was lost by its own doing, and not by a request.
@@ -229,6 +68,17 @@ pub(super) struct Keeper<D> {
 enum Times {
     First,
     Again,
+}
+
+/// The state from which an instance executes requests of the log.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Start {
+    /// Its own: it only missed them.
+    Lagging,
+    /// Its saved state.
+    Snapshot,
+    /// The initial state, or the files that its program had at a checkpoint or a deployment.
+    Reset,
 }
 
 /// A slot's calls that the instance executed, with its answers.
@@ -249,8 +99,10 @@ impl<D: Disk> Keeper<D> {
         past: Past<D>,
         reset: Option<Reset>,
         saves: Option<Saves<D>>,
+        review: ReviewPlan,
         sight: Arc<InstanceFigures>,
     ) -> Self {
+        let review = Review::new(review, past.end(), Arc::clone(&sight));
         let plan = match &reset {
             Some(Reset::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
@@ -269,6 +121,7 @@ impl<D: Disk> Keeper<D> {
             lost: false,
             listeners: None,
             served: None,
+            review,
             stumbles: Stumbles::default(),
             alone: Alone::default(),
             failed_by_itself: false,
@@ -292,6 +145,17 @@ impl<D: Disk> Keeper<D> {
 
     /// Waits until the instance's program ends; for ever where it is not this replica's.
     pub(super) async fn watch(&mut self) {
+        if self.review.is_stopped() {
+            self.review.tick().await;
+            let course = self.course.as_ref().zip(self.sight.blocked_at());
+            let is_bypassed = course.is_some_and(|(course, entry)| course.has_state_after(entry));
+            // An operator may have fixed the instance and restarted it.
+            if is_bypassed || self.is_replaced() {
+                self.review.try_again();
+                self.publish();
+            }
+            return;
+        }
         match &mut self.program {
             Some(program) => {
                 let ended = program.wait_for_end().await;
@@ -315,6 +179,17 @@ impl<D: Disk> Keeper<D> {
 
     pub(super) fn is_lost(&self) -> bool {
         self.lost
+    }
+
+    /// Whether the replay differed too often to be tried again without an operator.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.review.is_stopped()
+    }
+
+    /// Looks for new acceptances of the difference at which the replay stopped.
+    pub(super) async fn read_acceptances(&mut self) {
+        self.review.refresh(&self.past).await;
+        self.publish();
     }
 
     /// Lost, and nothing can be done about it.
@@ -407,7 +282,7 @@ impl<D: Disk> Keeper<D> {
     pub(super) fn lose(&mut self, lost: &Lost) {
         self.lost = true;
         self.alone.wait_anew();
-        self.failed_by_itself = matches!(lost, Lost::Differs | Lost::Program(_));
+        self.failed_by_itself = matches!(lost, Lost::Differs | Lost::Lagged(_) | Lost::Program(_));
         self.served = None;
         self.instance.hang_up();
         let (code, reason) = (lost.code(), lost);
@@ -415,10 +290,16 @@ impl<D: Disk> Keeper<D> {
         if matches!(lost, Lost::NotStarted) {
             return;
         }
+        if let Lost::Pruned(entry) = lost {
+            self.sight.publish_missing(*entry);
+        }
         let trouble = Trouble { code, reason: reason.to_string() };
         let is_known = self.sight.trouble().as_ref() == Some(&trouble);
         self.sight.publish_trouble(trouble, !self.can_restore());
-        if lost.is_early() {
+        if self.review.is_stopped() {
+            let reason = self.sight.trouble().map(|it| it.reason).unwrap_or_default();
+            warn!(reason, code, "the instance of the service is stopped");
+        } else if lost.is_early() {
             if !is_known {
                 info!(%reason, code, "the service's program is not started yet");
             }
@@ -456,9 +337,14 @@ impl<D: Disk> Keeper<D> {
     /// Brings the instance back to a known state if it is lost, and has it execute what it misses
     /// of the log, with each version of its program what that executed.
     pub(super) async fn catch_up(&mut self) -> Result<(), Lost> {
+        // The log may have reached a checkpoint since the last answers were checked.
+        if self.is_recorded() {
+            self.check_served();
+        }
         loop {
             self.catch_up_in_version().await?;
             let Some(course) = self.course.as_mut().filter(|course| course.is_followed()) else {
+                self.review.caught_up();
                 return Ok(());
             };
             self.instance.hang_up();
@@ -478,76 +364,127 @@ impl<D: Disk> Keeper<D> {
         }
     }
 
-    /// The same up to the log's end, or to where another version goes on.
+    /// The same up to the log's end, or to where another version goes on. It succeeds only if
+    /// every answer is the one in the log, or differs as a quorum of operators has accepted.
     async fn catch_up_in_version(&mut self) -> Result<(), Lost> {
         let was_lost = self.lost;
-        let from_snapshot = was_lost && self.start_again().await?;
+        let start = match was_lost {
+            false => Start::Lagging,
+            true if self.start_again().await? => Start::Snapshot,
+            true => Start::Reset,
+        };
         self.served = None;
-        let (from, mut differing) = (self.next, 0_u64);
-        self.sight.publish(InstanceState::Restoring { next: from });
+        let from = self.next.0;
+        if let Some((difference, logged)) = self.next_difference(start).await? {
+            return Err(self.reject(difference, &logged, start).await);
+        }
+        self.review.matched();
+        if let Some(saves) = &mut self.saves {
+            saves.forget_attempts();
+        }
+        self.publish();
+        let next = self.next.0;
+        if start == Start::Lagging {
+            debug!(from, next, "the instance of the service executed what it had missed");
+        } else {
+            info!(from, next, "the instance of the service was restored");
+        }
+        Ok(())
+    }
+
+    /// Replays the log up to and including the next entry with a difference that is not accepted.
+    async fn next_difference(
+        &mut self,
+        start: Start,
+    ) -> Result<Option<(Difference, Exchange)>, Lost> {
+        self.sight.publish(InstanceState::Restoring { next: self.next });
         while !self.look()? && self.next < self.past.end() {
             let item = self.past.item(self.next)?;
-            if let Some((call, recorded)) = self.past.call(self.next, &item)? {
-                let differs = match self.repeat(&call, from_snapshot).await? {
-                    Some(answer) => departure(&self.past.rules, answer, &recorded).is_some(),
-                    // The instance holds the same with and without a read.
-                    None => !only_reads(&call.request),
-                };
-                if differs {
-                    differing += 1;
-                    if from_snapshot {
-                        return Err(self.distrust(call.index));
-                    }
-                    if !was_lost {
-                        return Err(Lost::Differs);
-                    }
-                }
+            let mut found = None;
+            if let Some((call, logged)) = self.past.call(self.next, &item)? {
+                self.review.wait_before(&logged, &self.past).await;
+                found = self.repeat(&call, &logged, start).await?.map(|it| (it, logged));
             }
             self.next = self.next.next();
             if let Some(course) = &mut self.course {
                 course.look_at(self.past.rules.version, &item);
             }
+            if found.is_some() {
+                return Ok(found);
+            }
             self.sight.publish(InstanceState::Restoring { next: self.next });
         }
-        self.publish();
-        if let Some(saves) = &mut self.saves {
-            saves.brought_in_step();
-        }
-        let (from, next) = (from.0, self.next.0);
-        if differing > 0 {
-            warn!(
-                differing,
-                code = "copy-differs",
-                "the restored instance of the service did not answer all requests as before"
-            );
-        }
-        if was_lost {
-            info!(from, next, "the instance of the service was restored");
-        } else {
-            debug!(from, next, "the instance of the service executed what it had missed");
-        }
-        Ok(())
+        Ok(None)
     }
 
-    /// Has the instance execute a request of the log. `None` for one that is left out, since the
-    /// instance does not survive it or has no time for it: else it would never get past it.
-    async fn repeat(&mut self, call: &Call, from_snapshot: bool) -> Result<Option<Response>, Lost> {
-        if self.stumbles.leaves_out(call.index) {
+    /// Has the instance execute a request of the log. Returns the difference, unless there is none
+    /// or it is accepted. A request that the instance does not survive is left out if it only
+    /// reads, or if operators have accepted that.
+    async fn repeat(
+        &mut self,
+        call: &Call,
+        logged: &Exchange,
+        start: Start,
+    ) -> Result<Option<Difference>, Lost> {
+        let (index, reads) = (call.index, only_reads(&call.request));
+        if self.stumbles.leaves_out(index)
+            && (reads || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await)
+        {
             return Ok(None);
         }
-        match self.execute(call, Times::Again).await {
-            Ok(answer) => Ok(Some(answer)),
-            Err(lost) if self.is_harmless(call, &lost) => Ok(None),
-            Err(lost) => {
-                // No batch can be left out: all later ones build on it.
-                if lost.is_requests_doing() && self.layer2.is_none() {
-                    // A read that fails each time may be the only sign of a bad snapshot.
-                    let can_skip = only_reads(&call.request) && !from_snapshot;
-                    self.stumbles.count(call.index, can_skip);
+        let lost = match self.execute(call, Times::Again).await {
+            Ok(answer) => {
+                let Some(answer) = departure(&self.past.rules, answer, logged) else {
+                    return Ok(None);
+                };
+                let it = Difference::between(index, logged, &answer);
+                let is_accepted =
+                    self.review.is_accepted(index, logged, it.parts, &self.past).await;
+                return Ok((!is_accepted).then_some(it));
+            }
+            Err(lost) if self.is_harmless(call, &lost) => return Ok(None),
+            // No batch can be left out: all later ones build on it.
+            Err(lost) if !lost.is_requests_doing() || self.layer2.is_some() => return Err(lost),
+            Err(lost) => lost,
+        };
+        // A read that fails each time may be the only sign of a bad snapshot.
+        self.stumbles.count(index, reads && start != Start::Snapshot);
+        if reads
+            || !self.stumbles.leaves_out(index)
+            || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await
+        {
+            return Err(lost);
+        }
+        Ok(Some(Difference::unanswered(index, logged, &lost.to_string())))
+    }
+
+    /// Decides what follows from a difference that is not accepted.
+    async fn reject(&mut self, first: Difference, logged: &Exchange, start: Start) -> Lost {
+        match (start, &mut self.saves) {
+            (Start::Lagging, _) => return Lost::Lagged(Box::new(first)),
+            (Start::Snapshot, _) if self.reset.is_some() => return self.distrust(first.entry),
+            // The snapshot is the only way back, and operators may yet accept the difference.
+            (Start::Snapshot, Some(saves)) => saves.forget_attempts(),
+            _ => {}
+        }
+        let lost = Lost::Replay(Box::new(first.clone()));
+        let surveys = self.review.surveys() && first.parts != Parts::NO_ANSWER;
+        self.review.found(first, logged, surveys);
+        if surveys {
+            // Operators learn of all differences at once. The state is thrown away afterwards.
+            while let Ok(Some((later, _))) = self.next_difference(start).await {
+                let is_over = later.parts == Parts::NO_ANSWER;
+                self.review.found_later(later);
+                if is_over {
+                    break;
                 }
-                Err(lost)
             }
         }
+        self.review.attempt_failed(&self.past).await;
+        if self.review.is_stopped() {
+            self.end().await;
+        }
+        lost
     }
 
     /// What the snapshot holds is not what the log leads to.
@@ -562,6 +499,7 @@ impl<D: Disk> Keeper<D> {
     /// Puts the instance's snapshot back, or resets it; tells whether it was the snapshot.
     async fn start_again(&mut self) -> Result<bool, Lost> {
         self.instance.hang_up();
+        self.review.begin_attempt(&self.past).await;
         // Another process that listens by the first call does not hold what this one is given.
         let listeners = if self.program.is_none() { self.instance.listeners() } else { None };
         if let Some(saves) = &mut self.saves
@@ -586,10 +524,7 @@ impl<D: Disk> Keeper<D> {
             self.instance.move_to(at);
             next = course.looked();
         } else {
-            timeout(RESET_LIMIT, run(reset))
-                .await
-                .unwrap_or_else(|_| Err(format!("not within {} s", RESET_LIMIT.as_secs())))
-                .map_err(Lost::Reset)?;
+            reset.run().await?;
         }
         (self.lost, self.touched, self.next) = (false, false, next);
         self.listeners = None;
@@ -634,6 +569,12 @@ impl<D: Disk> Keeper<D> {
             }
             if let Some(course) = &mut self.course {
                 course.pass(call.index);
+            }
+            if let Some(answer) = acceptance::recorded(&call.request) {
+                served.answers.push((call.index, answer.clone()));
+                answers.push(Some(answer));
+                self.next = call.index.next();
+                continue;
             }
             match self.execute(call, Times::First).await {
                 // It only read, so the instance holds the same with and without it.
@@ -732,38 +673,9 @@ impl<D: Disk> Keeper<D> {
         let next = self.next;
         self.sight.publish(match (self.lost, self.can_restore()) {
             (false, _) => InstanceState::InStep { next },
+            (true, true) if self.review.is_stopped() => InstanceState::Stopped,
             (true, true) => InstanceState::Restoring { next: BEGINNING },
             (true, false) => InstanceState::Fenced,
         })
-    }
-}
-
-/// Whether a request changes nothing, by what its method means (RFC 9110, 9.2.1).
-fn only_reads(request: &Request) -> bool {
-    matches!(request.method.as_str(), "GET" | "HEAD")
-}
-
-async fn run(reset: &Reset) -> Result<(), String> {
-    match reset {
-        // Its start is the reset.
-        Reset::Program(_) => Ok(()),
-        Reset::Url(url) => {
-            let status = post(url).await.map_err(|none| none.to_string())?;
-            if status.is_success() { Ok(()) } else { Err(format!("{url} answered {status}")) }
-        }
-        Reset::Command { argv, folder } => {
-            let (program, arguments) = argv.split_first().ok_or("the command is empty")?;
-            let status = Command::new(program)
-                .args(arguments)
-                .current_dir(folder)
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .kill_on_drop(true)
-                .status()
-                .await
-                .map_err(|error| format!("{program} cannot be run: {error}"))?;
-            if status.success() { Ok(()) } else { Err(format!("{program} ended with {status}")) }
-        }
     }
 }

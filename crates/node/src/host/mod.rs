@@ -11,6 +11,8 @@
 //!   what the instance missed of the log before them.
 //! - **restoring**: what it holds became unknown, and there is a way back, by a reset or a
 //!   snapshot. Calls wait for a while, and have no answer then.
+//! - **stopped**: its replay differs from the log, in several attempts. Calls have no answer until
+//!   a quorum of operators accepts the difference, or the replica or the instance is restarted.
 //! - **fenced**: what it holds became unknown, and there is no way back. Calls have no answer.
 //!
 //! It becomes unknown when a call has no answer, when its answer is not the agreed one, and when
@@ -30,6 +32,10 @@
 //! | `desk` | calls that wait, and where answers go |
 //! | `course` | which version of its program it runs, and where another one follows |
 //! | `keeper` | what the instance holds, and how it gets to hold it again |
+//! | `past`, `reset`, `lost` | the log as requests; how it is reset; why its state is unknown |
+//! | `review` | whether a replay that differs is accepted, tried again or stopped |
+//! | [`retries`], `findings` | the back-off of those attempts; what operators are told |
+//! | `accepting` | an operator's acceptance of a difference; how a replica shows one |
 //! | `layer2` | instances on a chain with sequencers |
 //! | `stumbles` | requests that it does not survive |
 //! | `stored` | a snapshot of the instance's state on the disk |
@@ -37,6 +43,7 @@
 //! | [`program`] | the program that is the instance, where the replica runs it itself |
 //! | `figures` | the same, for those who ask |
 
+mod accepting;
 pub mod agreed;
 mod alone;
 mod coding;
@@ -47,28 +54,41 @@ mod exchange;
 #[cfg(test)]
 mod fake;
 mod figures;
+mod findings;
 mod git;
 mod instance;
 mod json;
 mod keeper;
 mod layer2;
 mod listener;
+mod lost;
+mod past;
 pub mod program;
+mod reset;
+pub mod retries;
+mod review;
 mod saves;
 mod stored;
 mod stumbles;
 
+pub use accepting::sign_acceptance;
 pub use instance::{NoAnswer, Rules, ServiceInstance};
 pub use json::canonical;
 pub use layer2::{Unbatcher, serve_sequencer};
 
+pub(crate) use accepting::write_metrics;
 pub(crate) use figures::{InstanceFigures, InstanceState};
-pub(crate) use keeper::{DEPLOY_MISSING, Past, Reset};
+pub(crate) use lost::DEPLOY_MISSING;
+pub(crate) use past::Past;
+pub(crate) use reset::Reset;
+pub(crate) use review::ReviewPlan;
 pub(crate) use saves::{SavePlan, Saves};
 
 use desk::{Desk, Work};
-use keeper::{Keeper, Lost};
+use keeper::Keeper;
+use lost::Lost;
 use quorate_ledger::Disk;
+use quorate_replica::acceptance;
 use quorate_types::{Call, Response, Slot};
 use std::{io, sync::Arc, thread, time::Duration};
 use tokio::{
@@ -106,6 +126,8 @@ pub(crate) struct Parts<D> {
     pub(crate) reset: Option<Reset>,
     /// Snapshots of the instance's state, where they are taken.
     pub(crate) saves: Option<Saves<D>>,
+    /// What to do about a replay that differs from the log.
+    pub(crate) review: ReviewPlan,
     /// Whether nothing was ever executed, so that an instance at its beginning is in step.
     pub(crate) fresh: bool,
     /// Where answers go.
@@ -124,24 +146,31 @@ impl Host {
     pub(crate) fn start<D: Disk>(parts: Parts<D>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, waiting) = mpsc::channel(WORK_MAX);
-        let Parts { instance, layer2, past, reset, saves, fresh, answered } = parts;
+        let Parts { instance, layer2, past, reset, saves, review, fresh, answered } = parts;
         let sight = Arc::new(InstanceFigures::default());
         let desk = Desk::new(waiting, Arc::clone(&answered));
-        let mut keeper = Keeper::new((instance, layer2), past, reset, saves, Arc::clone(&sight));
+        let mut keeper =
+            Keeper::new((instance, layer2), past, reset, saves, review, Arc::clone(&sight));
         if fresh {
             keeper.begin();
         } else {
             keeper.lose(&Lost::Restarted);
         }
-        thread::Builder::new().name("copy".into()).spawn(move || {
-            let relapses = Relapses::default();
-            runtime.block_on(Hosting { desk, keeper, relapses }.run());
-        })?;
+        let (relapses, figures) = (Relapses::default(), Arc::clone(&sight));
+        let hosting = Hosting { desk, keeper, relapses, figures };
+        thread::Builder::new()
+            .name("copy".into())
+            .spawn(move || runtime.block_on(hosting.run()))?;
         Ok(Self { work, answered, sight })
     }
 
     /// Has the instance execute a slot's calls.
     pub(crate) fn call(&self, slot: Slot, calls: Arc<Vec<Call>>) {
+        // Acceptances need no instance, so they do not wait for one.
+        let recorded: Vec<_> = calls.iter().map(|it| acceptance::recorded(&it.request)).collect();
+        if recorded.iter().all(Option::is_some) {
+            return (self.answered)(slot, recorded);
+        }
         match self.work.try_send(Work::Call { slot, calls }) {
             Ok(()) => {}
             Err(TrySendError::Full(work) | TrySendError::Closed(work)) => {
@@ -184,6 +213,7 @@ struct Hosting<D> {
     desk: Desk,
     keeper: Keeper<D>,
     relapses: Relapses,
+    figures: Arc<InstanceFigures>,
 }
 
 /// How often the instance failed by itself soon after it was restored.
@@ -237,7 +267,10 @@ impl<D: Disk> Hosting<D> {
             if self.desk.first().is_some() || self.keeper.is_recorded() {
                 self.keeper.check_served();
             }
-            if self.keeper.is_fenced() {
+            if self.keeper.is_stopped() {
+                self.keeper.read_acceptances().await;
+            }
+            if self.keeper.is_fenced() || self.keeper.is_stopped() {
                 self.desk.give_up();
                 return Ok(());
             }
@@ -276,8 +309,12 @@ impl<D: Disk> Hosting<D> {
             self.keeper.fail(&lost);
             // Nobody need wait for an attempt that may never succeed.
             self.desk.give_up();
-            if !self.keeper.can_restore() {
+            if !self.keeper.can_restore() || self.keeper.is_stopped() {
                 return Ok(());
+            }
+            if matches!(lost, Lost::Replay(_)) {
+                // The next attempt backs off after it has started the instance.
+                pause = PAUSE_LEAST;
             }
             self.pause(pause).await?;
             pause = (pause * 2).min(if lost.is_early() { PAUSE_EARLY } else { PAUSE_MOST });
@@ -326,6 +363,10 @@ impl<D: Disk> Hosting<D> {
                 biased;
                 caught_up = &mut attempt => return Ok(caught_up),
                 held = desk.hold(!waits_for_version) => held?,
+            }
+            // The attempt before this one differed, so this one is not worth waiting for.
+            if self.figures.has_findings() {
+                desk.give_up();
             }
         }
     }

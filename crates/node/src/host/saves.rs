@@ -7,7 +7,7 @@
 use super::{
     connection::{fetch, put},
     instance::NoAnswer,
-    keeper::Lost,
+    lost::Lost,
     stored::{Store, Stored},
 };
 use http::StatusCode;
@@ -151,8 +151,8 @@ impl<D: Disk> Saves<D> {
         }
     }
 
-    /// The instance is in step.
-    pub(super) fn brought_in_step(&mut self) {
+    /// The attempts so far do not count against the snapshot.
+    pub(super) fn forget_attempts(&mut self) {
         self.attempts = 0;
     }
 

@@ -1,7 +1,8 @@
 //! Requests that an instance does not survive when it executes the log again.
 //!
 //! One that ended all instances has no answer in the log, and is not executed again. One that ended
-//! this instance alone has, and would end it each time.
+//! this instance alone has, and would end it each time. A read is then left out. A write is a
+//! difference from the log, and is left out only if operators accept that.
 
 use quorate_types::Index;
 use std::collections::BTreeSet;
@@ -29,7 +30,7 @@ impl Stumbles {
         }
     }
 
-    /// Whether a request is left out.
+    /// Whether a request has failed often enough to be left out.
     pub(super) fn leaves_out(&self, index: Index) -> bool {
         self.left_out.contains(&index)
     }

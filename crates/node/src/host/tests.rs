@@ -13,6 +13,7 @@ use std::sync::{
 };
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
+mod differences;
 mod snapshots;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
@@ -25,6 +26,7 @@ struct Scene {
     log: Log<MemoryDisk>,
     host: Host,
     answers: UnboundedReceiver<(Slot, Vec<Option<Response>>)>,
+    data: tempfile::TempDir,
 }
 
 fn chain() -> Chain {
@@ -117,18 +119,20 @@ impl Scene {
             log.append(&[item(index, Some((path, response.clone())))]).unwrap();
         }
         let past = Past { reader: log.reader(), rules: replica_rules() };
+        let data = tempfile::tempdir().unwrap();
         let host = Host::start(Parts {
             layer2: None,
             instance: ServiceInstance::new(Endpoint::parse(address).unwrap(), rules),
             past,
             reset,
             saves,
+            review: differences::plan(data.path()),
             fresh,
             answered: Arc::new(move |slot, answers| {
                 let _ = sender.send((slot, answers));
             }),
         });
-        Self { log, host: host.unwrap(), answers }
+        Self { log, host: host.unwrap(), answers, data }
     }
 
     fn record(&mut self, path: &str, response: Response) {
@@ -269,10 +273,16 @@ fn an_instance_that_fails_by_itself_soon_again_is_restored_less_often() {
 
 #[tokio::test]
 async fn a_copy_that_differs_is_reset_and_executes_everything_again() {
-    let fake = counter().await;
+    let count = AtomicU32::new(40);
+    let fake = Fake::start(move |request, _| {
+        let is_reset = request.starts_with("POST /reset ");
+        count.store(if is_reset { 0 } else { count.load(SeqCst) + 1 }, SeqCst);
+        Deed::Say(ok(&count.load(SeqCst).to_string()))
+    })
+    .await;
     let mut scene = Scene::new(&fake.address, reset_of(&fake), true, &[]);
-    assert_eq!(scene.call(1, &[(1, "/a")]).await, some(&["1"]));
-    scene.record("/a", said("another"));
+    assert_eq!(scene.call(1, &[(1, "/a")]).await, some(&["41"]));
+    scene.record("/a", said("1"));
     scene.host.agreed(Slot(1), false);
     scene.comes_to(InstanceState::InStep { next: Index(2) }).await;
     while fake.lines().len() < 3 {
@@ -330,23 +340,20 @@ async fn a_restarted_replica_brings_its_copy_in_step_before_the_next_call() {
 
 #[tokio::test]
 async fn a_reset_that_fails_is_tried_again_and_nobody_waits_for_it_meanwhile() {
-    let tries = Arc::new(Mutex::new(0));
-    let told = Arc::clone(&tries);
+    let is_busy = Arc::new(Mutex::new(true));
+    let told = Arc::clone(&is_busy);
     let fake = Fake::start(move |request, _| {
-        if !request.starts_with("POST /reset ") {
-            return Deed::Say(ok("x"));
-        }
-        *told.lock().unwrap() += 1;
+        let refuses = request.starts_with("POST /reset ") && *told.lock().unwrap();
         let busy = b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n".to_vec();
-        Deed::Say(if *told.lock().unwrap() < 3 { busy } else { ok("") })
+        Deed::Say(if refuses { busy } else { ok("x") })
     })
     .await;
     let mut scene = Scene::new(&fake.address, reset_of(&fake), false, &[("/a", said("x"))]);
-    let before = Instant::now();
     assert_eq!(scene.call(1, &[(2, "/b")]).await, [None]);
-    assert!(before.elapsed() < Duration::from_secs(9), "less than a call waits for a copy");
+    // A call that waited out its whole timeout would have seen six attempts.
+    assert!(fake.lines().len() < 6, "{:?}", fake.lines());
+    *is_busy.lock().unwrap() = false;
     scene.comes_to(InstanceState::InStep { next: Index(2) }).await;
-    assert_eq!(*tries.lock().unwrap(), 3);
 }
 
 #[tokio::test]

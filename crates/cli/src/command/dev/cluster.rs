@@ -143,9 +143,7 @@ impl Cluster {
             self.bury(&mut tell)?;
             if !told_ready {
                 self.check_quorum()?;
-                let instances_ready = self.look_at_instances(&mut |_| {}).await;
-                self.check_instances()?;
-                if instances_ready && self.is_ready().await {
+                if self.has_started().await? {
                     told_ready = true;
                     tell(Event::Ready(self.alive().collect()));
                 }
@@ -158,26 +156,45 @@ impl Cluster {
         }
     }
 
-    /// Tells of instances that replicas run themselves whether all are in step, and what changed.
-    async fn look_at_instances(&mut self, tell: &mut impl FnMut(Event<'_>)) -> bool {
-        let mut in_step = true;
+    /// Whether the start is over: the cluster is ready, or it waits for a person because a replay
+    /// differs from the log.
+    async fn has_started(&mut self) -> Result<bool, Failure> {
+        let (mut settled, mut differs) = (true, false);
+        for (replica, known) in self.replicas.iter().zip(&mut self.troubles) {
+            if !instances::is_run(replica) && !replica.config.file().service.contains("://") {
+                continue;
+            }
+            let standing = instances::ask(replica.config.file().listen.operations).await;
+            let keeps_differing = standing.as_ref().is_some_and(|it| it.keeps_differing);
+            differs |= keeps_differing;
+            if instances::is_run(replica) {
+                settled &= keeps_differing || standing.as_ref().is_some_and(|it| it.in_step);
+                // A difference is news after the start, so that it is reported then.
+                *known = standing.filter(|_| !keeps_differing).and_then(|it| it.trouble);
+            }
+        }
+        self.check_instances()?;
+        Ok(settled && (differs || self.is_ready().await))
+    }
+
+    /// Reports changes of the instances that replicas run themselves.
+    async fn look_at_instances(&mut self, tell: &mut impl FnMut(Event<'_>)) {
         for (replica, known) in self.replicas.iter().zip(&mut self.troubles) {
             if !instances::is_run(replica) {
                 continue;
             }
             let operations = replica.config.file().listen.operations;
-            let Some(standing) = instances::ask(operations).await else {
-                in_step = false;
+            let Some(standing) = instances::ask(operations).await else { continue };
+            if standing.trouble.is_none() && !standing.in_step {
                 continue;
-            };
-            in_step &= standing.in_step;
-            let changed = known.is_some() != standing.trouble.is_some();
+            }
+            let differs = |it: &Option<Trouble>| it.as_ref().map(|it| it.code == "replay-differs");
+            let changed = differs(known) != differs(&standing.trouble);
             *known = standing.trouble;
             if changed {
                 tell(Event::Instance { id: replica.id(), trouble: known.as_ref() });
             }
         }
-        in_step
     }
 
     /// A program that starts at no replica is an error, and not a thing to wait for.

@@ -14,6 +14,9 @@ use std::{
 /// How long an instance on this machine may take to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 
+/// After this many attempts that differ from the log, the start no longer waits for an instance.
+const ATTEMPTS_AWAITED: u32 = 4;
+
 /// Why an instance is out of step.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Trouble {
@@ -27,6 +30,8 @@ pub(super) struct Trouble {
 pub(super) struct Standing {
     /// Whether it executes what is ordered.
     pub(super) in_step: bool,
+    /// Whether its replay has differed from the log again and again.
+    pub(super) keeps_differing: bool,
     /// Why not, where that is known.
     pub(super) trouble: Option<Trouble>,
 }
@@ -43,7 +48,9 @@ pub(super) async fn ask(operations: SocketAddr) -> Option<Standing> {
     let status: Value = serde_json::from_slice(&response.body).ok()?;
     let status: InstanceStatus = serde_json::from_value(status.get("copy")?.clone()).ok()?;
     let trouble = status.code.zip(status.reason).map(|(code, reason)| Trouble { code, reason });
-    Some(Standing { in_step: status.standing == "in-step", trouble })
+    let keeps_differing = status.standing == "stopped"
+        || status.difference.is_some_and(|it| it.attempts >= ATTEMPTS_AWAITED);
+    Some(Standing { in_step: status.standing == "in-step", keeps_differing, trouble })
 }
 
 /// Instances that persons start themselves and that take no connection.
@@ -84,6 +91,9 @@ pub(super) fn say(console: &Console, id: u16, trouble: Option<&Trouble>) {
         return;
     }
     match trouble {
+        Some(Trouble { code, reason }) if code == "replay-differs" => {
+            console.line(format_args!("r{id}: {reason}"));
+        }
         Some(Trouble { reason, .. }) => {
             console.line(format_args!("r{id}'s instance is restored: {reason}"));
         }

@@ -115,12 +115,7 @@ async fn a_restart_with_a_snapshot_executes_only_what_came_after_it() {
     assert_eq!(scene.call(11, &[(5, "/e")]).await, some(&["5"]));
     scene.record("/e", said("another"));
     scene.host.agreed(Slot(11), false);
-    scene.comes_to(InstanceState::Fenced).await;
-    assert_eq!(
-        shelf.disk.list().unwrap(),
-        [],
-        "with it, the instance answers otherwise than agreed"
-    );
+    scene.comes_to(InstanceState::Stopped).await;
 }
 
 #[tokio::test]
@@ -162,21 +157,28 @@ async fn a_copy_that_cannot_take_it_yet_is_asked_again() {
 
 #[tokio::test]
 async fn a_snapshot_that_leads_to_other_answers_is_thrown_away() {
-    for reset in [true, false] {
-        let shelf = Shelf::new().await;
-        shelf.fill().await;
-        let [a, b, _] = past();
-        let scene = shelf.scene(reset, false, &[a, b, ("/c", said("another"))]);
-        if reset {
-            let again = ["PUT /load", "POST /c", "POST /reset", "POST /a", "POST /b", "POST /c"];
-            scene.comes_to(InstanceState::InStep { next: Index(4) }).await;
-            shelf.heard_from(5, &[&again[..], &["GET /save"]].concat()).await;
-        } else {
-            scene.comes_to(InstanceState::Fenced).await;
-            shelf.heard_from(5, &["PUT /load", "POST /c"]).await;
-            assert_eq!(shelf.disk.list().unwrap(), []);
-        }
-    }
+    let shelf = Shelf::new().await;
+    shelf.fill().await;
+    // In this log the instance was not called for entry 2, which the snapshot has counted.
+    let detail = "another request was made under this Idempotency-Key";
+    let refused = ("/b", Response::problem(422, "idempotency-key-reused", detail));
+    let scene = shelf.scene(true, false, &[("/a", said("1")), refused, ("/c", said("2"))]);
+    scene.comes_to(InstanceState::InStep { next: Index(4) }).await;
+    let again = ["PUT /load", "POST /c", "POST /reset", "POST /a", "POST /c", "GET /save"];
+    shelf.heard_from(5, &again).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_the_only_way_back_is_kept_until_its_difference_is_accepted() {
+    let shelf = Shelf::new().await;
+    shelf.fill().await;
+    let [a, b, _] = past();
+    let mut scene = shelf.scene(false, false, &[a, b, ("/c", said("another"))]);
+    scene.comes_to(InstanceState::Stopped).await;
+    shelf.heard_from(5, &["PUT /load", "POST /c"].repeat(2)).await;
+    assert_eq!(shelf.fake.lines().len(), 9, "the state that differs is not saved");
+    scene.accept(0..3, 3, "body", &[]);
+    scene.comes_to(InstanceState::InStep { next: Index(7) }).await;
 }
 
 /// A restart without a reset, on a log with a read after the snapshot.

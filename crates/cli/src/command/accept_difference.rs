@@ -1,0 +1,224 @@
+//! `quorate accept-difference`: an operator accepts a difference between a replay and the log.
+
+use super::{block_on, deploy::Target, status};
+use crate::{
+    console::Console,
+    failure::{Exit, Failure},
+};
+use quorate_client::Endpoint;
+use quorate_gateway::{DifferenceStatus, NewAcceptance, RecordedAcceptance, Status};
+use quorate_node::host::sign_acceptance;
+use quorate_replica::difference::Parts;
+use serde_json::json;
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+use tokio::time::sleep;
+
+/// How long the command waits for the replay that follows an acceptance.
+const REPLAY_MAX: Duration = Duration::from_secs(90);
+
+/// How often the replicas are asked about that replay.
+const POLL_PERIOD: Duration = Duration::from_millis(250);
+
+/// Arguments.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate accept-difference --entry 7 --differs body\n  \
+    quorate accept-difference --config replica/quorate.toml --entry 7 \\\n    \
+    --differs headers,body --later GET,HEAD --path /clock\n\n\
+    An instance that answers a replayed request differently from the log does not serve.\n\
+    `quorate status` names the entry and prints this command; data/differences.txt shows both\n\
+    answers. Accept a difference only if it is harmless, such as a clock in a page: the service\n\
+    goes on from the replayed state, and an acceptance cannot be taken back.\n\n\
+    A cluster on this machine (`quorate dev`) accepts at once. Of several organisations each runs\n\
+    the command with --config. It takes effect once a quorum has, and the log records it.")]
+pub(crate) struct AcceptDifference {
+    /// The entry of the log whose answer differs
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    entry: u64,
+    /// The parts that may differ: status, headers, body, or no-answer to leave the request out
+    #[arg(long, value_name = "PARTS")]
+    differs: Parts,
+    /// Also accept it for later requests with these methods, up to the log's present end
+    #[arg(long, value_name = "METHODS", value_delimiter = ',')]
+    later: Vec<String>,
+    /// Limit --later to paths that begin with this
+    #[arg(long, value_name = "PREFIX", requires = "later")]
+    path: Option<String>,
+    /// The quorate.toml of this organisation's replica, which runs on this machine
+    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    config: Option<PathBuf>,
+    /// A gateway of a cluster on this machine
+    #[arg(default_value = "http://127.0.0.1:7400")]
+    url: String,
+}
+
+/// A replica whose acceptance is in the log.
+struct Recorded {
+    endpoint: Endpoint,
+    replica: u16,
+    /// The entry that holds the acceptance.
+    entry: u64,
+    /// The difference that its instance had before.
+    before: Option<DifferenceStatus>,
+}
+
+/// What has come of the acceptances.
+enum Progress {
+    /// The instances are in step.
+    Serves,
+    /// The replay goes on.
+    Replays,
+    /// More operators must accept.
+    Waits(Box<DifferenceStatus>),
+}
+
+impl AcceptDifference {
+    /// Records the acceptance, and waits for the replay if it takes effect.
+    pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        block_on(async {
+            let target = match &self.config {
+                Some(path) => Target::of_config(path)?,
+                None => Target::of_cluster(&self.url).await?,
+            };
+            let mut recorded = Vec::new();
+            for (endpoint, status) in reachable(&target, console).await? {
+                let one = self.record(&target, endpoint, status).await?;
+                if !console.is_json() {
+                    let Recorded { replica, entry, .. } = &one;
+                    console
+                        .line(format_args!("recorded  r{replica}'s acceptance in entry {entry}"));
+                }
+                recorded.push(one);
+            }
+            say(console, &recorded, &wait(&recorded).await?);
+            Ok(Exit::Done)
+        })?
+    }
+
+    async fn record(
+        &self,
+        target: &Target,
+        endpoint: Endpoint,
+        status: Status,
+    ) -> Result<Recorded, Failure> {
+        let mut new = NewAcceptance {
+            entry: self.entry,
+            differs: self.differs.to_string(),
+            through: status.last_head.as_ref().map_or(0, |head| head.size.saturating_sub(1)),
+            methods: self.later.iter().map(|method| method.to_ascii_uppercase()).collect(),
+            path: self.path.clone().unwrap_or_else(|| "/".to_owned()),
+            signature: None,
+        };
+        if let Some((keys, origin)) = &target.keys {
+            sign_acceptance(&mut new, keys, origin)
+                .map_err(|error| Failure::failed(error.code(), error))?;
+        }
+        let RecordedAcceptance { entry } =
+            super::deploy::post(&endpoint, "/accept-difference", &new).await?;
+        let before = status.instance.and_then(|instance| instance.difference);
+        Ok(Recorded { endpoint, replica: status.replica, entry, before })
+    }
+}
+
+/// The replicas to tell, each with its status.
+async fn reachable(target: &Target, console: &Console) -> Result<Vec<(Endpoint, Status)>, Failure> {
+    let mut reached = Vec::new();
+    for endpoint in &target.operations {
+        match status::of(endpoint).await {
+            Ok(status) => reached.push((endpoint.clone(), status)),
+            Err(failure) if target.needed > 1 && failure.code == "connect" => {
+                console.note(format_args!("{endpoint} cannot be reached; a quorum is enough"));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if reached.len() < target.needed {
+        let message = format!("{} replicas have to accept, and too few answer", target.needed);
+        return Err(Failure::failed("difference-unanswered", message));
+    }
+    // One organisation may accept a difference that only the others' instances have.
+    let matches = |it: &Status| it.instance.as_ref().is_some_and(|it| it.difference.is_none());
+    if target.keys.is_none() && reached.iter().all(|(_, status)| matches(status)) {
+        let message = "no instance's replay differs from the log";
+        return Err(Failure::failed("difference-none", message));
+    }
+    Ok(reached)
+}
+
+async fn wait(recorded: &[Recorded]) -> Result<Progress, Failure> {
+    let until = Instant::now() + REPLAY_MAX;
+    let last = recorded.iter().map(|one| one.entry).max().unwrap_or(0);
+    loop {
+        let is_over = Instant::now() >= until;
+        let mut serves = true;
+        for one in recorded {
+            match progress(one, status::of(&one.endpoint).await?, last, is_over)? {
+                Progress::Serves => {}
+                Progress::Replays => serves = false,
+                waits @ Progress::Waits(_) => return Ok(waits),
+            }
+        }
+        match (serves, is_over) {
+            (true, _) => return Ok(Progress::Serves),
+            (false, true) => return Ok(Progress::Replays),
+            (false, false) => sleep(POLL_PERIOD).await,
+        }
+    }
+}
+
+/// How one replica's instance stands, where entry `last` holds the last acceptance.
+fn progress(one: &Recorded, status: Status, last: u64, is_over: bool) -> Result<Progress, Failure> {
+    let Some(instance) = status.instance else { return Ok(Progress::Serves) };
+    let still = |code: String| {
+        let reason = instance.reason.as_deref().unwrap_or_default();
+        let message = format!("the acceptance is recorded, but at r{} {reason}", one.replica);
+        Err(Failure::failed(code, message))
+    };
+    let Some(now) = instance.difference.clone() else {
+        return match instance.standing.as_str() {
+            "in-step" => Ok(Progress::Serves),
+            "fenced" => still("copy-fenced".to_owned()),
+            _ => Ok(Progress::Replays),
+        };
+    };
+    let is_same = |it: &DifferenceStatus| (it.entry, &it.differs) == (now.entry, &now.differs);
+    if now.checked <= last {
+        Ok(Progress::Replays)
+    } else if now.accepted_by.contains(&one.replica) {
+        Ok(Progress::Waits(Box::new(now)))
+    } else if is_over || instance.standing == "stopped" || one.before.iter().any(is_same) {
+        still("replay-differs".to_owned())
+    } else {
+        // A new difference may only mean that the program was not ready yet.
+        Ok(Progress::Replays)
+    }
+}
+
+fn say(console: &Console, recorded: &[Recorded], progress: &Progress) {
+    if console.is_json() {
+        let one = |it: &Recorded| json!({ "replica": it.replica, "entry": it.entry });
+        let recorded: Vec<_> = recorded.iter().map(one).collect();
+        let serving = matches!(progress, Progress::Serves);
+        let mut told = json!({ "recorded": recorded, "serving": serving });
+        if let Progress::Waits(difference) = progress {
+            told["accepted_by"] = json!(difference.accepted_by);
+            told["needed"] = json!(difference.needed);
+        }
+        return console.json(&told);
+    }
+    match progress {
+        Progress::Serves if recorded.len() == 1 => {
+            console.line("in step   this replica's instance")
+        }
+        Progress::Serves => console.line("in step   all instances"),
+        Progress::Replays => console.line("replaying `quorate status` shows how far it is"),
+        Progress::Waits(difference) => {
+            let names: Vec<_> = difference.accepted_by.iter().map(|it| format!("r{it}")).collect();
+            let (names, needed) = (names.join(", "), difference.needed);
+            console.line(format_args!("accepted  by {names}; {needed} operators are needed"));
+        }
+    }
+}

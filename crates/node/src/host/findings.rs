@@ -1,0 +1,132 @@
+//! What operators are told about a replay that differs from the log. This file does no I/O.
+
+use quorate_gateway::DifferenceStatus;
+use quorate_replica::difference::{Difference, Parts};
+use quorate_types::{Index, ReplicaId};
+use std::{collections::BTreeSet, fmt};
+
+/// The file in the data folder that shows the differing answers.
+pub(super) const DETAILS_FILE: &str = "differences.txt";
+
+/// How many later differences that file shows.
+const DETAILS_MAX: usize = 100;
+
+/// How many methods of later differences are named.
+const METHODS_MAX: usize = 16;
+
+/// The first difference of a replay that is not accepted, and what else is known.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Findings {
+    pub(super) first: Difference,
+    pub(super) later: Later,
+    /// How many attempts have failed, and whether no further one follows.
+    pub(super) attempts: u32,
+    pub(super) is_stopped: bool,
+    /// The operators who accept the first difference, by the log before entry `checked`.
+    pub(super) accepted_by: Vec<ReplicaId>,
+    pub(super) checked: Index,
+    /// How many operators must accept it.
+    pub(super) needed: usize,
+    /// Whether other instances have answered a request since this replica started.
+    pub(super) others_answer: bool,
+}
+
+/// The differences that follow the first one.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Later {
+    count: u64,
+    parts: Parts,
+    methods: BTreeSet<String>,
+    details: Vec<String>,
+}
+
+impl Later {
+    pub(super) fn add(&mut self, difference: Difference) {
+        self.count = self.count.saturating_add(1);
+        self.parts = self.parts | difference.parts;
+        if self.details.len() < DETAILS_MAX {
+            self.details.push(detail_line(&difference));
+        }
+        // Clients choose methods, and the names end up in a command that operators paste.
+        let is_plain = difference.method.bytes().all(|it| it.is_ascii_uppercase() || it == b'-');
+        if is_plain && self.methods.len() < METHODS_MAX {
+            self.methods.insert(difference.method);
+        }
+    }
+}
+
+fn detail_line(difference: &Difference) -> String {
+    format!("entry {}: {}\n", difference.entry, difference.detail)
+}
+
+impl Findings {
+    pub(super) fn new(first: Difference, later: Later, needed: usize) -> Self {
+        Self {
+            checked: first.entry,
+            first,
+            later,
+            attempts: 0,
+            is_stopped: false,
+            accepted_by: Vec::new(),
+            needed,
+            others_answer: false,
+        }
+    }
+
+    /// The command that accepts all differences found.
+    fn command(&self) -> String {
+        let (entry, parts) = (self.first.entry, self.first.parts | self.later.parts);
+        let methods: Vec<_> = self.later.methods.iter().map(String::as_str).collect();
+        let later = match methods.is_empty() {
+            true => String::new(),
+            false => format!(" --later {}", methods.join(",")),
+        };
+        format!("quorate accept-difference --entry {entry} --differs {parts}{later}")
+    }
+
+    /// The text of [`DETAILS_FILE`].
+    pub(super) fn details(&self) -> String {
+        detail_line(&self.first) + &self.later.details.concat()
+    }
+
+    pub(super) fn status(&self) -> DifferenceStatus {
+        DifferenceStatus {
+            entry: self.first.entry.0,
+            method: self.first.method.clone(),
+            differs: self.first.parts.names().map(str::to_owned).collect(),
+            summary: self.first.summary.clone(),
+            later: self.later.count,
+            attempts: self.attempts,
+            accept: self.command(),
+            accepted_by: self.accepted_by.iter().map(|replica| replica.0).collect(),
+            needed: self.needed,
+            checked: self.checked.0,
+        }
+    }
+}
+
+/// One sentence per line. Gateways publish the text, so it quotes no request and no answer.
+impl fmt::Display for Findings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "the instance's replay differs from the log: it answers {}.", self.first)?;
+        match self.later.count {
+            0 => {}
+            1 => writeln!(f, "1 later entry differs too.")?,
+            count => writeln!(f, "{count} later entries differ too.")?,
+        }
+        match self.is_stopped {
+            true => write!(f, "It does not serve, and stopped after {} attempts", self.attempts)?,
+            false => write!(f, "It does not serve, and tries again")?,
+        }
+        writeln!(f, "; {DETAILS_FILE} in the replica's data folder shows both answers.")?;
+        writeln!(
+            f,
+            "If the program or its environment changed, undo that and restart the replica."
+        )?;
+        let (needed, command) = (self.needed, self.command());
+        write!(f, "If the difference is harmless, {needed} operators run `{command}`")?;
+        write!(f, ", each with its --config (under `quorate dev`: once, with a gateway's URL)")?;
+        let names: Vec<_> = self.accepted_by.iter().map(ToString::to_string).collect();
+        if names.is_empty() { Ok(()) } else { write!(f, "; accepted by {}", names.join(", ")) }
+    }
+}
