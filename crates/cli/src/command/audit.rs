@@ -8,9 +8,11 @@
 //! | [`walk`] | the checks, entry by entry |
 //! | [`tiles`] | the Merkle tree, compared with the tiles that are published |
 //! | [`upstream`] | a fresh instance of an outside service, which executes all again |
+//! | [`differences`] | its answers that differ from the log, and what operators accepted |
 //! | [`told`] | the report |
 
 pub(super) mod archive;
+mod differences;
 mod folder;
 mod overlay;
 mod source;
@@ -192,10 +194,11 @@ impl Audit {
         let path = Path::new(&self.source);
         if path.is_dir() {
             let policy = self.policy_for_files()?;
-            if Manifest::is_in(path) {
-                Manifest::checked(path)?;
+            let manifest = Manifest::is_in(path).then(|| Manifest::checked(path)).transpose()?;
+            let mut folder = Folder::open(PathBuf::from(path), &policy)?;
+            if let Some(manifest) = manifest {
+                folder.name_service(manifest.service);
             }
-            let folder = Folder::open(PathBuf::from(path), &policy)?;
             return Ok((policy, Source::Folder(Box::new(folder))));
         }
         crate::files::check_is_url(&self.source)?;
@@ -280,7 +283,8 @@ async fn audit(
     bar.finish_and_clear();
     let mut walked = walk.finish();
     if let (Some(instance), None) = (&instance, &walked.not_shown) {
-        walked.executed_by = Some(instance.executed());
+        let (executed, accepted) = instance.finish()?;
+        (walked.executed_by, walked.accepted_differences) = (Some(executed), accepted);
     }
     Ok(told::Report::new(policy, &certified, walked, source.notes(), started.elapsed()))
 }

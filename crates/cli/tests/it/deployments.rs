@@ -1,5 +1,7 @@
 //! New versions of a program that the replicas run: `quorate deploy`.
 
+mod accepting;
+
 use crate::{
     binary::{Person, Run},
     running::{Dev, free_ports, gateway, pid, wait_for},
@@ -153,7 +155,7 @@ fn a_new_version_goes_on_where_the_old_one_stopped() {
     wait_for("the replica to be back", || scene.status(1).is_some());
     scene.settles(next);
     let log = fs::read_to_string(scene.person.home.path().join("cluster/r1/replica.log")).unwrap();
-    assert!(!log.contains("did not answer all requests as before"), "{log}");
+    assert!(!log.contains("replay-differs"), "{log}");
 }
 
 #[test]

@@ -170,7 +170,10 @@ pub(super) async fn audit(
     }
     bar.finish_and_clear();
     let mut walked = walk.finish();
-    walked.executed_by = instance.map(|instance| instance.executed());
+    if let Some(instance) = instance {
+        let (executed, accepted) = instance.finish()?;
+        (walked.executed_by, walked.accepted_differences) = (Some(executed), accepted);
+    }
     let count = files.parts().len();
     let notes = vec![format!("{count} files of an archive, which publishes no tiles")];
     Ok(told::Report::new(policy, &certified, walked, notes, started.elapsed()))

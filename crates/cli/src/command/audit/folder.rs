@@ -84,7 +84,12 @@ impl Folder {
         Err(Finding { index: None, code: "foreign-data", reason }.into())
     }
 
-    /// The service, where the folder lies in that of its replica.
+    /// Takes the service that a backup's manifest names.
+    pub(super) fn name_service(&mut self, service: String) {
+        self.service = Some(service);
+    }
+
+    /// The service, where the folder is a backup or lies in that of its replica.
     pub(super) fn service(&self) -> Option<String> {
         self.service.clone()
     }

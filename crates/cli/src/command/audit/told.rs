@@ -27,6 +27,9 @@ pub(super) struct Report {
     /// A fresh instance of a service that runs outside.
     #[serde(skip_serializing_if = "Option::is_none")]
     re_executed_by: Option<String>,
+    /// How many of that instance's answers differ as a quorum of operators has accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    accepted_differences: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     not_re_executed: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -61,7 +64,8 @@ impl Report {
             re_executed: walked.not_executed.is_none() || walked.executed_by.is_some(),
             not_re_executed: walked.not_executed.filter(|_| walked.executed_by.is_none()),
             re_executed_by: walked.executed_by,
-            notes,
+            accepted_differences: Some(walked.accepted_differences).filter(|count| *count > 0),
+            notes: [notes, walked.acceptances].concat(),
             elapsed_s: (elapsed.as_secs_f64() * 1000.0).round() / 1000.0,
         }
     }
@@ -70,7 +74,13 @@ impl Report {
     pub(super) fn text(&self) -> String {
         let executed = match (&self.not_re_executed, &self.re_executed_by) {
             (Some(reason), _) => format!("not re-executed: {reason}"),
-            (None, Some(instance)) => format!("re-executed by {instance}, all answers equal"),
+            (None, Some(instance)) => match self.accepted_differences {
+                Some(count) => format!(
+                    "re-executed by {instance}, all answers equal but for {count} accepted \
+                     differences"
+                ),
+                None => format!("re-executed by {instance}, all answers equal"),
+            },
             (None, None) => "re-executed, all state roots equal".to_owned(),
         };
         let development = if self.development { " (development keys)" } else { "" };

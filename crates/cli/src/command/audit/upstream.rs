@@ -1,6 +1,6 @@
 //! A fresh instance of a service that runs outside, which executes what the log holds again.
 
-use super::{Finding, Stop};
+use super::{Stop, differences::Differences};
 use crate::{
     command::{
         curl::parse_instance,
@@ -11,11 +11,16 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_node::{
     AnswerRules, Config,
-    host::{Rules, ServiceInstance, Unbatcher, program::Program},
+    host::{NoAnswer, Rules, ServiceInstance, Unbatcher, program::Program, retries::Retries},
 };
 use quorate_proof::{ChainRules, Entry, Policy};
-use quorate_replica::{Limits, departure, deploy, execute::seed, was_called};
-use quorate_types::{Call, Exchange, Index, Response, UnixMillis};
+use quorate_replica::{
+    Limits, departure, deploy,
+    difference::{Difference, Parts},
+    execute::seed,
+    was_called,
+};
+use quorate_types::{Call, Exchange, Index, UnixMillis};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -23,9 +28,6 @@ use std::{
 
 /// How long the instance may take for one request. Nobody waits for it but the audit.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How much of two contents is shown before and behind the place where they part.
-const SHOWN_BYTES: usize = 40;
 
 /// See the module.
 pub(super) struct Upstream {
@@ -36,6 +38,11 @@ pub(super) struct Upstream {
     layer2: Option<Unbatcher>,
     /// The entry that decided on another version of the program, and the time of its slot.
     followed: Option<(Index, UnixMillis)>,
+    differences: Differences,
+    /// The entry that the instance gave no answer to. It executes nothing after that.
+    failed: Option<Index>,
+    /// The attempts at the first request, where the audit can start the program again.
+    retries: Option<Retries>,
     /// What the audit started itself.
     started: Option<Started>,
 }
@@ -76,11 +83,14 @@ impl Upstream {
             Failure::usage("audit-upstream", message)
                 .hint("start a fresh instance of the service, and name it by --upstream")
         })?;
+        let retries = Retries::new(plan.start_timeout);
         let program = started.program.insert(Program::new(plan));
         let at = program.start_anew().await;
         let at = at.map_err(|error| Failure::failed(error.code(), error))?;
         let url = format!("http://{}", at.authority());
-        Ok(Self { started: Some(started), ..Self::at(at, url, Some(&config), policy)? })
+        let upstream = Self::at(at, url, Some(&config), policy)?;
+        let retries = upstream.layer2.is_none().then_some(retries);
+        Ok(Self { started: Some(started), retries, ..upstream })
     }
 
     fn at(
@@ -113,6 +123,9 @@ impl Upstream {
             rules,
             instance,
             followed: None,
+            differences: Differences::new(policy),
+            failed: None,
+            retries: None,
             started: None,
         })
     }
@@ -122,29 +135,69 @@ impl Upstream {
         &self.url
     }
 
-    /// What it executed, to be told.
-    pub(super) fn executed(&self) -> String {
-        match self.followed {
-            Some((index, _)) => format!("{}, up to a new version by entry {index}", self.url),
-            None => self.url.clone(),
-        }
+    /// What it executed, and how many of its answers differ as operators have accepted. Fails with
+    /// the first difference that they have not accepted.
+    pub(super) fn finish(&self) -> Result<(String, u64), Stop> {
+        self.differences.verdict()?;
+        let url = &self.url;
+        let executed = match (self.failed, self.followed) {
+            (Some(index), _) => format!("{url}, up to entry {index}, which operators left out"),
+            (_, Some((index, _))) => format!("{url}, up to a new version by entry {index}"),
+            _ => url.clone(),
+        };
+        Ok((executed, self.differences.accepted()))
     }
 
     /// Has the instance execute an entry's request, if the instances of the service did so with the
     /// same version of the program, and compares.
     pub(super) async fn repeat(&mut self, entry: &Entry, exchange: &Exchange) -> Result<(), Stop> {
+        self.differences.read(entry.index, exchange);
         if self.followed.is_none() && deploy::decided(self.rules.chain, exchange).is_some() {
             self.followed = Some((entry.index, entry.time));
         }
-        let is_over = self.followed.is_some_and(|(_, time)| entry.time > time);
+        let is_over =
+            self.failed.is_some() || self.followed.is_some_and(|(_, time)| entry.time > time);
         if is_over || !was_called(self.rules.chain, exchange) {
             self.layer2.iter_mut().for_each(|layer2| layer2.pass(exchange));
             return Ok(());
         }
-        let Exchange { request, response } = exchange;
-        let chain = self.policy.origin().chain;
-        let seed = seed(&chain, entry.index, request);
-        let call = Call { index: entry.index, time: entry.time, seed, request: request.clone() };
+        let mut found = self.compare(entry, exchange).await?;
+        // A program may listen before it is ready. Its first answer then has another status.
+        let is_early =
+            |it: &Difference| it.parts.contains(Parts::STATUS) || it.parts == Parts::NO_ANSWER;
+        while found.as_ref().is_some_and(is_early) && self.restart().await? {
+            found = self.compare(entry, exchange).await?;
+        }
+        self.retries = None;
+        let Some(difference) = found else { return Ok(()) };
+        self.failed = (difference.parts == Parts::NO_ANSWER).then_some(entry.index);
+        self.differences.add(difference, &exchange.request)
+    }
+
+    /// Starts the program again and gives it more time. `false` if no attempt is left.
+    async fn restart(&mut self) -> Result<bool, Failure> {
+        let program = self.started.as_mut().and_then(|it| it.program.as_mut());
+        let (Some(retries), Some(program)) = (&mut self.retries, program) else { return Ok(false) };
+        retries.fail();
+        if retries.is_over() {
+            return Ok(false);
+        }
+        let at =
+            program.start_anew().await.map_err(|error| Failure::failed(error.code(), error))?;
+        self.url = format!("http://{}", at.authority());
+        self.instance = ServiceInstance::new(at, self.rules.clone());
+        tokio::time::sleep(retries.wait()).await;
+        Ok(true)
+    }
+
+    async fn compare(
+        &mut self,
+        entry: &Entry,
+        exchange: &Exchange,
+    ) -> Result<Option<Difference>, Failure> {
+        let request = exchange.request.clone();
+        let seed = seed(&self.policy.origin().chain, entry.index, &request);
+        let call = Call { index: entry.index, time: entry.time, seed, request };
         let program = self.started.as_mut().and_then(|it| it.program.as_mut());
         let answer = match &mut self.layer2 {
             Some(layer2) => layer2.call(&call, (&mut self.instance, program), 1).await,
@@ -155,19 +208,20 @@ impl Upstream {
                 self.instance.call(&call).await
             }
         };
-        let answer = answer.map_err(|error| {
-            let message = format!("entry {}: {error}", entry.index);
-            Failure::failed("audit-upstream", message)
-        })?;
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(error @ NoAnswer::Unreachable(_)) if self.differences.is_empty() => {
+                let message = format!("entry {}: {error}", entry.index);
+                return Err(Failure::failed("audit-upstream", message));
+            }
+            Err(error) => {
+                return Ok(Some(Difference::unanswered(entry.index, exchange, &error.to_string())));
+            }
+        };
         let rules = super::rules(&self.policy, entry.time, self.rules.coverage.clone());
         let rules = quorate_replica::Rules { body_max: self.rules.body_max, ..rules };
-        match departure(&rules, answer, exchange) {
-            Some(answer) => {
-                let difference = difference(response, &answer);
-                Err(Finding::at(entry.index.0, "audit-upstream-differs", difference).into())
-            }
-            None => Ok(()),
-        }
+        let answer = departure(&rules, answer, exchange);
+        Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
     }
 }
 
@@ -179,25 +233,4 @@ fn load(path: &Path, policy: &Policy) -> Result<Config, Failure> {
         return Err(Failure::usage("config-policy-differs", message));
     }
     Ok(config)
-}
-
-/// What an answer has otherwise than the recorded one.
-fn difference(recorded: &Response, answer: &Response) -> String {
-    if recorded.status != answer.status {
-        let (was, is) = (recorded.status, answer.status);
-        return format!("the fresh instance answers with {is}, the log holds {was}");
-    }
-    let differs = |field: &&(String, String)| {
-        !recorded.fields.contains(field) || !answer.fields.contains(field)
-    };
-    if let Some((name, _)) = recorded.fields.iter().chain(&answer.fields).find(differs) {
-        return format!("the fresh instance answers with another `{name}`");
-    }
-    let alike = recorded.body.iter().zip(&answer.body).take_while(|(was, is)| was == is).count();
-    let part = |body: &[u8]| {
-        let (from, to) = (alike.saturating_sub(SHOWN_BYTES), alike.saturating_add(SHOWN_BYTES));
-        String::from_utf8_lossy(&body[from..to.min(body.len())]).into_owned()
-    };
-    let (was, is) = (part(&recorded.body), part(&answer.body));
-    format!("the fresh instance answers with another content: {is:?}, the log holds {was:?}")
 }

@@ -1,23 +1,27 @@
 //! The checks, entry by entry.
 
 use super::{
-    Finding, Stop,
+    Finding, Stop, differences,
     source::{SlotProof, Source},
     tiles::Tiles,
 };
 use crate::failure::Failure;
+use quorate_node::AnswerRules;
 use quorate_proof::{
     Coverage, Entry, EntryKind, Frontier, Policy, Strict, digest_value, engine_digest,
     exchange_base, exchange_digest, receipt::layer_members, verify_proof_text,
 };
-use quorate_replica::Execution;
+use quorate_replica::{Execution, Rules, acceptance::Acceptances};
 use quorate_rollup::Layered;
-use quorate_service::{Service, Services};
-use quorate_types::{Digest, Epoch, Exchange, Head, LogItem};
+use quorate_service::{Elsewhere, Service, Services};
+use quorate_types::{Digest, Epoch, Exchange, Head, Index, LogItem};
 use std::collections::BTreeMap;
 
 /// How the reason begins why a pruned log is not executed again.
 const PRUNED: &str = "requests and answers before entry";
+
+/// Why the log of an HTTP program is not executed again without an instance.
+const OUTSIDE: &str = "the service is an HTTP program; --config or --upstream executes it again";
 
 /// The service as the replicas execute it: where the policy names sequencers, by what they ordered.
 fn as_ordered(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Service>, Failure> {
@@ -43,6 +47,11 @@ pub(super) struct Walk<'a> {
     last: Option<Entry>,
     slot: Vec<LogItem>,
     execution: Option<Execution>,
+    /// The name of the service, if it is only a guess.
+    guessed: Option<String>,
+    /// With a guess: the log executed as that of an HTTP program, while it can be one.
+    outside: Option<Execution>,
+    acceptances: Acceptances,
     /// The first entry whose exchange the source keeps.
     exchanges_from: u64,
     /// Whether the engine is known to have no state of its own.
@@ -67,6 +76,10 @@ pub(super) struct Walked {
     pub(super) not_executed: Option<String>,
     /// The fresh instance that executed everything again, of a service that runs outside.
     pub(super) executed_by: Option<String>,
+    /// How many of its answers differ as a quorum of operators has accepted.
+    pub(super) accepted_differences: u64,
+    /// The operators' acceptances, as notes.
+    pub(super) acceptances: Vec<String>,
 }
 
 impl<'a> Walk<'a> {
@@ -78,6 +91,7 @@ impl<'a> Walk<'a> {
         (services, service): (&Services, Option<&str>),
     ) -> Result<Self, Failure> {
         let name = service.unwrap_or_else(|| services.first());
+        let guessed = service.is_none().then(|| name.to_owned());
         let service = services.make(name).map(|service| as_ordered(service, policy)).transpose()?;
         if from >= head.size {
             let message = format!("the log has {} entries, so none is {from}", head.size);
@@ -85,6 +99,8 @@ impl<'a> Walk<'a> {
         }
         let not_executed = if from > 1 {
             Some(format!("the state before entry {from} is not known"))
+        } else if name == quorate_node::config::PROGRAM || name.contains("://") {
+            Some(OUTSIDE.to_owned())
         } else if service.is_none() {
             Some(format!("this program has no service `{name}`"))
         } else {
@@ -100,6 +116,9 @@ impl<'a> Walk<'a> {
             last: None,
             slot: Vec::new(),
             execution: None,
+            guessed,
+            outside: None,
+            acceptances: Acceptances::new(policy.clone()),
             exchanges_from: 0,
             is_stateless: false,
             walked: Walked { from, not_executed, ..Walked::default() },
@@ -229,6 +248,7 @@ impl<'a> Walk<'a> {
         check_exchange(self.policy, digest, exchange)
             .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
         self.walked.exchanges += 1;
+        self.acceptances.read(Index(index), exchange);
         Ok(())
     }
 
@@ -304,10 +324,17 @@ impl<'a> Walk<'a> {
             return self.begin(last);
         }
         let Some(execution) = &mut self.execution else { return Ok(()) };
-        execution
-            .repeat_with(&items, engine)
-            .map(|_| ())
-            .map_err(|diverged| Finding::at(diverged.index.0, "audit-state", &diverged.reason))
+        self.outside.take_if(|outside| outside.repeat_with(&items, engine).is_err());
+        let Err(diverged) = execution.repeat_with(&items, engine) else { return Ok(()) };
+        if self.outside.is_some() {
+            (self.walked.not_executed, self.execution) = (Some(OUTSIDE.to_owned()), None);
+            return Ok(());
+        }
+        let mut reason = diverged.reason;
+        if let Some(name) = &self.guessed {
+            reason += &format!(" (assuming the service `{name}`; --service names another)");
+        }
+        Err(Finding::at(diverged.index.0, "audit-state", reason))
     }
 
     /// Makes the state before the first slot, and compares the first entry with it.
@@ -326,6 +353,13 @@ impl<'a> Walk<'a> {
             return Err(Finding::at(0, "audit-state", reason));
         }
         self.execution = Some(execution);
+        if self.guessed.is_some() {
+            let coverage =
+                AnswerRules::of_policy(self.policy.text()).unwrap_or_default().coverage();
+            let rules =
+                Rules { instances: true, ..super::rules(self.policy, genesis.time, coverage) };
+            self.outside = Some(Execution::genesis(Box::new(Elsewhere::default()), rules));
+        }
         Ok(())
     }
 
@@ -337,7 +371,8 @@ impl<'a> Walk<'a> {
 
     /// What was checked.
     pub(super) fn finish(self) -> Walked {
-        Walked { tiles: self.tiles.compared(), ..self.walked }
+        let acceptances = differences::notes(&self.acceptances);
+        Walked { tiles: self.tiles.compared(), acceptances, ..self.walked }
     }
 }
 

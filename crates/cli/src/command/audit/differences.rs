@@ -1,0 +1,87 @@
+//! The differences that an audit's instance shows, until the log says that they are accepted.
+
+use super::{Finding, Stop};
+use crate::failure::Failure;
+use quorate_proof::Policy;
+use quorate_replica::{
+    acceptance::Acceptances,
+    difference::{Difference, Parts},
+};
+use quorate_types::{Exchange, Index, Request};
+
+/// How many differences may wait for an acceptance later in the log.
+const OPEN_MAX: usize = 250_000;
+
+/// How many acceptances a report lists.
+const LISTED_MAX: usize = 20;
+
+/// An acceptance follows the entries that it covers, so the verdict waits for the log's end.
+pub(super) struct Differences {
+    acceptances: Acceptances,
+    /// The differences that are not accepted so far, with their requests' methods and paths.
+    open: Vec<(Difference, Request)>,
+    accepted: u64,
+}
+
+impl Differences {
+    pub(super) fn new(policy: &Policy) -> Self {
+        Self { acceptances: Acceptances::new(policy.clone()), open: Vec::new(), accepted: 0 }
+    }
+
+    /// How many differences a quorum has accepted.
+    pub(super) fn accepted(&self) -> u64 {
+        self.accepted
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Notes a difference.
+    pub(super) fn add(&mut self, difference: Difference, request: &Request) -> Result<(), Stop> {
+        let request = Request { body: Default::default(), fields: Vec::new(), ..request.clone() };
+        self.open.push((difference, request));
+        if self.open.len() > OPEN_MAX { self.verdict() } else { Ok(()) }
+    }
+
+    /// Reads an entry, which may be an acceptance.
+    pub(super) fn read(&mut self, entry: Index, exchange: &Exchange) {
+        if self.acceptances.read(entry, exchange) {
+            let (before, acceptances) = (self.open.len(), &self.acceptances);
+            self.open.retain(|(it, request)| !acceptances.is_accepted(it.entry, request, it.parts));
+            self.accepted += (before - self.open.len()) as u64;
+        }
+    }
+
+    /// Fails with the first difference that is not accepted.
+    pub(super) fn verdict(&self) -> Result<(), Stop> {
+        let Some((Difference { entry, parts, detail, .. }, _)) = self.open.first() else {
+            return Ok(());
+        };
+        // An instance that fails says nothing about the log.
+        if *parts == Parts::NO_ANSWER {
+            let message = format!("entry {entry}: {detail}");
+            return Err(Failure::failed("audit-upstream", message).into());
+        }
+        let reason = format!("the fresh instance answers differently from the log: {detail}");
+        Err(Finding::at(entry.0, "audit-upstream-differs", reason).into())
+    }
+}
+
+/// The acceptances of a log, as notes of a report.
+pub(super) fn notes(acceptances: &Acceptances) -> Vec<String> {
+    let mut all: Vec<_> = acceptances.all().collect();
+    all.sort_by_key(|(_, entry, _)| *entry);
+    let listed = all.iter().take(LISTED_MAX).map(|(replica, entry, scope)| {
+        let (parts, first) = (scope.parts, scope.entry);
+        let note =
+            format!("entry {entry}: {replica} accepts a difference ({parts}) at entry {first}");
+        if scope.methods.is_empty() {
+            return note;
+        }
+        let (methods, path, through) = (scope.methods.join(","), &scope.path, scope.through);
+        format!("{note}, and for {methods} under {path:?} through entry {through}")
+    });
+    let more = all.len().checked_sub(LISTED_MAX).filter(|more| *more > 0);
+    listed.chain(more.map(|more| format!("{more} more acceptances follow"))).collect()
+}
