@@ -51,7 +51,7 @@ pub(crate) struct Inner<M> {
     pruning: Arc<PruningStatus>,
     pub(crate) standing: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
-    links: Links,
+    pub(crate) links: Links,
     faults: Arc<Faults>,
     orderer: Option<Arc<cometbft::Figures>>,
     sequencers: Option<Arc<Sequencers>>,

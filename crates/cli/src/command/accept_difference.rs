@@ -4,8 +4,9 @@ use super::{block_on, deploy::Target, status};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    trust::CacertArgument,
 };
-use quorate_client::Endpoint;
+use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DifferenceStatus, NewAcceptance, RecordedAcceptance, Status};
 use quorate_node::host::sign_acceptance;
 use quorate_replica::difference::Parts;
@@ -50,6 +51,8 @@ pub(crate) struct AcceptDifference {
     /// The quorate.toml of this organisation's replica, which runs on this machine
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    cacert: CacertArgument,
     /// A gateway of a cluster on this machine
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
@@ -81,7 +84,7 @@ impl AcceptDifference {
         block_on(async {
             let target = match &self.config {
                 Some(path) => Target::of_config(path)?,
-                None => Target::of_cluster(&self.url).await?,
+                None => Target::of_cluster(&self.cacert.authorities(), &self.url).await?,
             };
             let mut recorded = Vec::new();
             for (endpoint, status) in reachable(&target, console).await? {
@@ -127,7 +130,7 @@ impl AcceptDifference {
 async fn reachable(target: &Target, console: &Console) -> Result<Vec<(Endpoint, Status)>, Failure> {
     let mut reached = Vec::new();
     for endpoint in &target.operations {
-        match status::of(endpoint).await {
+        match status::of(&Authorities::of_system(), endpoint).await {
             Ok(status) => reached.push((endpoint.clone(), status)),
             Err(failure) if target.needed > 1 && failure.code == "connect" => {
                 console.note(format_args!("{endpoint} cannot be reached; a quorum is enough"));
@@ -155,7 +158,8 @@ async fn wait(recorded: &[Recorded]) -> Result<Progress, Failure> {
         let is_over = Instant::now() >= until;
         let mut serves = true;
         for one in recorded {
-            match progress(one, status::of(&one.endpoint).await?, last, is_over)? {
+            let status = status::of(&Authorities::of_system(), &one.endpoint).await?;
+            match progress(one, status, last, is_over)? {
                 Progress::Serves => {}
                 Progress::Replays => serves = false,
                 waits @ Progress::Waits(_) => return Ok(waits),

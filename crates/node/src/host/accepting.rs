@@ -59,6 +59,12 @@ impl<M: Wire + Send + 'static> Node<M> {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
         }
+        // Up to f are outvoted, so a single replica cannot block the way out by its claim.
+        let earlier = inner.links.earlier_releases();
+        if earlier > config.committee().f() {
+            let detail = format!("{earlier} replicas run an earlier release; upgrade them first");
+            return Err(Refusal::new(409, "difference-needs-upgrade", detail));
+        }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
         let scope = scope(new).map_err(malformed)?;
         let size = inner.standing.now().certificate.map_or(0, |it| it.head.size);

@@ -194,6 +194,11 @@ impl Links {
         })
     }
 
+    /// How many peers ran an earlier release when they were last linked.
+    pub(crate) fn earlier_releases(&self) -> usize {
+        self.peers.iter().flatten().filter(|it| it.state.needs_quoted_keys.load(Relaxed)).count()
+    }
+
     /// How all links do, by peer.
     pub(crate) fn states(&self) -> impl Iterator<Item = LinkState> + '_ {
         (0..).map(ReplicaId).zip(self.peers.iter()).filter_map(|(peer, outgoing)| {
