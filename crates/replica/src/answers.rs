@@ -66,7 +66,10 @@ pub(crate) fn admitted(
     let one = |call: &Call| {
         let request = &call.request;
         let given = answers.next().flatten();
-        let answer = admit(rules, request, acceptance::recorded(request).or(given)?);
+        if let Some(recorded) = acceptance::recorded(request) {
+            return Some(admit(rules, request, recorded));
+        }
+        let answer = admit(rules, request, given?);
         bytes = bytes.saturating_add(answer.body.len());
         Some(if bytes > slot_bytes_max(rules.version) {
             TOO_LARGE.covered(rules, request)

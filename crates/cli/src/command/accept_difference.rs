@@ -142,8 +142,11 @@ async fn reachable(target: &Target, console: &Console) -> Result<Vec<(Endpoint, 
         let message = format!("{} replicas have to accept, and too few answer", target.needed);
         return Err(Failure::failed("difference-unanswered", message));
     }
-    // One organisation may accept a difference that only the others' instances have.
-    let matches = |it: &Status| it.instance.as_ref().is_some_and(|it| it.difference.is_none());
+    // One organisation may accept a difference that only the others' instances have, and the
+    // instances of sequencers may differ while those of replicas do not.
+    let matches = |it: &Status| {
+        it.layer2.is_none() && it.instance.as_ref().is_some_and(|it| it.difference.is_none())
+    };
     if target.keys.is_none() && reached.iter().all(|(_, status)| matches(status)) {
         let message = "no instance's replay differs from the log";
         return Err(Failure::failed("difference-none", message));

@@ -440,6 +440,12 @@ impl<D: Disk> Keeper<D> {
                 let it = Difference::between(index, logged, &answer);
                 let is_accepted =
                     self.review.is_accepted(index, logged, it.parts, &self.past).await;
+                // A write that an unready program drops may differ in the accepted parts alone.
+                let is_risky =
+                    is_accepted && start != Start::Lagging && (!reads || self.layer2.is_some());
+                if is_risky && !self.review.require_longest_wait() {
+                    return Err(Lost::MaybeEarly(index));
+                }
                 return Ok((!is_accepted).then_some(it));
             }
             Err(lost) if self.is_harmless(call, &lost) => return Ok(None),
@@ -447,8 +453,11 @@ impl<D: Disk> Keeper<D> {
             Err(lost) if !lost.is_requests_doing() || self.layer2.is_some() => return Err(lost),
             Err(lost) => lost,
         };
-        // A read that fails each time may be the only sign of a bad snapshot.
-        self.stumbles.count(index, reads && start != Start::Snapshot);
+        self.stumbles.count(index);
+        if reads {
+            // A read may write all the same, so an unready program gets time before it is left out.
+            self.review.wait_longer();
+        }
         if reads
             || !self.stumbles.leaves_out(index)
             || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await

@@ -41,6 +41,11 @@ pub(super) enum Lost {
     /// It was restored, and answered a replayed request differently from the log.
     #[error("the instance's replay differs from the log: it answers {0}")]
     Replay(Box<Difference>),
+    /// The answer to a write differs as accepted, but the instance may not have been ready.
+    #[error(
+        "entry {0} is a write with an accepted difference: the replay waits `start_timeout_ms`"
+    )]
+    MaybeEarly(Index),
     /// It executed what counts as not executed.
     #[error("it executed a request that too few other instances answered")]
     Alone,
@@ -78,7 +83,7 @@ impl Lost {
             Self::NotStarted => "program-starting",
             Self::Program(error) | Self::Crashed { ended: error, .. } => error.code(),
             Self::Missing(_) => DEPLOY_MISSING,
-            Self::Restarted => "copy-unknown",
+            Self::Restarted | Self::MaybeEarly(_) => "copy-unknown",
             Self::Replaced => "copy-replaced",
             Self::Differs | Self::Lagged(_) => "copy-differs",
             Self::Replay(_) => REPLAY_DIFFERS,

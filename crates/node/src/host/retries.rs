@@ -55,7 +55,17 @@ impl Retries {
     pub fn fail(&mut self) {
         self.is_over = self.is_last();
         self.failed = self.failed.saturating_add(1);
+        self.wait_longer();
+    }
+
+    /// The next attempt waits longer, though this one does not count as failed.
+    pub fn wait_longer(&mut self) {
         self.wait = self.wait.saturating_mul(GROWTH).max(WAIT_LEAST).min(self.wait_max);
+    }
+
+    /// The next attempt is the last one, with the longest wait.
+    pub fn skip_to_last(&mut self) {
+        self.wait = self.wait_max;
     }
 
     /// Starts over, because a replay matched or the cause of the difference may be gone.

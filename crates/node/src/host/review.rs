@@ -112,6 +112,18 @@ impl Review {
         self.retries.failed() == SURVEY_AFTER || self.retries.is_last()
     }
 
+    /// Gives the instance more time in the next attempt.
+    pub(super) fn wait_longer(&mut self) {
+        self.retries.wait_longer();
+    }
+
+    /// Whether this attempt had the longest wait. If not, the next one has.
+    pub(super) fn require_longest_wait(&mut self) -> bool {
+        let had_it = self.retries.is_last();
+        self.retries.skip_to_last();
+        had_it
+    }
+
     /// The instance is about to be started or reset.
     pub(super) async fn begin_attempt<D: Disk>(&mut self, past: &Past<D>) {
         self.refresh(past).await;

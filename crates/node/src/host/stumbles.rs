@@ -21,11 +21,11 @@ pub(super) struct Stumbles {
 }
 
 impl Stumbles {
-    /// Counts a failure at a request. It is left out at once if nothing is missing without it.
-    pub(super) fn count(&mut self, index: Index, can_skip: bool) {
+    /// Counts a failure at a request.
+    pub(super) fn count(&mut self, index: Index) {
         let before = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
         self.last = Some((index, before + 1));
-        if (can_skip || before + 1 >= ATTEMPTS_MAX) && self.left_out.len() < LEFT_OUT_MAX {
+        if before + 1 >= ATTEMPTS_MAX && self.left_out.len() < LEFT_OUT_MAX {
             self.left_out.insert(index);
         }
     }
@@ -44,12 +44,10 @@ mod tests {
     fn a_request_that_ends_the_instance_each_time_is_left_out_at_last() {
         let mut stumbles = Stumbles::default();
         for _ in 0..2 {
-            stumbles.count(Index(7), false);
+            stumbles.count(Index(7));
             assert!(!stumbles.leaves_out(Index(7)));
         }
-        stumbles.count(Index(7), false);
+        stumbles.count(Index(7));
         assert!(stumbles.leaves_out(Index(7)) && !stumbles.leaves_out(Index(8)));
-        stumbles.count(Index(9), true);
-        assert!(stumbles.leaves_out(Index(9)), "it only reads");
     }
 }

@@ -160,6 +160,10 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() 
     let base = free_ports().to_string();
     let program = ["--run", &line, "--files", "app", "--checkpoint-entries", "10"];
     person.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
+    for name in (0..4).map(|i| format!("cluster/r{i}/quorate.toml")) {
+        let text = fs::read_to_string(person.path(&name)).unwrap();
+        person.write(&name, text.replace("start_timeout_ms = 30000", "start_timeout_ms = 12000"));
+    }
     let dev = Dev::start(&person, &["--dir", "cluster"]);
     let scene = Scene { ready: dev.event("ready"), person, line };
     let url = gateway(&scene.ready, 0);

@@ -203,3 +203,14 @@ async fn an_instance_that_cannot_get_past_an_entry_asks_for_a_later_checkpoint()
     assert_eq!(scene.call(3, &[(3, "/c")]).await, [None]);
     assert_eq!(scene.host.sight().blocked_at(), Some(Index(2)));
 }
+
+#[tokio::test]
+async fn an_accepted_write_counts_only_in_an_attempt_with_the_longest_wait() {
+    let fake = counter().await;
+    let mut scene = Scene::new(&fake.address, reset_of(&fake), false, &[("/a", said("7"))]);
+    scene.stops().await;
+    let before = fake.lines().len();
+    scene.accept(0..3, 1, "body", &[]);
+    scene.comes_to(InstanceState::InStep { next: Index(5) }).await;
+    assert_eq!(fake.lines()[before..], ["POST /reset HTTP/1.1", "POST /a HTTP/1.1"].repeat(2));
+}
