@@ -4,11 +4,13 @@
 //! |---|---|
 //! | this | the loop around [`Member::handle`], and the handle for those who ask |
 //! | [`base`] | the base layer: posts, and what it executed |
+//! | `acceptances` | the differences in a replay that operators have accepted |
 //! | `race` | asks several replicas, so that no single one delays an answer |
 //! | [`disk`] | writes in order, one sync for all that wait, checkpoints |
 //! | `checkpoint` | the file of a checkpoint |
 //! | [`link`] | the connection to the other member |
 
+mod acceptances;
 pub mod base;
 mod checkpoint;
 pub mod disk;
@@ -23,6 +25,7 @@ use crate::{
     port::{Effect, Input, SoftAnswer},
     record::RequestId,
 };
+use acceptances::Accepted;
 use base::Base;
 use disk::{Disk, DiskFailure, Write};
 use link::Link;
@@ -148,6 +151,7 @@ pub struct Running {
     base: Base,
     /// Signs requests for forced requests with the seal key.
     signer: RequestSigner,
+    accepted: Accepted,
     inbox: mpsc::Sender<Event>,
     data: PathBuf,
     tickets: HashMap<u64, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>>,
@@ -167,6 +171,7 @@ pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
     let link = Link::start(&settings, listener, peer, inbox.clone());
     let key = settings.key.clone();
     let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
+    let accepted = Accepted::new(quorate_proof::Policy::clone(&settings.policy));
     let member = Member::new(settings, executor, opened.checkpoint, opened.kept);
     let running = Running {
         member,
@@ -177,6 +182,7 @@ pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
         instance,
         base,
         signer,
+        accepted,
         inbox: inbox.clone(),
         data,
         tickets: HashMap::new(),
@@ -277,7 +283,10 @@ impl Running {
                 Input::BaseRead(derived, answer)
             }),
             Effect::AskAccepted(entry) => {
-                self.ask_base(|_| async move { Input::Accepted(entry, false) });
+                let accepted = self.accepted.clone();
+                self.ask_base(|base| async move {
+                    Input::Accepted(entry, accepted.has(&base, entry).await)
+                });
             }
             Effect::Restart => {
                 self.instruct(InstanceJob::Restart, |done| done.map(|()| Input::Restarted))

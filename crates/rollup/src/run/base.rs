@@ -68,7 +68,7 @@ pub struct Base {
 
 /// Why something could not be read.
 #[derive(Debug)]
-struct Unread(String);
+pub(super) struct Unread(String);
 
 impl fmt::Display for Unread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -192,11 +192,13 @@ impl Base {
         let mut asked = JoinSet::new();
         for place in 0..self.endpoints.len() {
             let base = self.clone();
-            asked.spawn(async move { (place, timeout(SIZE_DEADLINE, base.size_at(place)).await) });
+            asked.spawn(async move {
+                (place, timeout(SIZE_DEADLINE, base.size_of(&base.endpoints[place])).await)
+            });
         }
         let (mut told, mut largest) = (vec![false; self.endpoints.len()], 0);
         while let Some(Ok((place, size))) = asked.join_next().await {
-            let Ok(Some(size)) = size else { continue };
+            let Ok(Ok(size)) = size else { continue };
             (told[place], largest) = (true, largest.max(size));
             let is_enough = match self.policy.origin().model {
                 FaultModel::Bft => self.policy.is_satisfied(&told),
@@ -211,10 +213,27 @@ impl Base {
         None
     }
 
-    async fn size_at(&self, place: usize) -> Option<u64> {
-        let head = self.fetch(self.endpoints.get(place)?, "log/checkpoint").await.ok()?;
-        let head = Checkpoint::parse(std::str::from_utf8(&head).ok()?).ok()?;
-        Some(verify_checkpoint(&self.policy, &Strict, &head).ok()?.head.size)
+    /// How many entries the certified log has at one gateway.
+    pub(super) async fn size_of(&self, endpoint: &Endpoint) -> Result<u64, Unread> {
+        let head = self.fetch(endpoint, "log/checkpoint").await?;
+        let head = Checkpoint::parse(&String::from_utf8_lossy(&head));
+        let head = head.map_err(|error| Unread(error.to_string()))?;
+        let verified = verify_checkpoint(&self.policy, &Strict, &head);
+        Ok(verified.map_err(|error| Unread(error.to_string()))?.head.size)
+    }
+
+    /// The exchange that a gateway shows in an entry; none where the entry answers no request.
+    pub(super) async fn exchange_if_any(
+        &self,
+        endpoint: &Endpoint,
+        index: u64,
+    ) -> Result<Option<Exchange>, Unread> {
+        let response = self.client.fetch(endpoint, &format!("exchange/{index}")).await;
+        let response = response.map_err(|error| Unread(error.to_string()))?;
+        match response.status {
+            200 | 404 => Ok(parse_exchange(&response.body)),
+            status => Err(Unread(format!("{endpoint} shows entry {index} with status {status}"))),
+        }
     }
 
     /// What the base layer executed from an entry on, and how it stands.
@@ -229,7 +248,7 @@ impl Base {
     }
 
     /// Reads the log at whichever gateway is the first to show it.
-    async fn read_anywhere<T, F>(&self, read: impl Fn(Self, Endpoint) -> F) -> T
+    pub(super) async fn read_anywhere<T, F>(&self, read: impl Fn(Self, Endpoint) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Unread>> + Send + 'static,
