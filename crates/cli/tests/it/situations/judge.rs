@@ -78,6 +78,7 @@ pub(super) fn judge(site: &mut Site) {
             &format!("http://{}", site.endpoint(1).authority()),
         ]);
     }
+    site.note("the evidence verifies");
     log_holds(site, &acknowledged);
 
     assert_eq!(*clients.route.wrong.lock().unwrap(), [""; 0], "what clients saw is wrong");
@@ -128,8 +129,9 @@ fn log_holds(site: &mut Site, acknowledged: &[Acknowledged]) {
     assert!(!kept.is_empty(), "every exchange is pruned");
     let options = Options { attempt: Duration::from_secs(120), ..Options::default() };
     let client = Client::new(policy.clone(), Vec::new(), options);
-    site.run("the log to be read", async move {
-        for one in kept {
+    let compare = |one: &Acknowledged| {
+        let (client, gateway, one) = (client.clone(), gateway.clone(), one.clone());
+        async move {
             let page = client.fetch(&gateway, &format!("exchange/{}", one.index)).await.unwrap();
             // The replica may have pruned further meanwhile.
             if page.status != 410 {
@@ -137,7 +139,11 @@ fn log_holds(site: &mut Site, acknowledged: &[Acknowledged]) {
                 is_same(&one, &serde_json::from_slice(&page.body).expect("an exchange in JSON"));
             }
         }
-    });
+    };
+    for some in kept.chunks(32) {
+        let tasks: Vec<_> = some.iter().map(|one| site.spawn(compare(one))).collect();
+        tasks.into_iter().for_each(|task| site.join("an exchange of the log", task));
+    }
 }
 
 /// The gate's audit log is whole, and two middle tiers signed the first and the last answer.
