@@ -52,7 +52,10 @@ pub(super) fn adopt(site: &mut Site) {
     let (replicas, port) = (site.mode.replicas(), site.options.port);
     for replica in 0..replicas {
         let (name, config) = (format!("r{replica}"), format!("r{replica}/quorate.toml"));
-        edit(&site.path(&config), |config| move_ports(config, replica, port));
+        edit(&site.path(&config), |config| {
+            move_ports(config, replica, port);
+            merge(config, thresholds::newer_replica_settings(site));
+        });
         let arguments = ["start", "--with-parent", "--config", &config];
         let process = Process::new(&name, Kind::Replica, port + replica, &arguments);
         add(site, process.keeping(&format!("{name}/data")));

@@ -5,6 +5,7 @@
 //! | snapshot | `snapshots.every_bytes` | every replica has saved a newer one |
 //! | log rotation | `ordering.window` | every replica has dropped a segment of its write-ahead log |
 //! | pruning | `log.keep_bytes`, `log.keep_entries` | every replica has pruned further |
+//! | block pruning | `log.keep_blocks` | every CometBFT may prune further |
 //! | checkpoint | `copy.checkpoint_entries`, a sequencer's `checkpoint_records` | each has written a newer one |
 //! | replay table | `ordering.replay_table_max` | a signed request is refused for lack of room |
 //! | key window | `ordering.key_window` | a request under an old key is executed again |
@@ -59,6 +60,12 @@ pub(super) fn replica_settings(site: &Site) -> toml::Table {
         text += "copy.checkpoint_entries = 64\n";
     }
     text.parse().unwrap()
+}
+
+/// What is added to each replica's configuration once no earlier release reads it any more.
+pub(super) fn newer_replica_settings(site: &Site) -> toml::Table {
+    let prunes_blocks = site.mode.has_cometbft() && !site.runs_older_release();
+    if prunes_blocks { "log.keep_blocks = 8".parse().unwrap() } else { toml::Table::new() }
 }
 
 /// What is added to each sequencer's configuration.
@@ -118,7 +125,7 @@ pub(super) fn kept_from(site: &mut Site, replica: usize) -> u64 {
 
 /// For each threshold of each process, a number that grows when it is crossed.
 fn marks(site: &mut Site) -> Vec<(String, u64)> {
-    let (mode, mut marks) = (site.mode, Vec::new());
+    let (mode, is_older, mut marks) = (site.mode, site.runs_older_release(), Vec::new());
     for process in [site.all(Kind::Replica), site.all(Kind::Sequencer)].concat() {
         let (name, kind) = (site.processes[process].name.clone(), site.processes[process].kind);
         let data = site.path(&name).join("data");
@@ -131,10 +138,16 @@ fn marks(site: &mut Site) -> Vec<(String, u64)> {
             if mode.never_prunes().is_none() {
                 mark("pruning", Some(kept_from(site, process)));
             }
+            if mode.has_cometbft() && !is_older {
+                // The third line is the height below which CometBFT may prune.
+                let heights = fs::read_to_string(data.join("cometbft/data/quorate-height"));
+                let base = heights.ok().and_then(|it| it.lines().nth(2)?.parse().ok());
+                mark("block pruning", base);
+            }
             if mode.has_program() && mode.tier == Tier::Ordered {
                 mark("checkpoint", numbers(&data.join("versions"), "state-", 10).max());
             }
-        } else if !mode.has_program() && !site.runs_older_release() {
+        } else if !mode.has_program() && !is_older {
             let file = fs::metadata(data.join("checkpoint")).ok();
             let written = file.map(|it| it.mtime() * 1_000_000_000 + it.mtime_nsec());
             mark("checkpoint", written.map(i64::unsigned_abs));
