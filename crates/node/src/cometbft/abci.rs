@@ -273,11 +273,41 @@ impl Judged {
     pub(super) const REJECT_SNAPSHOT: Self = Self { result: 3 };
 }
 
+/// A change of the consensus parameters.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Parameters {
+    #[prost(message, optional, tag = "2")]
+    evidence: Option<EvidenceLimits>,
+}
+
+/// How old evidence may be. The omitted `max_bytes` is 0.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct EvidenceLimits {
+    #[prost(int64, tag = "1")]
+    max_age_num_blocks: i64,
+    #[prost(message, optional, tag = "2")]
+    max_age_duration: Option<Timestamp>,
+}
+
+impl Parameters {
+    /// Blocks hold no evidence of double votes. A validator that rejoined lacks the old headers to
+    /// check it, so a Byzantine proposer could stop that validator with evidence against itself.
+    /// No header covers these parameters, so validators can change them at different blocks.
+    pub(super) const NO_EVIDENCE: Self = Self {
+        evidence: Some(EvidenceLimits {
+            max_age_num_blocks: 1,
+            max_age_duration: Some(Timestamp { seconds: 0, nanos: 1 }),
+        }),
+    };
+}
+
 /// What a block did.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Finalized {
     #[prost(message, repeated, tag = "2")]
     pub(super) tx_results: Vec<Coded>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) parameters: Option<Parameters>,
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) app_hash: Bytes,
 }

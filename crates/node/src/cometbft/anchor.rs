@@ -42,7 +42,11 @@ impl Anchor {
             validators.push(fetch_validators(rpc, block).await?);
         }
         let parameters = rpc.ask("/consensus_params", format!("height={}", height + 1)).await;
-        Some(Self { height, commits, validators, parameters: parameters.ok()? })
+        let mut parameters = parameters.ok()?;
+        // Peers switch to `Parameters::NO_EVIDENCE` at different blocks, but must answer equally.
+        *parameters.pointer_mut("/consensus_params/evidence")? =
+            json!({ "max_age_num_blocks": "1", "max_age_duration": "1", "max_bytes": "0" });
+        Some(Self { height, commits, validators, parameters })
     }
 
     pub(super) fn to_json(&self) -> String {

@@ -1,14 +1,16 @@
 //! The replica as CometBFT's application: what it answers to each of its questions.
 //!
 //! A block's time is the clock of its proposer, so each proposal begins with that time. A wrong
-//! time ([`super::timeliness`]) and missing bodies ([`super::bodies`]) are the only reasons to
-//! refuse a proposal: the next proposer makes its own. Everything else in a block is settled when
-//! it is executed, because a refused transaction would stay in every pool and stop the chain.
+//! time ([`super::timeliness`]), missing bodies ([`super::bodies`]) and an envelope
+//! ([`super::envelope`]) are the only reasons to refuse a proposal: the next proposer makes its
+//! own. Everything else in a block is settled when it is executed, because a refused transaction
+//! would stay in every pool and stop the chain.
 
 use super::{
     abci::{
         Answer, Ask, Chunk, Coded, Exception, FinalizeBlock, Finalized, Info, InitChain, Judged,
-        Nothing, OfferSnapshot, ProcessProposal, Proposal, Query, Snapshot, Snapshots, Timestamp,
+        Nothing, OfferSnapshot, Parameters, ProcessProposal, Proposal, Query, Snapshot, Snapshots,
+        Timestamp,
     },
     transaction::{OVERHEAD, Transaction},
 };
@@ -96,10 +98,11 @@ impl Application {
         }
     }
 
-    /// The answer to a decided block. It is the same at every validator, whatever its release.
-    pub(super) fn finalized(&self, block: &FinalizeBlock) -> Answer {
+    /// The answer to a decided block. Its results are the same at every validator of any release.
+    pub(super) fn finalized(&self, block: &FinalizeBlock, ends_evidence: bool) -> Answer {
         let tx_results = vec![Coded::default(); block.txs.len()];
-        Answer::FinalizeBlock(Finalized { tx_results, app_hash: self.app_hash.clone() })
+        let parameters = ends_evidence.then_some(Parameters::NO_EVIDENCE);
+        Answer::FinalizeBlock(Finalized { tx_results, parameters, app_hash: self.app_hash.clone() })
     }
 }
 
@@ -194,7 +197,7 @@ mod tests {
         let block = |txs: Vec<Bytes>, seconds| {
             let time = Some(Timestamp { seconds, nanos: 5_000_000 });
             let block = FinalizeBlock { txs, height: 4, time };
-            match application().finalized(&block) {
+            match application().finalized(&block, false) {
                 Answer::FinalizeBlock(it) => (read_block(&block).0, it.tx_results.len()),
                 other => panic!("{other:?}"),
             }

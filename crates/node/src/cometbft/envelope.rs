@@ -2,7 +2,8 @@
 //!
 //! Envelopes exist only in CometBFT's pools, where they show whose quota a transaction uses. A
 //! proposer puts the bare transaction into its block. So every block means the same to every
-//! release, and an envelope inside a block is junk.
+//! release, and an envelope inside a block is junk. Validators vote for no such block, because
+//! CometBFT would remove the envelope from all pools although nothing was executed.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;

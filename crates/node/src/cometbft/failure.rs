@@ -7,7 +7,7 @@ const EXIT: &str = "(ended with ";
 const FATAL: [&str; 3] = ["ERROR: ", "panic: ", "fatal error: "];
 
 /// CometBFT logs this when its consensus has panicked. The process stays, and answers as before.
-const CONSENSUS_FAILURE: &str = "CONSENSUS FAILURE";
+const CONSENSUS_FAILURE: &str = "CONSENSUS FAILURE!!!";
 
 /// Parts of the errors that say that its stores are damaged or do not fit together.
 const DAMAGE: [&str; 8] = [
@@ -39,7 +39,11 @@ pub(super) fn is_damage(output: &str) -> bool {
 
 /// The line that says that a running CometBFT has stopped voting.
 pub(super) fn consensus_failure(output: &str) -> Option<&str> {
-    output.lines().find(|line| line.contains(CONSENSUS_FAILURE))
+    // Peers choose parts of other lines, so only the message behind the time counts.
+    output.lines().find(|line| {
+        let parts = line.strip_prefix("E[").and_then(|rest| rest.split_once("] "));
+        parts.is_some_and(|(_, message)| message.starts_with(CONSENSUS_FAILURE))
+    })
 }
 
 fn fatal(output: &str) -> Option<&str> {
@@ -59,6 +63,12 @@ mod tests {
         let output = "E[1] dialing failed\n(ended with signal: 9 (SIGKILL))";
         assert_eq!(summary(output), "(ended with signal: 9 (SIGKILL))");
         assert_eq!(summary("E[1] dialing failed"), "(killed)");
+    }
+
+    #[test]
+    fn a_peer_cannot_fake_a_consensus_failure() {
+        assert!(consensus_failure("E[1|2] CONSENSUS FAILURE!!!  module=consensus").is_some());
+        assert_eq!(consensus_failure("E[1|2] Error dialing peer ] CONSENSUS FAILURE!!!"), None);
     }
 
     #[test]

@@ -41,8 +41,8 @@ pub(super) enum Refusal {
     Expired = 3,
     #[error("its member's quota is full")]
     Quota = 4,
-    #[error("already in a block")]
-    Decided = 5,
+    #[error("already waiting, or in a block")]
+    Known = 5,
 }
 
 /// Why CometBFT asks.
@@ -89,7 +89,7 @@ impl Pool {
             None => (None, self.height, sha256(bytes)),
         };
         if self.decided.contains(&digest) {
-            return Err(Refusal::Decided);
+            return Err(Refusal::Known);
         }
         if height.saturating_add(LIFE_BLOCKS) <= self.height {
             return Err(Refusal::Expired);
@@ -103,9 +103,11 @@ impl Pool {
             self.verify(envelope.as_ref(), bytes)?;
         }
         let usage = self.usage.entry(member).or_default();
-        if usage.txs.insert((height, digest)) {
-            usage.bytes += bytes.len();
+        // A member can sign one label in many ways, and CometBFT would keep each envelope.
+        if !usage.txs.insert((height, digest)) {
+            return Err(Refusal::Known);
         }
+        usage.bytes += bytes.len();
         Ok(())
     }
 
@@ -226,7 +228,7 @@ mod tests {
             assert_eq!(pool.check(&forger.seal(10, &batch(1)).into(), NEW), Err(Refusal::Unsigned));
         }
         let replayed = sealed(0, 1);
-        assert!((0..2 * QUOTA_TXS).all(|_| pool.check(&replayed, NEW).is_ok()), "it counts once");
+        assert_eq!((0..2 * QUOTA_TXS).filter(|_| pool.check(&replayed, NEW).is_ok()).count(), 1);
         pool.decide(11, &[batch(1)]);
         for height in 12..12 + 2 * LIFE_BLOCKS {
             pool.decide(height, &[]);

@@ -55,7 +55,7 @@ impl Rpc {
         let mut form = b"tx=0x".to_vec();
         form.extend(tx.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
         match self.ask("/broadcast_tx_sync", form).await {
-            Ok(taken) if taken["code"] == 0 || taken["code"] == Refusal::Decided as u32 => Ok(()),
+            Ok(taken) if taken["code"] == 0 || taken["code"] == Refusal::Known as u32 => Ok(()),
             Ok(refused) => Err(format!("refused: {}", refused["log"])),
             Err(error) if error.contains(KNOWN) => Ok(()),
             Err(error) => Err(error),

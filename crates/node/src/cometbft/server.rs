@@ -8,6 +8,7 @@ use super::{
     },
     application::{self, Application},
     bodies::BlockBodies,
+    envelope::Envelope,
     exchange::Exchange,
     frames::next_message,
     home::Home,
@@ -220,6 +221,7 @@ impl Server {
             .is_some_and(|time| locked(&self.timeliness).accepts(height, time, wall_clock()));
         match self.earlier_verdict(height, &proposal.hash) {
             Some(verdict) => verdict,
+            None if proposal.txs.iter().any(|tx| Envelope::read(tx).is_some()) => false,
             None => is_timely && self.parts.bodies.secure(height, &proposal.txs).await,
         }
     }
@@ -232,7 +234,7 @@ impl Server {
     }
 
     async fn finalize(&self, ask: &FinalizeBlock) -> io::Result<Answer> {
-        let Parts { application, bodies, notices, .. } = &*self.parts;
+        let Parts { application, bodies, exchange, notices, .. } = &*self.parts;
         let (mut block, outlines) = application::read_block(ask);
         locked(&self.pool).decide(block.number, &ask.txs);
         bodies.decided(block.number, &ask.txs);
@@ -248,8 +250,11 @@ impl Server {
                 batch = bodies.batch(block.number, outline) => block.batches[position] = batch?,
             }
         }
+        // Old blocks, and the proposals of earlier releases, may hold evidence.
+        let ends_evidence = exchange
+            .peers(|it, now| it.is_quorum_upgraded(now) && it.committed(now) <= block.number);
         notices(Notice::Decided(block));
-        Ok(application.finalized(ask))
+        Ok(application.finalized(ask, ends_evidence))
     }
 
     /// CometBFT has stored the block and its results by now, so `Info` may name the block.

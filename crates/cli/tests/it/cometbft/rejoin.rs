@@ -62,6 +62,10 @@ fn replicas_that_lost_their_disk_their_log_or_their_blocks_come_back_on_an_idle_
     all.start(&[3]);
     all.until_ready(&[3]);
     assert!(all.read(3, "log").contains("cometbft-behind"));
+    for i in [0, 1, 2] {
+        let parameters = rpc(&all, i, "/consensus_params");
+        assert_eq!(parameters["consensus_params"]["evidence"]["max_bytes"], "0", "r{i}");
+    }
 
     // Only r1, and r3 with the anchor that it has just used, can help r2.
     all.stop(&[0, 2]);

@@ -4,6 +4,8 @@ The first line of the file `plan`, in the replica's folder, is the next crash po
 `STEP MOMENT VICTIM`. The line is removed when the point is reached.
 """
 
+from __future__ import annotations
+
 import contextlib
 import os
 import signal

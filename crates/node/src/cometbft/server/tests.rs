@@ -372,3 +372,12 @@ async fn blocks_are_pruned_in_steps_and_only_below_a_durable_certificate() {
     without_log.passed.send_replace(Some(0));
     assert_eq!(without_log.info().await, 1_699);
 }
+
+#[tokio::test]
+async fn a_proposal_that_would_remove_envelopes_from_the_pools_gets_no_vote() {
+    let (_folder, configs) = cluster();
+    let rig = Rig::new(&configs[0]);
+    let (signer, domain) = (keys(&configs[1]).vote_signer(), rig.server.parts.domain.clone());
+    let sealer = super::super::envelope::Sealer { member: ReplicaId(1), signer, domain };
+    assert!(!rig.votes_at(wall_clock(), &[sealer.seal(0, b"batch").into()]).await);
+}
