@@ -3,8 +3,8 @@
 PORT=${PORT:-17400}
 QUORATE=${QUORATE:-}
 if [ -z "$QUORATE" ]; then
-    cargo build --release --locked --package quorate-cli
-    QUORATE=$(realpath "${CARGO_TARGET_DIR:-target}/release/quorate")
+    cargo build --profile dist --locked --package quorate-cli
+    QUORATE=$(realpath "${CARGO_TARGET_DIR:-target}/dist/quorate")
 fi
 
 folder=$(mktemp -d)

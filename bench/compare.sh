@@ -29,6 +29,6 @@ if [ "${1:-}" = --install ]; then
     go build -C bench/etcd -o "$PEERS/etcd-load" .
 fi
 
-cargo build --release --locked --package quorate-cli
-cargo build --release --locked --workspace --example plain
+cargo build --profile dist --locked --package quorate-cli
+cargo build --profile dist --locked --package quorate-gateway --example plain
 exec cargo xtask compare "$@"

@@ -5,5 +5,5 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-cargo build --release --locked --workspace --bins
+cargo build --profile dist --locked --package quorate-cli
 exec cargo xtask measure faults "$@"

@@ -5,6 +5,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-cargo build --release --locked --workspace --bins
-cargo build --release --locked --workspace --example plain --example growth
+cargo build --profile dist --locked --package quorate-cli
+cargo build --profile dist --locked --package quorate-gateway --package quorate-sim \
+    --example plain --example growth
 exec cargo xtask measure growth "$@"

@@ -5,6 +5,6 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-cargo build --release --locked --workspace --bins
-cargo build --release --locked --workspace --example proof_cost
+cargo build --profile dist --locked --package quorate-cli
+cargo build --profile dist --locked --package quorate-gateway --example proof_cost
 exec cargo xtask measure proofs "$@"

@@ -25,12 +25,12 @@ done
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [ -z "${QUORATE:-}" ]; then
-    cargo build --release --locked --package quorate-cli
-    QUORATE=$target/release/quorate
+    cargo build --profile dist --locked --package quorate-cli
+    QUORATE=$target/dist/quorate
 fi
 if [ -z "${SHOPPERS:-}" ]; then
-    cargo build --release --locked --package quorate-session --example shoppers
-    SHOPPERS=$target/release/examples/shoppers
+    cargo build --profile dist --locked --package quorate-session --example shoppers
+    SHOPPERS=$target/dist/examples/shoppers
 fi
 python=$(command -v "${PYTHON:-python3}")
 PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin 2> /dev/null | tail -1)

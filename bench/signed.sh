@@ -5,6 +5,6 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-cargo build --release --locked --workspace --bins
-cargo build --release --locked --workspace --example verifiers
+cargo build --profile dist --locked --package quorate-cli
+cargo build --profile dist --locked --package quorate-crypto --example verifiers
 exec cargo xtask measure signed "$@"

@@ -84,17 +84,17 @@ fn make(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf, String
 fn build(triple: Option<&str>) -> Result<PathBuf, String> {
     if triple == Some(musl::TARGET) {
         let built = musl::run() == ExitCode::SUCCESS;
-        let binary = target().join(musl::TARGET).join("release/quorate");
+        let binary = target().join(musl::TARGET).join("dist/quorate");
         return built.then_some(binary).ok_or_else(|| "the static binary was not built".to_owned());
     }
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let mut command = Command::new(cargo);
-    command.args(["build", "--locked", "--release", "--package", "quorate-cli"]);
+    command.args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"]);
     if let Some(triple) = triple {
         command.args(["--target", triple]);
     }
     let status = command.status().map_err(|error| format!("cargo does not start: {error}"))?;
-    let binary = target().join(triple.unwrap_or_default()).join("release/quorate");
+    let binary = target().join(triple.unwrap_or_default()).join("dist/quorate");
     status.success().then_some(binary).ok_or_else(|| "the binary was not built".to_owned())
 }
 

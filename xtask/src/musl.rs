@@ -30,13 +30,14 @@ pub(crate) fn run() -> ExitCode {
     };
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let built = Command::new(cargo)
-        .args(["build", "--locked", "--release", "--package", "quorate-cli", "--target", TARGET])
+        .args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"])
+        .args(["--target", TARGET])
         .env(COMPILER, compiler)
         .status();
     if !built.is_ok_and(|status| status.success()) {
         return ExitCode::FAILURE;
     }
-    let binary = crate::target().join(TARGET).join("release/quorate");
+    let binary = crate::target().join(TARGET).join("dist/quorate");
     match is_static(&binary) {
         Ok(true) => {
             println!("musl: {} is static", binary.display());

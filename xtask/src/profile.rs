@@ -21,7 +21,7 @@ use std::{
 const HELP: &str = "\
 cargo xtask profile [--connections C] [--seconds S] [--payload B]
 
-Builds the release binary, starts four replicas, puts 100 connections on them for 10 s, and says
+Builds the shipped binary, starts four replicas, puts 100 connections on them for 10 s, and says
 how many microseconds of CPU time a request costs in which thread, and doing what.";
 
 /// Parts of the work, and the beginnings of the names of functions that do it. The first match
@@ -142,7 +142,7 @@ impl Options {
 fn build() -> Result<(), String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let built = Command::new(cargo)
-        .args(["build", "--release", "--locked", "--workspace", "--bins"])
+        .args(["build", "--profile", "dist", "--locked", "--package", "quorate-cli"])
         .status();
     match built {
         Ok(status) if status.success() => Ok(()),

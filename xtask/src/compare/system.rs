@@ -119,7 +119,7 @@ impl System {
             Self::Quorate => quorate(),
             Self::CometTuned | Self::Comet | Self::CometSync => "cometbft".into(),
             Self::Etcd | Self::EtcdClient => "etcd".into(),
-            Self::Plain => crate::target().join("release/examples/plain"),
+            Self::Plain => crate::target().join("dist/examples/plain"),
         }
     }
 
@@ -442,7 +442,7 @@ impl fmt::Display for Spread {
 
 /// The binary under test.
 pub(crate) fn quorate() -> PathBuf {
-    crate::target().join("release/quorate")
+    crate::target().join("dist/quorate")
 }
 
 /// Whether a program can be started by its name.

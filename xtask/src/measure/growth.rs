@@ -330,7 +330,7 @@ impl Model {
         ];
         arguments.extend(self.found.iter().map(|(name, value)| format!("{name}={value}")));
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let program = crate::target().join("release/examples/growth");
+        let program = crate::target().join("dist/examples/growth");
         let said = output(&program.to_string_lossy(), &arguments)?;
         Predicted::of(&said).ok_or(format!("the model said {said}"))
     }

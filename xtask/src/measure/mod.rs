@@ -113,7 +113,7 @@ fn asks_for_help(arguments: &[String]) -> bool {
 
 fn help() -> String {
     let mut out = "cargo xtask measure WHAT [OPTIONS]\n\n\
-                   Measures what is built in release mode; bench/WHAT.sh builds it first.\n"
+                   Measures what the profile dist built; bench/WHAT.sh builds it first.\n"
         .to_owned();
     for Measurement { name, about, options, .. } in &ALL {
         out += &format!("\n  {name:<12} {about}\n");

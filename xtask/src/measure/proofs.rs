@@ -68,7 +68,7 @@ pub(super) fn carry_out(setting: &Setting) -> Result<Findings, String> {
     output(&quorate().to_string_lossy(), &curl)?;
     running.stop()?;
 
-    let program = crate::target().join("release/examples/proof_cost");
+    let program = crate::target().join("dist/examples/proof_cost");
     let files = [format!("{saved}/request.http"), format!("{saved}/response.http")];
     let round = |_| {
         let said = output(&program.to_string_lossy(), &[&policy, &files[0], &files[1]])?;

@@ -48,7 +48,7 @@ impl Verifiers {
     }
 
     fn measure(seconds: u64) -> Result<Self, String> {
-        let program = crate::target().join("release/examples/verifiers");
+        let program = crate::target().join("dist/examples/verifiers");
         let said = output(&program.to_string_lossy(), &[&seconds.to_string()])?;
         Self::of(&said).ok_or(format!("verifiers said {said}"))
     }
