@@ -2,21 +2,34 @@
 //! one feature that can switch them on.
 
 use std::{
-    env,
+    env, io,
     process::{Command, ExitCode},
 };
 
 /// Runs `cargo xtask bugs [--only NAME | --write]`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let what = ["run", "--release", "--quiet", "--package", "quorate-sim"];
-    let bugs = ["--features", "seeded-bugs", "--example", "seeded_bugs", "--"];
-    match Command::new(cargo).args(what).args(bugs).args(arguments).status() {
-        Ok(status) if status.success() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
+    match search(arguments) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("cargo does not start: {error}");
+            eprintln!("bugs: {error}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// Checking the table reuses the build of the tests. Writing it runs many more seeds, which pays
+/// for an optimised build.
+fn search(arguments: &[String]) -> io::Result<bool> {
+    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
+    let (build, folder): (&[&str], _) = match arguments.iter().any(|it| it == "--write") {
+        true => {
+            (&["--release", "--package", "quorate-sim", "--features", "seeded-bugs"], "release")
+        }
+        false => (&["--workspace"], "debug"),
+    };
+    let example = ["build", "--quiet", "--example", "seeded_bugs"];
+    let program = crate::target().join(folder).join("examples/seeded_bugs");
+    Ok(Command::new(cargo).args(example).args(build).status()?.success()
+        && Command::new(program).args(arguments).status()?.success())
 }

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 /// Runs the model's tests, slow ones aside, with the bugs that they switch on; they print how many
 /// states they saw.
 pub(crate) fn run() -> ExitCode {
-    let build = ["--package", "quorate-protocol", "--lib", "--features", "seeded-bugs"];
+    // The workspace's tests are built with the seeded bugs, so this needs no build of its own.
+    let build = ["--workspace", "--lib"];
     let tests = ["--", "--include-ignored", "--skip", "_slow", "--nocapture", slow::MODEL];
     let options = build.into_iter().chain(tests).map(str::to_owned).collect();
     slow::passing("model", options)
