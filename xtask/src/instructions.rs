@@ -3,7 +3,7 @@
 //! Time is noise on a machine that others use too; instructions are not. Each stage of the
 //! simulator's example `stages` runs twice under `valgrind --tool=callgrind`, with few and with
 //! more repetitions, so that starting the process does not count. Counts depend on the compiler, so
-//! the record names it, and counts of another one are shown and not judged.
+//! the record names it, and a record of another one fails until it is written again.
 
 use std::{
     collections::BTreeMap,
@@ -15,17 +15,13 @@ const HELP: &str = "\
 cargo xtask instructions [--write]
 
 Counts instructions of the hot stages with valgrind, and fails where one takes 5 % more than on
-record (docs/instructions.tsv); --write puts what was counted on record. What another compiler made
-is shown and not judged. Ends with 2 where valgrind is missing.";
+record (docs/instructions.tsv); --write puts what was counted on record. Fails also where another
+compiler made the record. Ends with 2 where valgrind is missing.";
 
 const RECORD: &str = "docs/instructions.tsv";
 
 /// By how much a count may differ from the record, in percent.
 const TOLERANCE: f64 = 5.0;
-
-/// The profile of a quick build, which CI uses for everything. Another one has other counts.
-const PROFILE: [(&str, &str); 2] =
-    [("CARGO_PROFILE_RELEASE_LTO", "off"), ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16")];
 
 /// How often a stage is repeated, so that the difference counts.
 const REPEATED: [u64; 2] = [1, 4];
@@ -63,6 +59,7 @@ fn compare(write: bool) -> Result<ExitCode, String> {
     }
     let text = fs::read_to_string(RECORD).map_err(|error| format!("{RECORD}: {error}"))?;
     let (known, record) = read(&text).ok_or(format!("{RECORD} is malformed"))?;
+    same_compiler(known, &compiler)?;
     println!("| stage | instructions | on record | % |\n|---|---:|---:|---:|");
     let mut worse = Vec::new();
     for (stage, count) in &counts {
@@ -79,16 +76,21 @@ fn compare(write: bool) -> Result<ExitCode, String> {
             println!("{stage} became cheaper: put it on record with --write");
         }
     }
-    if known != compiler {
-        println!("instructions: not judged, the record is of {known}, this is {compiler}");
-    }
-    match worse.is_empty() || known != compiler {
+    match worse.is_empty() {
         true => {
             println!("instructions: {} stages", counts.len());
             Ok(ExitCode::SUCCESS)
         }
         false => Err(worse.join("; ")),
     }
+}
+
+/// Counts of different compilers cannot be compared.
+fn same_compiler(recorded: &str, installed: &str) -> Result<(), String> {
+    (recorded == installed).then_some(()).ok_or(format!(
+        "{RECORD} was counted with {recorded}, and this is {installed}; run `cargo xtask \
+         instructions --write` on an unchanged checkout, and commit the file"
+    ))
 }
 
 /// The compiler of a record, and its counts.
@@ -104,8 +106,11 @@ fn read(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
 /// Instructions of each stage, for one repetition.
 fn count() -> Result<BTreeMap<String, u64>, String> {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let what = ["build", "--release", "--locked", "--quiet", "--package", "quorate-sim"];
-    let built = Command::new(cargo).args(what).args(["--example", "stages"]).envs(PROFILE).status();
+    // With the binary, so that the dependencies have the features that they are shipped with.
+    let build = ["build", "--release", "--locked", "--quiet"];
+    let packages = ["--package", "quorate-cli", "--package", "quorate-sim"];
+    let targets = ["--bin", "quorate", "--example", "stages"];
+    let built = Command::new(cargo).args(build).args(packages).args(targets).status();
     if !built.map_err(|error| error.to_string())?.success() {
         return Err("the stages do not build".to_owned());
     }
@@ -136,6 +141,12 @@ fn instructions(binary: &str, stage: &str, times: u64) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_of_another_compiler_fails_and_says_how_to_write_it_again() {
+        assert_eq!(same_compiler("rustc 1.0", "rustc 1.0"), Ok(()));
+        assert!(same_compiler("rustc 1.0", "rustc 1.1").unwrap_err().contains("--write"));
+    }
 
     #[test]
     fn a_record_names_its_compiler() {

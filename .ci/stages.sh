@@ -1,0 +1,487 @@
+# shellcheck shell=bash
+# What each stage of .ci/run does. A stage ends with `executed` or, if it is optional, `skipped`.
+
+executed() { echo "executed: $1 $2"; }
+skipped() { echo "skipped: $1"; exit 0; }
+
+# Runs a command of cargo's that builds; sets ARTIFACTS to how many units it looked at, fresh ones
+# too. The format comes before any `--`, because what follows one is for rustc.
+built() {
+    local out="$LOGS/artifacts-$$.json"
+    cargo "$1" --message-format=json-render-diagnostics "${@:2}" > "$out"
+    ARTIFACTS=$(grep -c '"reason":"compiler-artifact"' "$out" || true)
+    SEEDED=$(grep -c '"features":\[[^]]*"seeded-bugs"' "$out" || true)
+    rm -f "$out"
+}
+
+# How many tests passed, by the summaries in a log.
+passed() { awk '/^test result: /{sum += $4} END {print sum + 0}' "$1"; }
+
+# Stages run side by side, and apt runs once at a time.
+install_package() {
+    flock "$LOGS/apt.lock" sh -c \
+        'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' sh "$@"
+}
+
+second_opinions() { python3 -c 'import cryptography, http_message_signatures' 2> /dev/null; }
+
+stage_tools() {
+    cargo --version
+    rustc --version
+    python3 --version
+    if ! second_opinions; then
+        python3 -m venv "$LOGS/venv"
+        "$LOGS/venv/bin/pip" install --quiet --requirement .ci/requirements.txt
+        PATH=$LOGS/venv/bin:$PATH
+    fi
+    second_opinions
+    executed 2 "Python packages imported"
+}
+
+stage_lock() {
+    cargo fetch --locked --quiet
+    executed "$(grep -c '^name = ' Cargo.lock)" "packages, as locked"
+}
+
+stage_form() {
+    cargo fmt --all --check
+    local count
+    count=$(git ls-files '*.rs' | wc -l)
+    executed "$count" "sources in form"
+}
+
+stage_build() {
+    built test --locked --workspace --no-run
+    # What the stages of the other lanes run, so that they need not wait for cargo's lock.
+    cargo xtask help > /dev/null
+    executed "$ARTIFACTS" "units built for the tests"
+}
+
+# In a folder of their own, so that they do not hold the lock of the tests' build.
+stage_lints() {
+    CARGO_TARGET_DIR=$LOGS/check built clippy --locked --workspace --all-targets -- -D warnings
+    executed "$ARTIFACTS" "units without a warning"
+}
+
+stage_documentation() {
+    export CARGO_TARGET_DIR=$LOGS/check
+    rm -rf "$CARGO_TARGET_DIR"/doc/quorate_*
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet
+    executed "$(find "$CARGO_TARGET_DIR"/doc/quorate_* -maxdepth 1 -name index.html | wc -l)" \
+        "crates documented"
+}
+
+# Sources in Python and JavaScript that have types: a folder each.
+TYPED_PYTHON="crates/node/agreed/python crates/session/program/python examples/services/git
+    examples/clients/python/quorate_receipt.py examples/session/statements.py"
+TYPED_JAVASCRIPT="crates/node/agreed/node crates/session/program/node examples/clients/javascript"
+
+# Linters read every script, tests too; type checkers read the sources above.
+stage_scripts() {
+    local tools="$LOGS/types" folder typed count=0
+    mkdir -p "$tools"
+    cp .ci/types/{package.json,package-lock.json,eslint.config.mjs} "$tools"
+    [ -x "$tools/venv/bin/pip" ] || python3 -m venv "$tools/venv"
+    "$tools/venv/bin/pip" install --quiet --requirement .ci/types/requirements.txt
+    git ls-files -z '*.py' | xargs -0 "$tools/venv/bin/ruff" check --no-cache
+    for folder in $TYPED_PYTHON; do
+        # Programs have both of the first two on their path.
+        MYPYPATH=crates/node/agreed/python \
+            "$tools/venv/bin/mypy" --strict --follow-imports silent --cache-dir "$tools/mypy" \
+            "$folder"
+        count=$((count + $(git ls-files "$folder" | grep -c '\.py$')))
+    done
+    if command -v npm > /dev/null; then
+        npm ci --silent --no-audit --no-fund --prefix "$tools"
+        git ls-files -z '*.js' '*.mjs' '*.cjs' |
+            xargs -0 "$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.mjs"
+        for folder in $TYPED_JAVASCRIPT; do
+            "$tools/node_modules/.bin/tsc" --project "$folder" \
+                --typeRoots "$tools/node_modules/@types"
+            # In a folder with older modules that have no types, those that have say so.
+            typed=$({ grep -l '^// @ts-check' "$folder"/*js || true; } | wc -l)
+            [ "$typed" -gt 0 ] || typed=$(git ls-files "$folder/*js" | wc -l)
+            count=$((count + typed))
+        done
+    else
+        echo "left out: JavaScript, for npm is not installed"
+    fi
+    executed "$count" "sources with correct types, and all scripts linted"
+}
+
+stage_tests() {
+    export QUORATE_SECOND_OPINIONS=required
+    # The command that the README names.
+    cargo test --workspace 2>&1 | tee "$LOGS/passed.log"
+    executed "$(passed "$LOGS/passed.log")" "tests passed"
+}
+
+# Every state of a small committee, with the counts.
+stage_model() {
+    cargo xtask model 2>&1 | tee "$LOGS/model-passed.log"
+    executed "$(sed -n 's/^model: \([0-9]*\) passed$/\1/p' "$LOGS/model-passed.log" | tail -1)" \
+        "checks of the model passed"
+}
+
+# Full and read-only file systems under real replicas.
+stage_mounts() {
+    local place="$LOGS/mount" private=(unshare --mount --propagation private sh -euc)
+    mkdir -p "$place"
+    "${private[@]}" 'mount -t tmpfs tmpfs "$1"' sh "$place" || skipped "nobody may mount here"
+    local without=()
+    truncate -s 8M "$place.image"
+    mkfs.ext4 -q -F "$place.image" &&
+        "${private[@]}" 'mount -o loop "$1.image" "$1"' sh "$place" || without=(--skip ext4)
+    rm -rf "$place" "$place.image"
+    [ ${#without[@]} -eq 0 ] || echo "left out: the tests on ext4, which no loop device holds here"
+    # Of the whole workspace, as in `tests`: what that built has the same features.
+    cargo test --workspace --test it -- --ignored --test-threads=1 mounts:: "${without[@]}" \
+        2>&1 | tee "$LOGS/mounts-passed.log"
+    executed "$(passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
+}
+
+# The binary of `cargo run --release`, and the example whose instructions are counted.
+stage_release() {
+    built build --locked --release --package quorate-cli --package quorate-sim \
+        --bin quorate --example stages
+    [ "$SEEDED" -eq 0 ] || { echo "the release binary can make seeded bugs"; return 1; }
+    "$TARGET/release/quorate" version --verbose
+    executed "$ARTIFACTS" "units built for the release binary"
+}
+
+# The profile that archives ship.
+stage_dist() {
+    cargo xtask dist
+    serves "$BUILT/dist/quorate" PUT /kv/tea
+    executed 1 "archive of the shipped profile made"
+}
+
+# Installs by a repository's URL alone, into this empty folder.
+install_from_git() {
+    local source="$LOGS/quorate.git" commit
+    # With what is changed here and not committed.
+    commit=$(git -c user.name=ci -c user.email=ci@localhost stash create)
+    commit=${commit:-$(git rev-parse HEAD)}
+    rm -rf "$source"
+    git init --quiet --bare --initial-branch=main "$source"
+    git -C "$source" config receive.shallowUpdate true
+    git push --quiet "$source" "$commit:refs/heads/main"
+    # Cargo would take what it built of another commit of the repository for this one's.
+    rm -rf "$LOGS"/install/release/.fingerprint/quorate-*
+    (cd "$1" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
+        cargo install --locked --git "file://$source" --root "$1")
+    "$1/bin/quorate" version --verbose | grep "^commit: *$commit$"
+}
+
+# Each way to install, from an empty folder: a repository, the archive, the packages, and a program
+# that brings its own service, as the page about that has it.
+stage_install() {
+    local place packages="$TARGET/package" binary
+    place=$(mktemp -d)
+    install_from_git "$place"
+    cargo xtask dist --binary "$TARGET/release/quorate"
+    cp "$TARGET"/dist/quorate-*.tar.gz* "$place"
+    (cd "$place" && sha256sum --check --quiet ./*.sha256 && tar -xzf ./*.tar.gz)
+    serves "$place"/quorate-*/quorate PUT /kv/tea
+
+    rm -rf "$packages"
+    cargo package --locked --allow-dirty --no-verify --workspace --exclude xtask
+    mkdir -p "$place/packages/shop/src"
+    # With the time of now: cargo takes what it built of earlier packages for these else.
+    for binary in "$packages"/*.crate; do tar -xmzf "$binary" -C "$place/packages"; done
+    packages_as_workspace "$place/packages"
+    (cd "$place/packages" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
+        cargo build --release --package quorate-cli --package shop)
+    cp "$LOGS"/install/release/{quorate,shop} "$place"
+    serves "$place/quorate" PUT /kv/tea
+    "$place/quorate" version --verbose | grep "as the package says$"
+    serves "$place/shop" POST /orders/1
+    rm -rf "$place"
+    executed 4 "ways to install tried"
+}
+
+# A workspace of unpacked packages, which use each other and not what a registry has by their names;
+# with the versions and profiles of this one, so that other packages are not built again.
+packages_as_workspace() {
+    local package name page=docs/rust-service.md
+    {
+        printf '[workspace]\nresolver = "3"\nmembers = ["quorate*", "shop"]\n\n[patch.crates-io]\n'
+        for package in "$1"/quorate*; do
+            name=$(basename "$package")
+            printf '%s = { path = "%s" }\n' "${name%-[0-9]*}" "$name"
+        done
+        echo
+        sed -n '/^\[profile/,$p' Cargo.toml
+    } > "$1/Cargo.toml"
+    cp Cargo.lock "$1"
+    block_of toml $page | sed 's/{ path = .* }/"*"/' > "$1/shop/Cargo.toml"
+    block_of rust $page > "$1/shop/src/main.rs"
+}
+
+# The first block of that language in a page.
+block_of() {
+    awk -v start="\`\`\`$1" '$0 == start && !seen {on = seen = 1; next} /^```/ {on = 0} on' "$2"
+}
+
+# Whether a program runs four replicas that take `tea` by this method at this path, and verifies it.
+serves() {
+    local home port=8900 dev said="" url
+    url="http://127.0.0.1:$port$3"
+    home=$(mktemp -d)
+    export XDG_CONFIG_HOME="$home"
+    "$1" dev --port $port > "$home/dev.log" 2>&1 &
+    dev=$!
+    for _ in $(seq 120); do
+        "$1" curl -X "$2" -d tea "$url" > /dev/null 2>&1 && break
+        sleep 0.5
+    done
+    said=$("$1" curl "$url") || cat "$home/dev.log"
+    kill $dev
+    wait $dev
+    rm -rf "$home"
+    [ "$said" = tea ]
+}
+
+stage_tour() {
+    bash docs/tour.sh "$TARGET/release/quorate"
+    executed 1 "tour walked"
+}
+
+# Clients in other languages: their own tests, and every command of their READMEs against a cluster;
+# and clients that know of nothing, behind a proxy.
+stage_clients() {
+    local here=examples/clients count
+    local readmes=("$here/python/README.md")
+    if command -v curl > /dev/null; then
+        readmes+=("$here/unchanged/README.md")
+    else
+        echo "left out: unchanged clients, for curl is not installed"
+    fi
+    python3 -m unittest discover "$here/python" 2>&1 | tee "$LOGS/clients.log"
+    count=$(sed -n 's/^Ran \([0-9]*\) tests.*/\1/p' "$LOGS/clients.log")
+    if node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null; then
+        node --test --test-reporter=tap crates/gateway/ui/*.test.mjs | tee "$LOGS/clients.log"
+        count=$((count + $(sed -n 's/^# pass \([0-9]*\)$/\1/p' "$LOGS/clients.log")))
+        readmes+=("$here/javascript/README.md")
+        if node "$here/browser/check.mjs" --has-browser; then
+            readmes+=("$here/browser/README.md")
+            ! command -v curl > /dev/null || readmes+=("$here/unchanged/browser.md")
+        else
+            echo "left out: the pages, for which no Chromium is installed"
+        fi
+    else
+        echo "left out: the JavaScript client and the pages, for which there is no Node 20"
+    fi
+    python3 examples/check.py "$TARGET/debug/quorate" 7600 "${readmes[@]}" |
+        tee "$LOGS/clients.log"
+    executed "$((count + $(done_of commands < "$LOGS/clients.log")))" \
+        "tests and commands of clients in other languages"
+}
+
+# Unchanged programs in other languages behind a quorum: every command of their READMEs.
+stage_services() {
+    local here=examples/services service
+    local readmes=("$here/python/README.md" "$here/flask/README.md" "$here/git/README.md")
+    # Each with the command that it needs.
+    for service in node:node express:npm go:go; do
+        if command -v "${service#*:}" > /dev/null; then
+            readmes+=("$here/${service%:*}/README.md")
+        else
+            echo "left out: the service in ${service%:*}, for ${service#*:} is not installed"
+        fi
+    done
+    python3 examples/check.py "$TARGET/debug/quorate" 8600 "${readmes[@]}" |
+        tee "$LOGS/services.log"
+    executed "$(done_of commands < "$LOGS/services.log")" "commands of services in other languages"
+}
+
+# The session tier before a real PostgreSQL: each driver that it knows, then whole programs.
+stage_session() {
+    local tools="$LOGS/session"
+    if ! command -v postgres > /dev/null && ! ls /usr/lib/postgresql/*/bin/postgres > /dev/null; then
+        install_package postgresql || skipped "PostgreSQL cannot be installed"
+    fi
+    command -v npm > /dev/null || skipped "npm is not installed"
+    mkdir -p "$tools"
+    cp .ci/session/package.json .ci/session/package-lock.json "$tools"
+    npm ci --silent --no-audit --no-fund --prefix "$tools"
+    [ -x "$tools/venv/bin/pip" ] || python3 -m venv "$tools/venv"
+    "$tools/venv/bin/pip" install --quiet --requirement .ci/session/requirements.txt
+    QUORATE_POSTGRES=required QUORATE_DRIVERS=required \
+        QUORATE_PYTHON="$tools/venv/bin/python" QUORATE_NODE_MODULES="$tools/package.json" \
+        cargo test --locked --workspace --lib gate:: 2>&1 | tee "$LOGS/session-passed.log"
+    REQUIRED=1 QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
+        NODE_MODULES="$tools/node_modules" examples/session/check.sh
+    executed "$(passed "$LOGS/session-passed.log")" "tests with PostgreSQL, and 3 shops"
+}
+
+COMETBFT=$LOGS/comet/cometbft
+
+# Builds CometBFT, or skips the stage.
+need_cometbft() {
+    PATH=$PATH:/usr/local/go/bin
+    command -v go > /dev/null || skipped "Go is not installed"
+    [ -x "$COMETBFT" ] || GOBIN=$(dirname "$COMETBFT") flock "$LOGS/go.lock" \
+        go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27
+}
+
+# The engine that is a program of its own: whole clusters whose processes are killed.
+stage_comet() {
+    need_cometbft
+    QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
+        cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
+    executed "$(passed "$LOGS/comet-passed.log")" "tests with CometBFT"
+}
+
+# The same seeds in two builds give the same runs; then many of them, which must violate nothing.
+# What campaigns find on other seeds, these do not hide: `cargo xtask campaign`.
+stage_swarm() {
+    local swarm=(sim swarm --output json) first second
+    first=$("$TARGET/release/quorate" "${swarm[@]}" --seeds 30 | hash_of)
+    second=$("$TARGET/debug/quorate" "${swarm[@]}" --seeds 30 | hash_of)
+    echo "30 seeds: $first in one build, $second in another"
+    [ -n "$first" ] && [ "$first" = "$second" ]
+    seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-2000}"
+}
+
+# Replicas that run twice, disks that fail and lie, and copies of a service that answer as they like,
+# more often than a swarm draws them.
+stage_twins() {
+    local mix passed count=0
+    for mix in twins disks copies; do
+        passed=$(seeds --mix $mix --seeds 400 | tee -a /dev/stderr | done_of executed)
+        count=$((count + passed))
+    done
+    executed $count "seeds with twins, with bad disks, or with bad copies"
+}
+
+# The other engines, under everything that a swarm draws.
+stage_engines() {
+    local engine mix number passed count=0
+    while read -r engine mix number; do
+        passed=$(seeds --engine "$engine" --mix "$mix" --seeds "$number" < /dev/null |
+            tee -a /dev/stderr | done_of executed)
+        count=$((count + passed))
+    done << 'PLANS'
+dqpbft swarm 400
+dqpbft copies 200
+dqpbft leaders 150
+hybster swarm 300
+destiny swarm 150
+PLANS
+    executed $count "seeds"
+}
+
+# Runs seeds, which must violate nothing, and says how many. It returns what went wrong by itself:
+# bash goes on behind an error where a command's output is taken.
+seeds() {
+    "$TARGET/release/quorate" sim swarm --output json "$@" 2> "$LOGS/seeds.said" |
+        tee "$LOGS/seeds.json" | grep -v '"event":"progress"' || return 1
+    cat "$LOGS/seeds.said"
+    if grep -q "^warning: no seed reached" "$LOGS/seeds.said"; then return 1; fi
+    executed "$(sed -n '/"event":"done"/s/.*"seeds":\([0-9]*\).*/\1/p' "$LOGS/seeds.json")" "seeds"
+}
+
+# The number behind a word, at the end of what a stage says.
+done_of() { sed -n "s/^$1: \([0-9]*\).*/\1/p" | tail -1; }
+
+# What a swarm's last line says of all that happened.
+hash_of() { sed -n 's/.*"event":"done".*"hash":"\([0-9a-f]*\)".*/\1/p'; }
+
+# One replica dies after each thing that it does, as a process and with its machine's power.
+stage_crashes() {
+    "$TARGET/release/quorate" sim crash-points --output json | tee "$LOGS/crashes.json"
+    "$TARGET/release/quorate" sim crash-points --engine dqpbft --one-in 10 --output json |
+        tee -a "$LOGS/crashes.json"
+    executed "$(sed -n 's/.*"crashes":\([0-9]*\),"event":"done".*/\1/p' "$LOGS/crashes.json" |
+        awk '{sum += $1} END {print sum}')" "crashes recovered from"
+}
+
+# The bugs that were made on purpose: the checks still notice them.
+stage_bugs() {
+    cargo xtask bugs 2>&1 | tee "$LOGS/bugs-found.log"
+    executed "$(done_of bugs < "$LOGS/bugs-found.log")" "bugs made on purpose, and found"
+}
+
+stage_wasm() {
+    local triple=wasm32-unknown-unknown
+    rustup target list --installed | grep -x $triple || rustup target add $triple ||
+        skipped "the target $triple cannot be installed"
+    CARGO_TARGET_DIR=$LOGS/check built build --locked --package quorate-proof --target $triple
+    executed "$ARTIFACTS" "units built for wasm"
+}
+
+# What the hot stages cost, beside what is on record.
+stage_instructions() {
+    command -v valgrind > /dev/null || install_package valgrind
+    cargo xtask instructions | tee "$LOGS/instructions-counted.log"
+    executed "$(sed -n 's/^instructions: \([0-9]*\) stages$/\1/p' "$LOGS/instructions-counted.log")" \
+        "stages counted"
+}
+
+stage_musl() {
+    local code=0
+    CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off cargo xtask musl || code=$?
+    [ $code -ne 2 ] || skipped "there is no C compiler or no target for musl"
+    [ $code -eq 0 ]
+    "$TARGET/x86_64-unknown-linux-musl/dist/quorate" version
+    executed 1 "static binary built"
+}
+
+# The examples of deployment, by the validators of those who read them, where they are installed.
+# Their form is also checked by a test, which needs nothing.
+stage_deploy() {
+    local count=0 units="$LOGS/units"
+    if command -v systemd-analyze > /dev/null; then
+        rm -rf "$units" && mkdir -p "$units"
+        # Neither the binary nor the user is there on a machine that builds.
+        for unit in examples/deploy/systemd/*.{service,timer}; do
+            sed 's#/usr/local/bin/quorate#/bin/true#; /^\(User\|Group\)=/d' "$unit" \
+                > "$units/$(basename "$unit")"
+        done
+        # What it ignores it only warns of.
+        systemd-analyze verify --man=no "$units"/*.{service,timer} 2>&1 | tee "$units/said"
+        [ ! -s "$units/said" ]
+        count=$((count + $(ls "$units"/*.service "$units"/*.timer | wc -l)))
+    else
+        echo "left out: the units, for there is no systemd-analyze here"
+    fi
+    if docker compose version > /dev/null 2>&1; then
+        docker compose --file examples/deploy/compose.yaml config --quiet
+        count=$((count + 1))
+    else
+        echo "left out: the compose file, for there is no docker compose here"
+    fi
+    [ $count -gt 0 ] || skipped "no validator is installed"
+    executed $count "examples of deployment found valid by their own validators"
+}
+
+# One turn of each. Left out is what only measures, what the stages `tests`, `swarm` and `engines` do
+# too, and what tries every value of every byte: `cargo xtask slow` before a release.
+stage_slow() {
+    local without=()
+    for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long storms; do
+        without+=(--without "$name")
+    done
+    QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${without[@]}" 2>&1 |
+        tee "$LOGS/slow-passed.log"
+    # Its own last line: those of the test binaries may share a line with cargo's.
+    executed "$(sed -n 's/^slow: \([0-9]*\) passed$/\1/p' "$LOGS/slow-passed.log" | tail -1)" \
+        "slow tests passed"
+}
+
+stage_fuzz() {
+    cargo +nightly --version || skipped "there is no nightly toolchain"
+    cargo +nightly fuzz --version || cargo install --quiet --locked --debug cargo-fuzz ||
+        skipped "cargo-fuzz cannot be installed"
+    # A fixed seed: what CI finds, it finds for the change that it tries. Others: .ci/fuzz/smoke.
+    local seconds=${QUORATE_FUZZ_SECONDS:-2} count=0 target
+    local how=(--fuzz-dir .ci/fuzz --codegen-units 16)
+    for target in $(cargo +nightly fuzz list --fuzz-dir .ci/fuzz); do
+        echo "repeat: cargo +nightly fuzz run ${how[*]} $target -- -seed=1 -max_total_time=$seconds"
+        cargo +nightly fuzz run "${how[@]}" "$target" -- \
+            -seed=1 -max_total_time="$seconds" -verbosity=0
+        count=$((count + 1))
+    done
+    executed "$count" "targets fuzzed for $seconds s each"
+}
