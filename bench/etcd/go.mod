@@ -1,4 +1,4 @@
-module github.com/quorate/quorate/bench/etcd
+module etcdbench
 
 go 1.24
 
