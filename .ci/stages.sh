@@ -295,12 +295,15 @@ stage_services() {
     executed "$(done_of commands < "$LOGS/services.log")" "commands of services in other languages"
 }
 
+need_postgres() {
+    command -v postgres > /dev/null || ls /usr/lib/postgresql/*/bin/postgres > /dev/null ||
+        install_package postgresql || skipped "PostgreSQL cannot be installed"
+}
+
 # The session tier before a real PostgreSQL: each driver that it knows, then whole programs.
 stage_session() {
     local tools="$LOGS/session"
-    if ! command -v postgres > /dev/null && ! ls /usr/lib/postgresql/*/bin/postgres > /dev/null; then
-        install_package postgresql || skipped "PostgreSQL cannot be installed"
-    fi
+    need_postgres
     command -v npm > /dev/null || skipped "npm is not installed"
     mkdir -p "$tools"
     cp .ci/session/package.json .ci/session/package-lock.json "$tools"
@@ -331,6 +334,18 @@ stage_comet() {
     QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
         cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
     executed "$(passed "$LOGS/comet-passed.log")" "tests with CometBFT"
+}
+
+# Real processes, in a sample of cells that touches every mode and every situation.
+stage_situations() {
+    need_cometbft
+    need_postgres
+    local required=(--required)
+    unshare --mount true || { required=(); echo "left out: full disks, which need mounts"; }
+    # Below the ports that the tests of the other lane use.
+    QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
+        --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
+    executed "$(done_of situations < "$LOGS/situations-passed.log")" "cells of the matrix passed"
 }
 
 # The same seeds in two builds give the same runs; then many of them, which must violate nothing.

@@ -2,7 +2,7 @@
 # elsewhere. It has no shell and no certificate authorities; for `--run`, CometBFT or `https://` URLs
 # see Dockerfile.programs. `cargo xtask musl` builds the binary; then, in this folder:
 #
-#   cp ../../target/x86_64-unknown-linux-musl/release/quorate .
+#   cp ../../target/x86_64-unknown-linux-musl/dist/quorate .
 #   docker build --tag quorate .
 
 FROM scratch
