@@ -225,7 +225,7 @@ block_of() {
 
 # Whether a program runs four replicas that take `tea` by this method at this path, and verifies it.
 serves() {
-    local home port=8900 dev said="" url
+    local home port=6900 dev said="" url
     url="http://127.0.0.1:$port$3"
     home=$(mktemp -d)
     export XDG_CONFIG_HOME="$home"
@@ -295,15 +295,15 @@ stage_services() {
     executed "$(done_of commands < "$LOGS/services.log")" "commands of services in other languages"
 }
 
-need_postgres() {
+has_postgres() {
     command -v postgres > /dev/null || ls /usr/lib/postgresql/*/bin/postgres > /dev/null ||
-        install_package postgresql || skipped "PostgreSQL cannot be installed"
+        install_package postgresql
 }
 
 # The session tier before a real PostgreSQL: each driver that it knows, then whole programs.
 stage_session() {
     local tools="$LOGS/session"
-    need_postgres
+    has_postgres || skipped "PostgreSQL cannot be installed"
     command -v npm > /dev/null || skipped "npm is not installed"
     mkdir -p "$tools"
     cp .ci/session/package.json .ci/session/package-lock.json "$tools"
@@ -320,17 +320,19 @@ stage_session() {
 
 COMETBFT=$LOGS/comet/cometbft
 
-# Builds CometBFT, or skips the stage.
-need_cometbft() {
-    PATH=$PATH:/usr/local/go/bin
-    command -v go > /dev/null || skipped "Go is not installed"
+PATH=$PATH:/usr/local/go/bin
+
+has_go() { command -v go > /dev/null; }
+
+build_cometbft() {
     [ -x "$COMETBFT" ] || GOBIN=$(dirname "$COMETBFT") flock "$LOGS/go.lock" \
         go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27
 }
 
 # The engine that is a program of its own: whole clusters whose processes are killed.
 stage_comet() {
-    need_cometbft
+    has_go || skipped "Go is not installed"
+    build_cometbft
     QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
         cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
     executed "$(passed "$LOGS/comet-passed.log")" "tests with CometBFT"
@@ -338,10 +340,10 @@ stage_comet() {
 
 # Real processes, in a sample of cells that touches every mode and every situation.
 stage_situations() {
-    need_cometbft
-    need_postgres
+    # Without `--required`, it leaves out the cells that need what is missing, and names them.
     local required=(--required)
-    unshare --mount true || { required=(); echo "left out: full disks, which need mounts"; }
+    if has_go; then build_cometbft; else required=(); fi
+    { has_postgres && unshare --mount true; } || required=()
     # Below the ports that the tests of the other lane use.
     QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
         --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
@@ -355,7 +357,8 @@ stage_swarm() {
     first=$("$TARGET/release/quorate" "${swarm[@]}" --seeds 30 | hash_of)
     second=$("$TARGET/debug/quorate" "${swarm[@]}" --seeds 30 | hash_of)
     echo "30 seeds: $first in one build, $second in another"
-    [ -n "$first" ] && [ "$first" = "$second" ]
+    [ -n "$first" ]
+    [ "$first" = "$second" ]
     seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-2000}"
 }
 
@@ -391,7 +394,8 @@ PLANS
 # bash goes on behind an error where a command's output is taken.
 seeds() {
     "$TARGET/release/quorate" sim swarm --output json "$@" 2> "$LOGS/seeds.said" |
-        tee "$LOGS/seeds.json" | grep -v '"event":"progress"' || return 1
+        tee "$LOGS/seeds.json" | grep -v '"event":"progress"' ||
+        { cat "$LOGS/seeds.said"; return 1; }
     cat "$LOGS/seeds.said"
     if grep -q "^warning: no seed reached" "$LOGS/seeds.said"; then return 1; fi
     executed "$(sed -n '/"event":"done"/s/.*"seeds":\([0-9]*\).*/\1/p' "$LOGS/seeds.json")" "seeds"
