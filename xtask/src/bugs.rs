@@ -30,6 +30,6 @@ fn search(arguments: &[String]) -> io::Result<bool> {
     };
     let example = ["build", "--quiet", "--example", "seeded_bugs"];
     let program = crate::target().join(folder).join("examples/seeded_bugs");
-    Ok(Command::new(cargo).args(example).args(build).status()?.success()
+    Ok(crate::cargo(&cargo).args(example).args(build).status()?.success()
         && Command::new(program).args(arguments).status()?.success())
 }

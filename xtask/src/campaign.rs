@@ -112,7 +112,7 @@ impl Campaign {
         let commit = if clean { commit } else { format!("{commit}+") };
         let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
         let core = core_hash(&cargo)?;
-        succeed(Command::new(&cargo).args([
+        succeed(crate::cargo(&cargo).args([
             "build",
             "--locked",
             "--release",
@@ -222,7 +222,7 @@ fn seeds(kind: Kind, core: &str, share: Duration, most: u64) -> Result<Tally, St
 fn kills(cargo: &str, share: Duration) -> Result<Tally, String> {
     let (began, mut tally) = (Instant::now(), Tally::default());
     while began.elapsed() < share {
-        let mut command = Command::new(cargo);
+        let mut command = crate::cargo(cargo);
         command.args(["test", "--package", "quorate-cli", "--test", "it", "--", "--nocapture"]);
         command.args(["--include-ignored", "--test-threads=1", "kill_loop"]);
         // Two loops go on for so long.
@@ -240,7 +240,7 @@ fn kills(cargo: &str, share: Duration) -> Result<Tally, String> {
 /// The state spaces of the model that take minutes, once, however long the campaign is; the count
 /// is of tests.
 fn model(cargo: &str) -> Result<Tally, String> {
-    let mut command = Command::new(cargo);
+    let mut command = crate::cargo(cargo);
     command.args(["test", "--package", "quorate-protocol", "--lib", "--", "--ignored"]);
     command.args(["--nocapture", crate::slow::MODEL]);
     let done = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
@@ -260,7 +260,7 @@ fn fuzzing(share: Duration) -> Result<Tally, String> {
     for target in targets {
         println!("repeat: cargo +nightly fuzz run --fuzz-dir {FUZZ} {target} -- {limit}");
         // Through rustup: the cargo that started this has a toolchain of its own.
-        let mut command = Command::new("cargo");
+        let mut command = crate::cargo("cargo");
         command.env_remove("RUSTUP_TOOLCHAIN").env_remove("CARGO");
         command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ, target]);
         command.args(["--", &limit, "-print_final_stats=1"]);

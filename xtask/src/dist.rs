@@ -17,7 +17,7 @@ use std::{
     collections::BTreeSet,
     env, fs,
     path::{Path, PathBuf},
-    process::{Command, ExitCode},
+    process::ExitCode,
 };
 
 const HELP: &str = "\
@@ -88,7 +88,7 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
         return built.then_some(binary).ok_or_else(|| "the static binary was not built".to_owned());
     }
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let mut command = Command::new(cargo);
+    let mut command = crate::cargo(&cargo);
     command.args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"]);
     if let Some(triple) = triple {
         command.args(["--target", triple]);

@@ -110,7 +110,7 @@ fn count() -> Result<BTreeMap<String, u64>, String> {
     let build = ["build", "--release", "--locked", "--quiet"];
     let packages = ["--package", "quorate-cli", "--package", "quorate-sim"];
     let targets = ["--bin", "quorate", "--example", "stages"];
-    let built = Command::new(cargo).args(build).args(packages).args(targets).status();
+    let built = crate::cargo(&cargo).args(build).args(packages).args(targets).status();
     if !built.map_err(|error| error.to_string())?.success() {
         return Err("the stages do not build".to_owned());
     }

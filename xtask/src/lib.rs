@@ -71,6 +71,18 @@ pub fn run() -> ExitCode {
     }
 }
 
+/// A command that runs this cargo without the variables that `cargo run` set for this package.
+/// Build scripts watch them, so every chore would otherwise build half of the workspace again.
+fn cargo(program: &str) -> Command {
+    let mut command = Command::new(program);
+    let is_ours =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_ours(&name.to_string_lossy())) {
+        command.env_remove(name);
+    }
+    command
+}
+
 /// Where cargo puts what it builds.
 fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| "target".into(), PathBuf::from)

@@ -29,7 +29,7 @@ pub(crate) fn run() -> ExitCode {
         }
     };
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let built = Command::new(cargo)
+    let built = crate::cargo(&cargo)
         .args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"])
         .args(["--target", TARGET])
         .env(COMPILER, compiler)

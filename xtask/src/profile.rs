@@ -141,7 +141,7 @@ impl Options {
 
 fn build() -> Result<(), String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let built = Command::new(cargo)
+    let built = crate::cargo(&cargo)
         .args(["build", "--profile", "dist", "--locked", "--package", "quorate-cli"])
         .status();
     match built {

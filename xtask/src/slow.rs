@@ -3,7 +3,7 @@
 use std::{
     env,
     io::{BufRead, BufReader},
-    process::{Command, ExitCode, Stdio},
+    process::{ExitCode, Stdio},
 };
 
 /// The tests of the model.
@@ -37,7 +37,7 @@ fn parted(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
 /// Runs `cargo test OPTIONS` and says how many tests passed; fails if there was none.
 pub(crate) fn passing(kind: &str, options: Vec<String>) -> ExitCode {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let child = Command::new(cargo).arg("test").args(options).stdout(Stdio::piped()).spawn();
+    let child = crate::cargo(&cargo).arg("test").args(options).stdout(Stdio::piped()).spawn();
     let mut child = match child {
         Ok(child) => child,
         Err(error) => {

@@ -136,7 +136,7 @@ impl Programs {
 /// `cargo test --workspace` gives them, and returns their path.
 fn build() -> Result<PathBuf, String> {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let mut command = Command::new(cargo);
+    let mut command = crate::cargo(&cargo);
     command.args(["test", "--workspace", "--test", "it", "--no-run"]);
     command.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
     let built = command.output().map_err(|error| format!("cargo does not start: {error}"))?;
