@@ -230,7 +230,8 @@ impl Site {
     /// Whether the replica noticed that it cannot write any more, with so many bytes of room: said
     /// so by this code, told those who ask, and was not waited for by the others.
     fn noticed(&mut self, code: &str, room: u64) -> Result<(), String> {
-        let before = self.mine().log().len();
+        // It may have said so already, so the search begins where its last trouble ended.
+        let before = self.mine().log().rfind("the disk takes writes again").unwrap_or(0);
         for n in 0..20 + room / 4096 {
             self.write(&format!("noticed{}-", n % 20), 1);
         }
@@ -417,7 +418,7 @@ fn a_replica_whose_disk_turned_read_only_goes_on_from_it_after_a_restart_on_ext4
         .args([&namespace, "mount", "-o", "remount,abort", utf8(&site.data())])
         .status();
     assert!(aborted.unwrap().success());
-    site.noticed("read-only", 0).unwrap();
+    site.noticed("read-only", 0).unwrap_or_else(|why| panic!("{why}:\n{}", site.mine().log()));
     site.mine_mut().end();
     site.write("meanwhile", 3);
     let me = site.me;
