@@ -23,11 +23,11 @@ pub(crate) async fn request(
 
 /// Reads a path of a listener that this command started, which has no certificate.
 pub(crate) async fn get(endpoint: &Endpoint, path: &str) -> Result<ReceivedResponse, Failure> {
-    get_with(&Authorities::of_system(), endpoint, path).await
+    fetch_with(&Authorities::of_system(), endpoint, path).await
 }
 
 /// Reads a path of a listener that the caller named.
-pub(crate) async fn get_with(
+pub(crate) async fn fetch_with(
     authorities: &Authorities,
     endpoint: &Endpoint,
     path: &str,

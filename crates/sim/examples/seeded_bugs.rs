@@ -39,8 +39,8 @@ A check that never failed shows nothing. So mistakes that \
 make stand in the code on purpose \
                      (`crates/types/src/bug.rs`), each at the line where it would be
 made, behind \
-                     a switch that only test builds have (the feature `seeded-bugs`): in everything \
-                     else it is
+                     a switch that only test builds have (the feature `seeded-bugs`): in \
+                     everything else it is
 the constant `false`. Each is switched on alone, and seeds run \
                      until a check fails that does not
 fail without the bug.

@@ -216,22 +216,30 @@ fn seeding(package: &Value) -> Vec<String> {
     });
     let asked = list(package, "dependencies")
         .iter()
+        .filter(|to| to["kind"] != "dev")
         .filter(|to| list(to, "features").iter().any(|feature| feature == SEEDED));
     let asked = asked.map(|to| format!("{} -> {}", text(package, "name"), text(to, "name")));
     named.chain(asked).collect()
 }
 
 #[test]
-fn only_the_simulator_and_the_model_check_can_switch_on_bugs_and_not_by_default() {
+fn only_builds_for_tests_can_switch_on_bugs() {
     let mut found: Vec<String> = members().flat_map(seeding).collect();
     found.sort();
     let forwards = ["quorate-protocol", "quorate-sim"]
         .map(|crate_name| format!("{crate_name}/seeded-bugs: quorate-types/seeded-bugs"));
     assert_eq!(found, [forwards.as_slice(), &["quorate-types/seeded-bugs: ".to_owned()]].concat());
-    // What is built when nobody asks for a feature.
-    let nodes = list(&METADATA["resolve"], "nodes").iter();
-    let on = nodes.filter(|node| list(node, "features").iter().any(|feature| feature == SEEDED));
-    none(on.map(|node| text(node, "id").to_owned()).collect(), "packages with bugs");
+    // What is built for use. The workspace's tests get the feature from a dev-dependency.
+    let with_bugs = |edges: &str| {
+        let tree = ["tree", "--locked", "--workspace", "--prefix", "none", "--format", "{p} {f}"];
+        let mut cargo = Command::new(env!("CARGO"));
+        let tree = cargo.args(tree).args(["--edges", edges]).current_dir(root()).output().unwrap();
+        assert!(tree.status.success(), "{tree:?}");
+        let tree = String::from_utf8(tree.stdout).unwrap();
+        tree.lines().filter(|line| line.contains(SEEDED)).map(str::to_owned).collect::<Vec<_>>()
+    };
+    none(with_bugs("no-dev"), "packages with bugs");
+    assert!(!with_bugs("normal,dev").is_empty(), "the tests are built without the bugs");
     // The names that this looks for are those that cargo says.
     let sneaky = serde_json::json!({
         "name": "sneaky",

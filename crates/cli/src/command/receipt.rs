@@ -94,7 +94,7 @@ impl Receipt {
         loop {
             let (mut pending, mut last) = (false, None);
             for endpoint in from {
-                match http::get_with(&authorities, endpoint, &path).await {
+                match http::fetch_with(&authorities, endpoint, &path).await {
                     Ok(page) if page.status == 200 => {
                         let text = String::from_utf8_lossy(&page.body).into_owned();
                         return Ok((endpoint.clone(), text));

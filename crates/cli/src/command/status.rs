@@ -63,9 +63,10 @@ pub(crate) async fn document(
     authorities: &Authorities,
     endpoint: &Endpoint,
 ) -> Result<Value, Failure> {
-    let mut response = http::get_with(authorities, endpoint, "/.well-known/quorate/status").await?;
+    let mut response =
+        http::fetch_with(authorities, endpoint, "/.well-known/quorate/status").await?;
     if response.status == 404 {
-        response = http::get_with(authorities, endpoint, "/status").await?;
+        response = http::fetch_with(authorities, endpoint, "/status").await?;
     }
     if response.status != 200 {
         return Err(http::unexpected(endpoint, &response));

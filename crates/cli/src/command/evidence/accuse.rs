@@ -127,7 +127,7 @@ impl Accuse {
         let path = format!("/.well-known/quorate/outcome/{place}");
         loop {
             for endpoint in &from {
-                if let Ok(page) = http::get_with(&authorities, endpoint, &path).await
+                if let Ok(page) = http::fetch_with(&authorities, endpoint, &path).await
                     && let Ok(computed) = Computed::from_wire(&page.body, 1 << 20)
                     && computed.check(place, policy).is_ok()
                 {
