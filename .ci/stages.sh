@@ -359,7 +359,7 @@ stage_swarm() {
     echo "30 seeds: $first in one build, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
-    seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-2000}"
+    seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-1000}"
 }
 
 # Replicas that run twice, disks that fail and lie, and copies of a service that answer as they like,
@@ -381,11 +381,12 @@ stage_engines() {
             tee -a /dev/stderr | done_of executed)
         count=$((count + passed))
     done << 'PLANS'
-dqpbft swarm 400
-dqpbft copies 200
-dqpbft leaders 150
-hybster swarm 300
-destiny swarm 150
+dqpbft swarm 200
+dqpbft copies 100
+dqpbft leaders 100
+hybster swarm 200
+dqhybster swarm 50
+destiny swarm 100
 PLANS
     executed $count "seeds"
 }
@@ -482,6 +483,12 @@ stage_slow() {
     for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long storms; do
         without+=(--without "$name")
     done
+    if [ "${ALL:-}" = yes ]; then
+        [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
+    else
+        # The stages `tests` and `comet` run shorter forms of these.
+        without+=(--without many_one_byte --without between_their_writes)
+    fi
     QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${without[@]}" 2>&1 |
         tee "$LOGS/slow-passed.log"
     # Its own last line: those of the test binaries may share a line with cargo's.

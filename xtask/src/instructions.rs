@@ -106,10 +106,10 @@ fn read(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
 /// Instructions of each stage, for one repetition.
 fn count() -> Result<BTreeMap<String, u64>, String> {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    // With the binary, so that the dependencies have the features that they are shipped with.
+    // With the binary's package, so that the dependencies have the features that it ships with.
     let build = ["build", "--release", "--locked", "--quiet"];
     let packages = ["--package", "quorate-cli", "--package", "quorate-sim"];
-    let targets = ["--bin", "quorate", "--example", "stages"];
+    let targets = ["--example", "stages"];
     let built = crate::cargo(&cargo).args(build).args(packages).args(targets).status();
     if !built.map_err(|error| error.to_string())?.success() {
         return Err("the stages do not build".to_owned());
