@@ -17,8 +17,9 @@
 //! 2. How far the last slot reaches into which block is replicated state ([`Place`]), certified
 //!    with the slot. After a restart and after a state transfer the engine goes on from there;
 //!    CometBFT gives the blocks again.
-//! 3. The engine runs one window ahead of the certified slot at most. A block is answered when all
-//!    of it was passed on, and CometBFT waits for that with the next one.
+//! 3. The engine runs two windows ahead of the certified slot at most. A block is answered when all
+//!    of it was passed on, and CometBFT waits for that with the next one. The engine reports its
+//!    [`Backlog`], so that validators keep room for the outcome that the first slot may need.
 //! 4. Every replica has its own clients' requests ordered, by its own CometBFT; while that one does
 //!    not work, or decides on nothing for long, by another replica's. Nobody else orders them
 //!    meanwhile: copies in all pools would make blocks as many times as long.
@@ -33,13 +34,16 @@
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
     dqbft::{Tagged, Timer},
-    orderer::{Block, FromOrderer, ToOrderer},
+    orderer::{Backlog, Block, FromOrderer, ToOrderer},
     pbft::{self, Body, Message, message::Payload, message::digest_of},
 };
 use quorate_types::{
     Batch, Committee, Digest, Moment, QueueUsage, ReplicaId, Slot, StableCertificate, Time, View,
 };
 use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
+
+/// How many windows the engine runs ahead of the certified slot. The replica keeps as many.
+const WINDOWS_AHEAD_MAX: u64 = 2;
 
 /// How often it is looked whether commands wait for long.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -106,7 +110,7 @@ pub struct CometBftConfig {
 
 impl CometBftConfig {
     /// How many commands of this replica may be undecided. Together they take a quarter of the
-    /// window, so that what settles its first slot always finds a place in it.
+    /// window, so that correct replicas rarely fill it.
     fn own_max(&self) -> usize {
         let share = usize::try_from(self.window / 4).unwrap_or(usize::MAX);
         share.checked_div(self.committee.n()).unwrap_or_default().max(1)
@@ -136,6 +140,10 @@ pub struct CometBft {
     slot: Slot,
     place: Place,
     stable: Slot,
+    /// The last slot for which an outcome was passed on.
+    settled: Slot,
+    /// The backlog as it was last reported.
+    backlog: Backlog,
     /// The stable slot at which records were forgotten last.
     forgot_at: Slot,
     /// All blocks through this one were passed on.
@@ -170,6 +178,8 @@ impl CometBft {
             slot: Slot(0),
             place: Place::default(),
             stable: Slot(0),
+            settled: Slot(0),
+            backlog: Backlog::default(),
             forgot_at: Slot(0),
             passed: 0,
             open: None,
@@ -199,7 +209,7 @@ impl CometBft {
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
         let blocks = usize::from(self.open.is_some());
-        let own = self.config.own_max() as u64;
+        let own = self.config.own_max() as u64 + 1;
         vec![
             QueueUsage::new("cometbft.own", self.own.len(), own),
             QueueUsage::new("cometbft.blocks", blocks, 1),
@@ -266,7 +276,8 @@ impl CometBft {
                 open.looked_at = open.looked_at.saturating_add(1);
                 continue;
             };
-            if self.slot.0 >= self.stable.0.saturating_add(self.config.window) {
+            let ahead_max = self.config.window.saturating_mul(WINDOWS_AHEAD_MAX);
+            if self.slot.0 >= self.stable.0.saturating_add(ahead_max) {
                 return;
             }
             let digest = digest_of(Some(command.get()));
@@ -286,7 +297,25 @@ impl CometBft {
         }
         self.passed = open.block.number;
         self.open = None;
+        self.report_backlog(out);
         out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
+    }
+
+    fn report_backlog(&mut self, out: &mut Out) {
+        let slots = self.slot.0.saturating_sub(self.stable.0);
+        let backlog = Backlog { slots, settled: self.settled.max(self.stable) };
+        let own_max = self.own_max();
+        if std::mem::replace(&mut self.backlog, backlog) != backlog {
+            out.push(Effect::ToOrderer(ToOrderer::Backlog(backlog)));
+        }
+        if self.own_max() != own_max {
+            self.tell_room(out);
+        }
+    }
+
+    /// Behind a full window requests wait in the pools, so an outcome needs room beside them.
+    fn own_max(&self) -> usize {
+        self.config.own_max() + usize::from(self.backlog.slots >= self.config.window)
     }
 
     /// The replica judged the command that it was asked about.
@@ -300,6 +329,7 @@ impl CometBft {
         let own = self.own.remove(&digest).is_some();
         if verdict == Verdict::Accepted {
             self.slot = slot;
+            self.settled = self.settled.max(Backlog::settled_by(&command));
             self.place = Place { block: open.block.number, commands: open.looked_at };
             // CometBFT gives its blocks to who lacks them: nobody needs this.
             let payload = Payload { slot, command: command.clone(), digest };
@@ -315,7 +345,7 @@ impl CometBft {
 
     fn tell_room(&self, out: &mut Out) {
         let room = match self.proposer == self.config.me {
-            true => self.config.own_max().saturating_sub(self.own.len()),
+            true => self.own_max().saturating_sub(self.own.len()),
             false => 0,
         };
         out.push(Effect::Room(u32::try_from(room).unwrap_or(u32::MAX)));
@@ -359,7 +389,7 @@ impl CometBft {
     }
 
     fn propose(&mut self, now: Time, batch: Batch, out: &mut Out) {
-        if self.proposer != self.config.me || self.own.len() >= self.config.own_max() {
+        if self.proposer != self.config.me || self.own.len() >= self.own_max() {
             return out.push(Effect::Returned(batch));
         }
         let own = Own { batch: batch.clone(), since: now, handed_over: now };
@@ -408,12 +438,14 @@ impl Protocol for CometBft {
             Input::Start { stable, .. } => {
                 self.undecided_since = Some(at.now);
                 self.stand_at(&stable);
+                self.report_backlog(out);
                 out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
                 out.push(Effect::Timer { timer: Timer::Watch, after: Some(LOOK_EVERY) });
             }
             Input::Stable(stable) | Input::Installed(stable) => {
                 let before = self.passed;
                 self.stand_at(&stable);
+                self.report_backlog(out);
                 if self.passed > before {
                     out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
                 }

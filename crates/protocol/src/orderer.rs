@@ -4,7 +4,7 @@
 //! engine hands commands to it, and takes the blocks that it decides on.
 
 use quorate_crypto::Verified;
-use quorate_types::UnixMillis;
+use quorate_types::{Batch, Item, Slot, UnixMillis};
 
 /// What the engine asks of the program.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -17,6 +17,29 @@ pub enum ToOrderer<C> {
         /// The block's number.
         block: u64,
     },
+    /// The backlog has changed. This comes before the `Passed` of the block that changed it.
+    Backlog(Backlog),
+}
+
+/// What was decided and is not certified yet.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Backlog {
+    /// How many slots that is.
+    pub slots: u64,
+    /// No slot up to this one needs a further outcome.
+    pub settled: Slot,
+}
+
+impl Backlog {
+    /// The last slot for which a batch holds an outcome; slot 0 if it holds none.
+    #[must_use]
+    pub fn settled_by(batch: &Batch) -> Slot {
+        let slots = batch.items.iter().filter_map(|item| match item {
+            Item::Outcome(outcome) => Some(outcome.slot),
+            _ => None,
+        });
+        slots.max().unwrap_or_default()
+    }
 }
 
 /// What the program says.

@@ -1,10 +1,10 @@
 //! The replica as CometBFT's application: what it answers to each of its questions.
 //!
 //! A block's time is the clock of its proposer, so each proposal begins with that time. A wrong
-//! time ([`super::timeliness`]), missing bodies ([`super::bodies`]) and an envelope
-//! ([`super::envelope`]) are the only reasons to refuse a proposal: the next proposer makes its
-//! own. Everything else in a block is settled when it is executed, because a refused transaction
-//! would stay in every pool and stop the chain.
+//! time ([`super::timeliness`]), missing bodies ([`super::bodies`]), an envelope
+//! ([`super::envelope`]) and too many batches ([`super::room`]) are the only reasons to refuse a
+//! proposal: the next proposer makes its own. Everything else in a block is settled when it is
+//! executed, because a refused transaction would stay in every pool and stop the chain.
 
 use super::{
     abci::{

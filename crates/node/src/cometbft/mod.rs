@@ -18,7 +18,7 @@
 //! | `supervisor`, `watchdog`, `failure` | its process, and when that is replaced |
 //! | `server`, `frames`, `abci` | what it asks, and how that is written |
 //! | `application`, `transaction` | what it is answered |
-//! | `timeliness`, `last_vote` | which proposals it votes for |
+//! | `timeliness`, `room`, `last_vote` | which proposals it votes for |
 //! | `pool`, `envelope` | which transactions may wait |
 //! | `bodies`, `shelf` | large bodies, of which blocks hold the names |
 //! | `peers`, `exchange`, `anchor` | pruning, and the way back for a replica that missed blocks |
@@ -39,6 +39,7 @@ mod last_vote;
 mod peers;
 mod pool;
 mod program;
+mod room;
 mod rpc;
 mod server;
 mod shelf;
@@ -66,7 +67,10 @@ use exchange::Exchange;
 use home::{ABCI_SOCKET, Home, RPC_SOCKET};
 use quorate_crypto::{Domain, ReplicaKeys};
 use quorate_proof::SoundKey;
-use quorate_protocol::{cometbft::Place, orderer::ToOrderer};
+use quorate_protocol::{
+    cometbft::Place,
+    orderer::{Backlog, ToOrderer},
+};
 use quorate_replica::bodies::LARGE_BYTES;
 use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
@@ -103,6 +107,7 @@ pub(crate) struct CometBft {
     orders: mpsc::Sender<Batch>,
     passed: watch::Sender<Option<u64>>,
     certified: watch::Sender<u64>,
+    backlog: watch::Sender<Backlog>,
 }
 
 /// How it is, for `status` and metrics.
@@ -161,12 +166,13 @@ impl CometBft {
         let program = find(None).map_err(|error| RunError::new(error.code(), error))?;
         let failed = |error: io::Error| RunError::new("cometbft-folder", error);
         let (passed, certified) = (watch::Sender::new(None), watch::Sender::new(0));
-        let synced = Arc::clone(&log);
+        let (backlog, synced) = (watch::Sender::default(), Arc::clone(&log));
         let replica = Replica {
             carrier,
             notices: Arc::new(notices),
             passed: passed.subscribe(),
             certified: certified.subscribe(),
+            backlog: backlog.subscribe(),
             sync_log: Box::new(move || synced.sync().map_err(io::Error::other)),
         };
         let parts = Arc::new(parts(config, keys, replica).map_err(failed)?);
@@ -181,7 +187,7 @@ impl CometBft {
         let figures = Arc::<Figures>::default();
         let supervisor = Supervisor { program, parts, figures: Arc::clone(&figures), listener };
         tokio::spawn(supervisor.supervise());
-        Ok((Self { orders, passed, certified }, figures))
+        Ok((Self { orders, passed, certified, backlog }, figures))
     }
 
     /// A certificate was written to the log.
@@ -196,6 +202,7 @@ impl CometBft {
         match asked {
             // One that finds no room comes again.
             ToOrderer::Order(batch) => _ = self.orders.try_send(batch),
+            ToOrderer::Backlog(backlog) => _ = self.backlog.send_replace(backlog),
             ToOrderer::Passed { block } => {
                 if self.passed.send_replace(Some(block)).is_none() {
                     // The engine starts in the block of the log's last certificate.
@@ -212,11 +219,12 @@ struct Replica {
     notices: Notices,
     passed: watch::Receiver<Option<u64>>,
     certified: watch::Receiver<u64>,
+    backlog: watch::Receiver<Backlog>,
     sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
 }
 
 fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Parts> {
-    let Replica { carrier, notices, passed, certified, sync_log } = replica;
+    let Replica { carrier, notices, passed, certified, backlog, sync_log } = replica;
     let home = Arc::new(Home::make(config, keys)?);
     let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
     Ok(Parts {
@@ -231,6 +239,8 @@ fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Pa
         notices,
         passed,
         certified,
+        outcome_window: config.instance().map(|_| config.file().ordering.window),
+        backlog,
         sync_log,
     })
 }

@@ -124,17 +124,22 @@ impl Pool {
         }
     }
 
-    /// The transactions for a proposal: without envelopes, and each once.
+    /// The transactions for a proposal: without envelopes, and each once. The members take turns,
+    /// because a block may have room for only the first few.
     pub(super) fn unseal(&self, waiting: Vec<Bytes>) -> Vec<Bytes> {
-        let mut taken = BTreeSet::new();
-        let unseal = |bytes: Bytes| {
-            let (digest, tx) = match Envelope::read(&bytes) {
-                Some(envelope) => (envelope.label.digest, envelope.tx),
-                None => (sha256(&bytes), bytes),
+        let (mut taken, mut turns, mut txs) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+        for bytes in waiting {
+            let (member, digest, tx) = match Envelope::read(&bytes) {
+                Some(Envelope { label, tx, .. }) => (Some(label.member), label.digest, tx),
+                None => (None, sha256(&bytes), bytes),
             };
-            (!self.decided.contains(&digest) && taken.insert(digest)).then_some(tx)
-        };
-        waiting.into_iter().filter_map(unseal).collect()
+            if !self.decided.contains(&digest) && taken.insert(digest) {
+                let turn = turns.entry(member).and_modify(|it| *it += 1).or_insert(0_usize);
+                txs.push((*turn, tx));
+            }
+        }
+        txs.sort_by_key(|(turn, _)| *turn);
+        txs.into_iter().map(|(_, tx)| tx).collect()
     }
 
     /// Notes the transactions of a decided block.
@@ -267,6 +272,12 @@ mod tests {
         {
             assert_eq!(pool().check(&sealer(0).seal(10, &tx).into(), NEW), Err(Refusal::Junk));
         }
+    }
+
+    #[test]
+    fn members_take_turns_in_a_proposal() {
+        let waiting = vec![sealed(3, 1), sealed(3, 2), sealed(3, 3), sealed(0, 4)];
+        assert_eq!(pool().unseal(waiting), [1, 4, 2, 3].map(batch));
     }
 
     #[test]

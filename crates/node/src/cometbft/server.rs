@@ -14,13 +14,15 @@ use super::{
     home::Home,
     last_vote::Prevote,
     pool::{Check, Pool},
+    room::Room,
     timeliness::Timeliness,
 };
-use crate::{carrier::locked, driver::wall_clock};
+use crate::{carrier::locked, driver::wall_clock, host::program::parent_of};
 use bytes::BytesMut;
 use prost::Message as _;
 use quorate_crypto::Domain;
 use quorate_proof::SoundKey;
+use quorate_protocol::orderer::Backlog;
 use quorate_types::Committee;
 use std::{
     convert::Infallible,
@@ -66,6 +68,9 @@ pub(super) struct Parts {
     /// The block of the last certificate in the log, and what makes the log durable.
     pub(super) certified: watch::Receiver<u64>,
     pub(super) sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+    /// The window, if slots may need outcomes, and how much of it is taken.
+    pub(super) outcome_window: Option<u64>,
+    pub(super) backlog: watch::Receiver<Backlog>,
 }
 
 /// What all connections of one process share.
@@ -79,14 +84,6 @@ pub(super) struct Server {
     last_prevote: Mutex<Option<Prevote>>,
     asked: AtomicBool,
     answering: AtomicU32,
-}
-
-/// The process that started another one, as the kernel tells it.
-fn parent_of(process: i32) -> Option<u32> {
-    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // Its name stands in parentheses, and may hold anything.
-    let (_, rest) = text.rsplit_once(") ")?;
-    rest.split(' ').nth(1)?.parse().ok()
 }
 
 impl Server {
@@ -117,7 +114,7 @@ impl Server {
                 continue;
             };
             let peer = stream.peer_cred().ok().and_then(|it| it.pid());
-            if peer.and_then(parent_of) != Some(guard) {
+            if peer.and_then(parent_of).map(i32::unsigned_abs) != Some(guard) {
                 let code = "cometbft-stranger";
                 warn!(peer, code, "another process than CometBFT was refused");
                 continue;
@@ -210,7 +207,10 @@ impl Server {
     }
 
     fn propose(&self, ask: PrepareProposal) -> Answer {
-        let txs = locked(&self.pool).unseal(ask.txs);
+        let mut txs = locked(&self.pool).unseal(ask.txs);
+        if let Some(room) = self.room() {
+            txs = room.select(txs);
+        }
         let txs = self.parts.bodies.vouch(ask.height.unsigned_abs(), txs);
         Answer::PrepareProposal(application::propose(txs, ask.max_tx_bytes, wall_clock()))
     }
@@ -219,11 +219,17 @@ impl Server {
         let height = proposal.height.unsigned_abs();
         let is_timely = application::proposed_time(proposal)
             .is_some_and(|time| locked(&self.timeliness).accepts(height, time, wall_clock()));
+        let is_overdue = locked(&self.timeliness).is_overdue();
         match self.earlier_verdict(height, &proposal.hash) {
             Some(verdict) => verdict,
             None if proposal.txs.iter().any(|tx| Envelope::read(tx).is_some()) => false,
+            None if self.room().is_some_and(|it| !it.admits(&proposal.txs, is_overdue)) => false,
             None => is_timely && self.parts.bodies.secure(height, &proposal.txs).await,
         }
+    }
+
+    fn room(&self) -> Option<Room> {
+        Some(Room { window: self.parts.outcome_window?, backlog: *self.parts.backlog.borrow() })
     }
 
     /// The verdict for which CometBFT signed a vote before it ended ([`super::last_vote`]).

@@ -34,6 +34,11 @@ impl Timeliness {
         let age_ms_max = (SKEW_MS_MAX * (u64::from(self.failed_rounds) + 1)).saturating_mul(factor);
         (clock.0.saturating_sub(age_ms_max)..=clock.0.saturating_add(SKEW_MS_MAX)).contains(&time.0)
     }
+
+    /// Whether more rounds have failed for this block than Byzantine proposers can fail in a row.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.failed_rounds > self.faulty_max
+    }
 }
 
 #[cfg(test)]

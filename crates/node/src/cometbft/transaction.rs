@@ -73,6 +73,11 @@ impl Transaction {
         }
     }
 
+    /// Whether these bytes can fill a slot, judged by their first one.
+    pub(super) fn may_fill_slot(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(&(BATCH | VOUCHED)))
+    }
+
     /// The outline, if these are the bytes of one that waits. No batch is read to find that out.
     pub(super) fn offered(bytes: &[u8]) -> Option<Outline> {
         match bytes.starts_with(&[OFFERED]).then(|| Self::read(bytes))?? {

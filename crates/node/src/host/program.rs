@@ -40,6 +40,7 @@ pub use port::Port;
 pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS};
 pub use versions::Inheritance;
 
+pub(crate) use descendants::parent_of;
 pub(crate) use guard::guarded;
 pub(crate) use output::Output;
 pub(crate) use sandbox::Kernel;

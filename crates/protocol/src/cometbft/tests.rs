@@ -5,7 +5,7 @@ use super::*;
 use crate::conformance::certificate_with;
 use quorate_crypto::{Domain, Inbound, MacKeyring, Verified, Verifier, verify_one};
 use quorate_proof::Origin;
-use quorate_types::{FaultModel, UnixMillis};
+use quorate_types::{FaultModel, Item, Outcome, UnixMillis};
 
 const ME: ReplicaId = ReplicaId(1);
 
@@ -15,6 +15,9 @@ struct Rig {
     verifier: Verifier,
     domain: Domain,
     now: Time,
+    /// What the engine reported last.
+    backlog: Backlog,
+    room: u32,
 }
 
 fn committee() -> Committee {
@@ -40,6 +43,8 @@ impl Rig {
             verifier: Verifier::mac(committee(), keyring, policy),
             domain: Domain::new(&origin.to_string()),
             now: Time(0),
+            backlog: Backlog::default(),
+            room: 0,
         }
     }
 
@@ -95,7 +100,15 @@ impl Rig {
                     }
                     Effect::Returned(batch) => Some(format!("returned({})", batch.time.0)),
                     Effect::Forget { below } => Some(format!("forget({below})")),
-                    Effect::Room(_) | Effect::Timer { .. } => None,
+                    Effect::ToOrderer(ToOrderer::Backlog(backlog)) => {
+                        self.backlog = backlog;
+                        None
+                    }
+                    Effect::Room(room) => {
+                        self.room = room;
+                        None
+                    }
+                    Effect::Timer { .. } => None,
                     other => panic!("{other:?}"),
                 });
             }
@@ -130,12 +143,12 @@ fn good_commands_fill_slots_and_whatever_else_a_block_holds_fills_none() {
 
 #[test]
 fn a_block_waits_for_certificates_and_is_answered_when_all_of_it_was_passed_on() {
-    let mut rig = Rig::started(2, Stable::genesis());
+    let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "", "CometBFT started again meanwhile");
     assert_eq!(rig.tell(Input::Stable(certified(1, "cometbft 1 1"))), "forget(0), 3=1 3");
     let told = rig.tell(Input::Stable(certified(3, "cometbft 1 3")));
-    assert_eq!(told, "forget(1), 4=1 4, passed(1)");
+    assert_eq!(told, "forget(2), 4=1 4, passed(1)");
 }
 
 #[test]
@@ -148,13 +161,13 @@ fn after_a_restart_it_goes_on_behind_the_certified_command() {
 
 #[test]
 fn state_transfer_passes_over_blocks_and_parts_of_them() {
-    let mut rig = Rig::started(2, Stable::genesis());
+    let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");
     let told = rig.tell(Input::Installed(certified(3, "cometbft 1 3")));
-    assert_eq!(told, "forget(1), 4=1 4, passed(1)");
+    assert_eq!(told, "forget(2), 4=1 4, passed(1)");
     assert_eq!(rig.block(2, &[2, 4, 6]), "5=2 1");
     let told = rig.tell(Input::Installed(certified(40, "cometbft 9 1")));
-    assert_eq!(told, "passed(8), forget(38)");
+    assert_eq!(told, "passed(8), forget(39)");
     assert_eq!(rig.block(3, &[2]), "passed(8)");
     assert_eq!(rig.block(9, &[2, 4]), "41=9 2, passed(9)");
 }
@@ -204,6 +217,25 @@ fn no_more_is_under_way_than_leaves_room_for_outcomes() {
     );
     rig.tell(Input::Propose(batch(4)));
     assert_eq!(rig.tell(Input::Propose(batch(6))), "returned(6)");
+}
+
+#[test]
+fn an_outcome_behind_a_full_window_is_proposed_and_passed_on() {
+    let mut rig = Rig::started(4, Stable::genesis());
+    assert_eq!(rig.tell(Input::Propose(batch(20))), "order(20)");
+    assert!(rig.block(1, &[2, 4, 6, 8]).ends_with("passed(1)"));
+    assert_eq!((rig.backlog, rig.room), (Backlog { slots: 4, settled: Slot(0) }, 1));
+
+    let outcome = Outcome { slot: Slot(1), reports: Vec::new() };
+    let outcome = Batch { time: UnixMillis(22), items: vec![Item::Outcome(outcome)] };
+    assert_eq!(rig.tell(Input::Propose(outcome.clone())), "order(22)");
+    let commands = vec![Some(rig.verified(outcome))];
+    let block = Block { number: 2, time: UnixMillis(1_002), commands };
+    assert_eq!(rig.tell(Input::FromOrderer(FromOrderer::Decided(block))), "5=2 1 own, passed(2)");
+    assert_eq!(rig.backlog, Backlog { slots: 5, settled: Slot(1) });
+
+    rig.tell(Input::Stable(certified(2, "cometbft 1 2")));
+    assert_eq!((rig.backlog, rig.room), (Backlog { slots: 3, settled: Slot(2) }, 0));
 }
 
 #[test]

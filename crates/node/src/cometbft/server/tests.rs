@@ -55,7 +55,7 @@ impl Mock {
 #[test]
 fn the_parent_of_a_process_is_known() {
     let own = i32::try_from(std::process::id()).unwrap();
-    assert_eq!(parent_of(own), Some(std::os::unix::process::parent_id()));
+    assert_eq!(parent_of(own), std::os::unix::process::parent_id().try_into().ok());
     assert_eq!(parent_of(i32::MAX), None);
 }
 
@@ -101,6 +101,7 @@ impl Rig {
             notices: Arc::new(move |notice| heard.lock().unwrap().push(notice)),
             passed: passed.subscribe(),
             certified: certified.subscribe(),
+            backlog: watch::Sender::default().subscribe(),
             sync_log: Box::new(move || match can_sync.load(Relaxed) {
                 true => Ok(()),
                 false => Err(io::ErrorKind::StorageFull.into()),

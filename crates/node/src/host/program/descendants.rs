@@ -53,7 +53,7 @@ pub(super) fn kill_all() {
 }
 
 /// The process that started another one.
-pub(super) fn parent_of(process: i32) -> Option<i32> {
+pub(crate) fn parent_of(process: i32) -> Option<i32> {
     relative(process, 1)
 }
 
