@@ -114,7 +114,9 @@ impl Task {
         }
         let (deal, seeds) = tabled?;
         let usual = seeds.saturating_mul(PATIENCE).clamp(SEEDS_LEAST, SEEDS_MAX);
-        self.step(bug, deal, 0, self.seeds.unwrap_or(usual))
+        // The seed that found it last time usually does so again.
+        self.step(bug, deal, seeds.saturating_sub(1), seeds)
+            .or_else(|| self.step(bug, deal, 0, self.seeds.unwrap_or(usual)))
             .or_else(|| self.hunt_everywhere(bug, self.seeds.unwrap_or(SEEDS_ELSEWHERE)))
     }
 
