@@ -57,12 +57,18 @@ pub(super) fn kill(site: &mut Site) {
     site.tolerated.push(COUNTER_LOST);
     for kind in site.mode.kinds() {
         let victim = victim(site, kind);
-        let child = child(site, victim, kind);
-        under_load(site, &format!("kill {kind:?}"), |site| match child {
-            Some(child) => {
+        under_load(site, &format!("kill {kind:?}"), |site| match kind.child_word() {
+            Some(word) => {
                 let logged = site.log(victim).len();
-                child.signal(Signal::KILL);
-                names_cause(site, (victim, logged), kind.end_words());
+                // An instance that a checkpoint is replacing ends without a message. So the next
+                // one is killed too, until a message comes.
+                site.wait("a message that names the killed process", |site| {
+                    let said = site.log(victim).split_off(logged);
+                    let is_named = kind.end_words().iter().any(|word| said.contains(word));
+                    let child = site.processes[victim].descendant(word).filter(|_| !is_named);
+                    child.inspect(|child| child.signal(Signal::KILL));
+                    is_named
+                });
             }
             None => {
                 site.processes[victim].signal(Signal::KILL);
@@ -92,21 +98,21 @@ pub(super) fn pause(site: &mut Site) {
     site.tolerated.push(COUNTER_LOST);
     for kind in site.mode.kinds() {
         let victim = victim(site, kind);
-        let child = child(site, victim, kind);
-        let signal = |site: &mut Site, signal| match child {
+        let signal = |site: &mut Site, child: Option<Descendant>, signal| match child {
             Some(child) => child.signal(signal),
             // Each connection to PostgreSQL has a process of its own.
             None if kind == Kind::Database => site.processes[victim].signal_all(signal),
             None => site.processes[victim].signal(signal),
         };
         under_load(site, &format!("pause {kind:?}"), |site| {
-            signal(site, Signal::STOP);
+            let child = child(site, victim, kind);
+            signal(site, child, Signal::STOP);
             let since = Instant::now();
             if kind.is_redundant() {
                 site.serve("while one process is paused");
             }
             site.wait("the pause to end", |_| since.elapsed() > PAUSE);
-            signal(site, Signal::CONT);
+            signal(site, child, Signal::CONT);
         });
     }
 }
