@@ -18,8 +18,8 @@
 //! Beside the stream stand [`replay`] (at most once), [`signatures`] (what no exchange covers),
 //! [`snapshot`], [`sync`] (state transfer), [`entries`] (of what others pruned), [`rejoin`] (a
 //! lost disk) and [`bootstrap`] (the first start); `held` says how much each keeps, and may keep.
-//! [`difference`] compares a replayed answer with the log, and [`acceptance`] says which
-//! differences operators have accepted.
+//! [`difference`] compares a replayed answer with the log, [`retries`] says when a replay is tried
+//! again, and [`acceptance`] says which differences operators have accepted.
 //! [`bodies`] carries large bodies between replicas; `candidates` says when a state is saved.
 //! [`replica`] holds them together: [`Replica::handle`] takes an [`Input`] and pushes [`Effect`]s;
 //! [`port`] says what both are. Nothing here reads a clock, a file or a socket, so the simulator
@@ -52,6 +52,7 @@ pub mod record;
 pub mod rejoin;
 pub mod replay;
 pub mod replica;
+pub mod retries;
 pub mod signatures;
 pub mod snapshot;
 pub mod status;

@@ -20,8 +20,11 @@
 //! | value | [`ReplayKey`] and [`Seen`] of each record, by ascending index; `record` has the form |
 
 mod answers;
+mod bounds;
 mod keys;
 mod record;
+
+pub use bounds::StatedBounds;
 
 use answers::KeptAnswers;
 use borsh::{BorshDeserialize, BorshSerialize};

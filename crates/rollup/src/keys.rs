@@ -9,12 +9,10 @@ pub use signed::SignedKey;
 use crate::record::RequestId;
 use bytes::Bytes;
 use quorate_proof::Policy;
+use quorate_replica::replay::StatedBounds;
 use quorate_types::UnixMillis;
 use signed::SignedKeys;
 use std::collections::{HashMap, VecDeque};
-
-/// The line by which the policy of a development cluster makes its tables of keys smaller.
-const MARK: &str = "# quorate-replay-table/1 ";
 
 /// How many requests a chain remembers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -39,11 +37,8 @@ impl Window {
     /// That of the chain with this policy.
     #[must_use]
     pub fn of(policy: &Policy) -> Self {
-        let line = policy.text().lines().find_map(|line| line.strip_prefix(MARK));
-        let parse = |(reach, signed_max): (&str, &str)| {
-            Some(Self::new(reach.parse().ok()?, signed_max.parse().ok()?))
-        };
-        line.and_then(|line| line.split_once(' ')).and_then(parse).unwrap_or(Self::MAX)
+        let stated = StatedBounds::parse(policy.text());
+        stated.map_or(Self::MAX, |it| Self::new(it.window, it.signed_max))
     }
 
     /// Positions of one stored block. The table forgets whole blocks.

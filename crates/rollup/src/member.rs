@@ -56,6 +56,7 @@ use quorate_types::{Digest, Index, Refusal, Request, Signature};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 /// How often the other member hears from this one at least.
@@ -82,6 +83,8 @@ pub struct Settings {
     pub synced: bool,
     /// The sizes at which it changes what it does.
     pub thresholds: Thresholds,
+    /// The longest time that its instance gets between a start and the replay.
+    pub start_timeout: Duration,
 }
 
 /// What a member does at present.

@@ -35,6 +35,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 use tokio::{
     net::TcpListener,
@@ -121,18 +122,18 @@ impl Sequencer {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
         let ended = runtime.block_on(self.serve(&file, settings, program));
-        runtime.shutdown_timeout(std::time::Duration::from_millis(200));
+        runtime.shutdown_timeout(Duration::from_millis(200));
         ended.inspect_err(|failure| self.log.tell(failure)).map(|()| Exit::Done)
     }
 
     async fn serve(
         &self,
         file: &SequencerFile,
-        settings: Settings,
+        mut settings: Settings,
         program: &Program,
     ) -> Result<(), Failure> {
         let policy = Arc::clone(&settings.policy);
-        let (executor, instance) = self.executor(file, &policy, program)?;
+        let (executor, instance) = self.executor(file, &mut settings, program)?;
         let coverage = executor.coverage().clone();
         let endpoints = file.replicas.iter().map(|url| Ok(parse_url(url)?.endpoint));
         let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
@@ -161,13 +162,15 @@ impl Sequencer {
         }
     }
 
-    /// What executes requests, and the way to the instance where that is a program.
+    /// What executes requests, and the way to the instance where that is a program. The settings
+    /// then get that program's start timeout.
     fn executor(
         &self,
         file: &SequencerFile,
-        policy: &Policy,
+        settings: &mut Settings,
         program: &Program,
     ) -> Result<(Executor, Option<mpsc::Sender<InstanceJob>>), Failure> {
+        let policy = &settings.policy;
         let authority = &policy.origin().name;
         let Some(path) = &file.program_of else {
             let service = service_named(&file.service, program.services())
@@ -187,6 +190,7 @@ impl Sequencer {
         plan.number = u16::try_from(number).unwrap_or(u16::MAX);
         plan.closed.extend([whole(&file.key)?, whole(&file.data)?]);
         let executor = Executor::outside(rules.coverage.clone(), authority);
+        settings.start_timeout = plan.start_timeout;
         let (instance, jobs) = mpsc::channel(1);
         tokio::spawn(serve_sequencer(plan, rules, jobs));
         Ok((executor, Some(instance)))
@@ -242,7 +246,8 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
             .hint("correct `data`; if the sequencer has lost its disk, create the folder empty"));
     }
     let SequencerFile { member: me, synced, thresholds, .. } = *file;
-    Ok(Settings { me, members, policy: Arc::clone(policy), key, synced, thresholds })
+    let (policy, start_timeout) = (Arc::clone(policy), Duration::ZERO);
+    Ok(Settings { me, members, policy, key, synced, thresholds, start_timeout })
 }
 
 fn gateway_config(file: &SequencerFile, policy: &Policy, coverage: Coverage) -> GatewayConfig {

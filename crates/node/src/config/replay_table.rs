@@ -1,19 +1,8 @@
-//! Smaller bounds of the replay table, so that a test can cross them.
-//!
-//! The bounds decide answers and state roots, so they are written into the policy as a comment:
-//!
-//! ```text
-//! # quorate-replay-table/1 KEY_WINDOW REPLAY_TABLE_MAX
-//! ```
-//!
-//! The policy's hash is entry 0 of the log. So all replicas have the same bounds, an existing chain
-//! keeps its bounds, and an audit knows them. A policy without the line has those of its rules.
+//! `ordering.key_window` and `ordering.replay_table_max`, which go into the policy.
 
 use super::{ConfigError, ConfigFile, value};
 use quorate_proof::{ChainRules, Policy};
-use quorate_replica::Limits;
-
-const MARK: &str = "# quorate-replay-table/1 ";
+use quorate_replica::{Limits, replay::StatedBounds};
 
 /// The line for the policy; empty where the configuration keeps the bounds of its rules.
 pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String, ConfigError> {
@@ -35,25 +24,17 @@ pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String
         return Ok(String::new());
     }
     let [window, signed_max] = bounds.map(|(_, given, most)| given.unwrap_or(most));
-    Ok(format!("{MARK}{window} {signed_max}\n"))
+    Ok(StatedBounds { window, signed_max: signed_max.try_into().unwrap_or(usize::MAX) }.line())
 }
 
 /// The limits of the chain that has this policy and these rules.
 #[must_use]
 pub fn chain_limits(policy: &Policy, rules: ChainRules) -> Limits {
     let usual = Limits::of(rules);
-    match parse(policy.text()) {
-        Some((replay_window, replay_signed_max)) => {
-            Limits { replay_window, replay_signed_max, ..usual }
-        }
+    match StatedBounds::parse(policy.text()) {
+        Some(it) => Limits { replay_window: it.window, replay_signed_max: it.signed_max, ..usual },
         None => usual,
     }
-}
-
-fn parse(policy: &str) -> Option<(u64, usize)> {
-    let line = policy.lines().find_map(|line| line.strip_prefix(MARK))?;
-    let (window, signed_max) = line.split_once(' ')?;
-    Some((window.parse().ok()?, signed_max.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -83,15 +64,12 @@ mod tests {
             assert_eq!(limits.replay_window, window.unwrap_or(600_000));
             assert_eq!(limits.replay_signed_max as u64, signed_max.unwrap_or(1 << 20));
         }
-        for rest in ["", "7", "7 ", " 7", "7 8 9", "-1 2", "99999999999999999999 1", "é 1"] {
-            assert_eq!(parse(&format!("{MARK}{rest}\n")), None, "{rest}");
-        }
     }
 
     #[test]
     fn an_existing_chain_refuses_other_bounds() {
         let (_folder, config) = made();
-        assert!(!config.policy().text().contains(MARK));
+        assert_eq!(StatedBounds::parse(config.policy().text()), None);
         let smaller = with(&config, [Some(64), None]).unwrap();
         assert!(smaller.check_policy().is_err());
         assert!(smaller.check_genesis(&config.policy().digest()).is_err());

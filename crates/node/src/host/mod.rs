@@ -34,7 +34,7 @@
 //! | `keeper` | what the instance holds, and how it gets to hold it again |
 //! | `past`, `reset`, `lost` | the log as requests; how it is reset; why its state is unknown |
 //! | `review` | whether a replay that differs is accepted, tried again or stopped |
-//! | [`retries`], `findings` | the back-off of those attempts; what operators are told |
+//! | `findings` | what operators are told about it |
 //! | `accepting` | an operator's acceptance of a difference; how a replica shows one |
 //! | `layer2` | instances on a chain with sequencers |
 //! | `stumbles` | requests that it does not survive |
@@ -65,7 +65,6 @@ mod lost;
 mod past;
 pub mod program;
 mod reset;
-pub mod retries;
 mod review;
 mod saves;
 mod stored;

@@ -7,7 +7,6 @@ use super::{
     figures::InstanceFigures,
     findings::{DETAILS_FILE, Findings, Later},
     past::Past,
-    retries::Retries,
 };
 use crate::config::Config;
 use quorate_ledger::Disk;
@@ -15,6 +14,7 @@ use quorate_proof::Policy;
 use quorate_replica::{
     acceptance::Acceptances,
     difference::{Difference, Parts},
+    retries::Retries,
     was_called,
 };
 use quorate_types::{Exchange, Index, Request};

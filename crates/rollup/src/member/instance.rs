@@ -45,7 +45,7 @@ pub(super) enum Source {
 }
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Instance {
     /// The order that it executed; none where that is not known.
     holds: Option<Point>,
@@ -60,6 +60,11 @@ pub(super) struct Instance {
 }
 
 impl Instance {
+    pub(super) fn new(replay: Replay) -> Self {
+        let (waiting, doubted) = Default::default();
+        Self { holds: None, job: None, waiting, doubted, restore_after: 0, replay }
+    }
+
     /// Whether another request may wait for it.
     pub(super) fn has_room(&self) -> bool {
         self.waiting.len() < WAITING_MAX

@@ -2,7 +2,7 @@
 
 use super::{
     Member, Peer, Role, Settings, check::Sealing, instance::Instance, known::Known, offers::Offers,
-    upgrade::Progress,
+    replay::Replay, upgrade::Progress,
 };
 use crate::{
     answers::{Answers, Sealed, Settled},
@@ -95,11 +95,11 @@ impl Member {
         upgrade.into_iter().for_each(|upgrade| chain.set_upgrade(upgrade));
         let mut member = Self {
             answers: Answers::new(settings.thresholds, batches),
+            instance: Instance::new(Replay::new(settings.start_timeout)),
             settings,
             role: Role::Looking(0),
             now: 0,
             chain,
-            instance: Instance::default(),
             layer: Layer::default(),
             known: Known::default(),
             upgrade: Progress::default(),

@@ -7,11 +7,12 @@
 
 use super::Member;
 use crate::port::Effect;
+use quorate_replica::retries::Retries;
 use quorate_types::{Index, Refusal};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// How long each attempt waits between the instance's start and its first call.
-const WAITS_MS: [u64; 4] = [0, 500, 2_000, 8_000];
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// How often a sequencer that has stopped asks for an acceptance.
 const ASK_EVERY_MS: u64 = 2_000;
@@ -43,15 +44,17 @@ impl Difference {
 }
 
 /// The attempts to replay the records without a difference.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Replay {
     /// The first position and the entry of each batch. All records are kept, too.
     batches: BTreeMap<u64, Index>,
     /// The entries with a difference that is not known to be accepted, and its first position.
     open: BTreeMap<Index, u64>,
     accepted: BTreeSet<Index>,
-    /// How many attempts have failed, and the position at which the last one did.
-    failed: usize,
+    retries: Retries,
+    /// Whether the running instance had the longest wait. Only then does an acceptance count.
+    had_longest_wait: bool,
+    /// The position at which the last attempt failed.
     failed_at: u64,
     /// When the instance may be called.
     call_after: u64,
@@ -60,6 +63,23 @@ pub(super) struct Replay {
 }
 
 impl Replay {
+    /// The last attempt waits for `wait_max`.
+    pub(super) fn new(wait_max: Duration) -> Self {
+        let (batches, open, accepted) = Default::default();
+        let retries = Retries::new(wait_max);
+        let (had_longest_wait, failed_at, call_after, ask_after) = (false, 0, 0, 0);
+        Self {
+            batches,
+            open,
+            accepted,
+            retries,
+            had_longest_wait,
+            failed_at,
+            call_after,
+            ask_after,
+        }
+    }
+
     /// A batch is final.
     pub(super) fn note_batch(&mut self, first: u64, entry: Index) {
         self.batches.insert(first, entry);
@@ -85,7 +105,7 @@ impl Replay {
 
     /// The difference, once the last attempt has failed.
     pub(super) fn stopped(&self) -> Option<Difference> {
-        let first = self.open.first_key_value().filter(|_| self.failed >= WAITS_MS.len());
+        let first = self.open.first_key_value().filter(|_| self.retries.is_over());
         first.map(|(entry, place)| Difference { place: *place, entry: *entry })
     }
 
@@ -93,14 +113,16 @@ impl Replay {
     pub(super) fn begin(&mut self, now: u64) {
         self.open.clear();
         self.accepted.clear();
-        self.failed = self.failed.min(WAITS_MS.len() - 1);
-        self.call_after = now + WAITS_MS[self.failed];
+        self.retries.resume();
+        self.had_longest_wait = self.retries.is_last();
+        let wait_ms = u64::try_from(self.retries.wait().as_millis()).unwrap_or(u64::MAX);
+        self.call_after = now.saturating_add(wait_ms);
     }
 
     /// The instance has executed all records before a position without a difference.
     pub(super) fn reached(&mut self, next: u64) {
         if next > self.failed_at {
-            self.failed = 0;
+            self.retries.reset();
         }
     }
 
@@ -120,14 +142,20 @@ impl Member {
         replay.ask_after = 0;
         let Some(&place) = replay.open.get(&entry) else { return };
         // A shorter wait may be the cause, and then more may differ than was accepted.
-        if is_accepted && replay.failed + 1 >= WAITS_MS.len() {
+        if is_accepted && replay.had_longest_wait {
+            replay.retries.resume();
             replay.open.remove(&entry);
             replay.accepted.insert(entry);
             return out
                 .push(Effect::Note(format!("operators accept a difference in entry {entry}")));
         }
         let was_stopped = replay.stopped().is_some();
-        (replay.failed, replay.failed_at) = (WAITS_MS.len().min(replay.failed + 1), place);
+        replay.failed_at = place;
+        if is_accepted {
+            replay.retries.skip_to_last();
+        } else {
+            replay.retries.fail();
+        }
         match replay.stopped() {
             Some(difference) => {
                 replay.ask_after = self.now + ASK_EVERY_MS;

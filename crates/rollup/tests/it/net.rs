@@ -157,6 +157,7 @@ impl Net {
             key: key(Role::Client, u8::try_from(number).unwrap()),
             synced: self.synced[number],
             thresholds: self.thresholds,
+            start_timeout: std::time::Duration::from_secs(8),
         };
         let machine = &mut self.machines[number];
         machine.start += 1;

@@ -53,3 +53,16 @@ fn sequencers_serve_again_once_operators_accept_the_difference() {
     net.run(1_000);
     assert_eq!(net.check_promises(), 2);
 }
+
+#[test]
+fn several_accepted_differences_cost_one_further_start() {
+    let mut net = pair(83);
+    net.until("all final", Net::is_calm);
+    assert_eq!(ask(&mut net, "PUT", "/kv/b"), Ok(201));
+    net.accepted = (0..1_000).map(quorate_types::Index).collect();
+    net.notes.clear();
+    restart(&mut net, [3_600_000; 2]);
+    net.run(60_000);
+    let count = |words| net.notes.iter().filter(|note| note.contains(words)).count();
+    assert_eq!((count("restarting it"), count("operators accept")), (2, 4), "{:?}", net.notes);
+}

@@ -11,13 +11,14 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_node::{
     AnswerRules, Config,
-    host::{NoAnswer, Rules, ServiceInstance, Unbatcher, program::Program, retries::Retries},
+    host::{NoAnswer, Rules, ServiceInstance, Unbatcher, program::Program},
 };
 use quorate_proof::{ChainRules, Entry, Policy};
 use quorate_replica::{
     Limits, departure, deploy,
     difference::{Difference, Parts},
     execute::seed,
+    retries::Retries,
     was_called,
 };
 use quorate_types::{Call, Exchange, Index, UnixMillis};

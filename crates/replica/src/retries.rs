@@ -68,6 +68,11 @@ impl Retries {
         self.wait = self.wait_max;
     }
 
+    /// The last attempt goes on, or is made once more.
+    pub fn resume(&mut self) {
+        self.is_over = false;
+    }
+
     /// Starts over, because a replay matched or the cause of the difference may be gone.
     pub fn reset(&mut self) {
         *self = Self::new(self.wait_max);
