@@ -148,10 +148,17 @@ impl Instances {
     /// the batch is none.
     pub(crate) fn take_back(&mut self, batch: &Batch) -> bool {
         let is_outcome = matches!(batch.items[..], [Item::Outcome(_)]);
-        if let Some(awaiting) = self.awaiting.as_mut().filter(|_| is_outcome) {
-            awaiting.proposed = None;
+        if is_outcome {
+            self.propose_again();
         }
         is_outcome
+    }
+
+    /// Forgets that an outcome for the awaited slot was proposed.
+    pub(crate) fn propose_again(&mut self) {
+        if let Some(awaiting) = &mut self.awaiting {
+            awaiting.proposed = None;
+        }
     }
 
     /// Whether execution waits for answers.

@@ -523,6 +523,11 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.entered = at.now;
         self.expect_anew(at.now);
         if proposer == self.config.me {
+            if !self.config.lanes {
+                // The batcher dropped its outcome when another replica took over, perhaps in this
+                // same view.
+                self.instances.propose_again();
+            }
             if !seeded(Bug::RequestsLostOnViewChange) {
                 self.batcher.enqueue_all();
             }

@@ -4,6 +4,7 @@ mod accepting;
 mod admission;
 mod at_most_once;
 mod batching;
+mod blocks;
 mod certifying;
 mod demanding;
 mod deploying;
