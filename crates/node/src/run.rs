@@ -487,7 +487,7 @@ fn check_confinement(config: &Config) -> Result<(), RunError> {
     Ok(())
 }
 
-fn verifier(config: &Config) -> Result<Verifier, RunError> {
+pub(crate) fn verifier(config: &Config) -> Result<Verifier, RunError> {
     let votes: Vec<_> = config.members().iter().map(|member| member.keys.vote).collect();
     Verifier::new(config.committee(), &votes, config.policy().clone())
         .map_err(|error| RunError::new("config-policy", error))

@@ -46,7 +46,8 @@ pub(crate) fn report(
 /// Whether an outcome carries a quorum's reports on one slot and equally many calls. That their
 /// number is right follows: f + 1 of the reporters are correct. Its signatures are among its
 /// claims.
-pub(crate) fn is_sound(outcome: &Outcome, committee: Committee, calls_max: usize) -> bool {
+#[must_use]
+pub fn is_sound(outcome: &Outcome, committee: Committee, calls_max: usize) -> bool {
     let Some(first) = outcome.reports.first() else { return false };
     let calls = first.answers.len();
     let alike = |report: &Report| report.slot == outcome.slot && report.answers.len() == calls;

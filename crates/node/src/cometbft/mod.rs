@@ -57,7 +57,7 @@ use crate::{
     carrier::{Carrier, locked},
     config::Config,
     outlet::LogWriter,
-    run::{Exchanged, RunError},
+    run::{Exchanged, RunError, verifier},
 };
 use application::Application;
 use bodies::BlockBodies;
@@ -74,7 +74,7 @@ use quorate_protocol::{
 use quorate_replica::bodies::LARGE_BYTES;
 use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
-use server::Parts;
+use server::{Outcomes, Parts};
 use shelf::Shelf;
 use std::{
     io,
@@ -227,6 +227,10 @@ fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Pa
     let Replica { carrier, notices, passed, certified, backlog, sync_log } = replica;
     let home = Arc::new(Home::make(config, keys)?);
     let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
+    let ordering = &config.file().ordering;
+    let verifier = verifier(config).map_err(io::Error::other)?;
+    let (window, calls_max) = (ordering.window, ordering.batch_requests_max);
+    let outcomes = Outcomes { window, backlog, verifier, calls_max };
     Ok(Parts {
         application: Application { app_hash, nodes: home::nodes(config) },
         committee: config.committee(),
@@ -239,8 +243,7 @@ fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Pa
         notices,
         passed,
         certified,
-        outcome_window: config.instance().map(|_| config.file().ordering.window),
-        backlog,
+        outcomes: config.instance().map(|_| outcomes),
         sync_log,
     })
 }

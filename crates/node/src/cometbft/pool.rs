@@ -59,6 +59,8 @@ struct Usage {
     /// The height and the digest of each transaction.
     txs: BTreeSet<(u64, Digest)>,
     bytes: usize,
+    /// The transactions as they wait, oldest first.
+    waiting: Vec<Bytes>,
 }
 
 /// The account of one CometBFT's pool.
@@ -108,6 +110,7 @@ impl Pool {
             return Err(Refusal::Known);
         }
         usage.bytes += bytes.len();
+        usage.waiting.push(bytes.clone());
         Ok(())
     }
 
@@ -122,6 +125,12 @@ impl Pool {
             Some(Transaction::Batch(_) | Transaction::Offered(..)) => Ok(()),
             _ => Err(Refusal::Junk),
         }
+    }
+
+    /// All that waits. CometBFT shows a proposer only the oldest that fit into a block, which one
+    /// member's quota can fill.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = Bytes> {
+        self.usage.values().flat_map(|usage| usage.waiting.iter().cloned())
     }
 
     /// The transactions for a proposal: without envelopes, and each once. The members take turns,
@@ -275,9 +284,12 @@ mod tests {
     }
 
     #[test]
-    fn members_take_turns_in_a_proposal() {
-        let waiting = vec![sealed(3, 1), sealed(3, 2), sealed(3, 3), sealed(0, 4)];
-        assert_eq!(pool().unseal(waiting), [1, 4, 2, 3].map(batch));
+    fn members_take_turns_in_a_proposal_also_with_what_cometbft_does_not_show() {
+        let (mut pool, waiting) =
+            (pool(), [sealed(3, 1), sealed(3, 2), sealed(3, 3), sealed(0, 4)]);
+        waiting.iter().for_each(|tx| pool.check(tx, NEW).unwrap());
+        let shown = waiting[..2].iter().cloned();
+        assert_eq!(pool.unseal(shown.chain(pool.waiting()).collect()), [1, 4, 2, 3].map(batch));
     }
 
     #[test]

@@ -10,12 +10,15 @@
 //! 2. A validator votes for up to half a window more, because it may learn of a certificate later.
 //! 3. Beyond that, a block holds one batch at most, with an outcome for a slot that has none. This
 //!    takes one slot and frees another, so the backlog does not grow.
-//! 4. Such an outcome can become unnecessary while validators are locked on its block. So after
-//!    more than f failed rounds, any single batch gets a vote.
+//! 4. The proposer verifies that outcome and proposes it alone, so that forged ones cannot keep the
+//!    real one waiting.
+//! 5. An outcome can become unnecessary while validators are locked on its block. So after more
+//!    than f failed rounds any single batch gets a vote, if it leaves a slot for the next outcome.
 
 use super::transaction::Transaction;
 use bytes::Bytes;
 use quorate_protocol::orderer::Backlog;
+use quorate_types::{Batch, Item};
 
 /// The room in the next block.
 #[derive(Clone, Copy, Debug)]
@@ -25,10 +28,18 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// What a proposer takes from its pool.
-    pub(super) fn select(self, mut waiting: Vec<Bytes>) -> Vec<Bytes> {
+    /// What a proposer takes from its pool. `is_valid` verifies a batch of one outcome.
+    pub(super) fn select(
+        self,
+        mut waiting: Vec<Bytes>,
+        is_valid: impl Fn(&Batch) -> bool,
+    ) -> Vec<Bytes> {
         match self.free_below(self.window) {
-            0 => waiting.into_iter().filter(|tx| self.settles(tx)).take(1).collect(),
+            0 => {
+                let outcome =
+                    waiting.iter().filter_map(|tx| self.needed_outcome(tx)).find(is_valid);
+                Vec::from_iter(outcome.map(|batch| Transaction::Batch(batch).to_bytes().into()))
+            }
             free => {
                 waiting.truncate(free);
                 waiting
@@ -39,24 +50,30 @@ impl Room {
     /// Whether a validator may vote for these transactions.
     pub(super) fn admits(self, txs: &[Bytes], is_overdue: bool) -> bool {
         let batches: Vec<&Bytes> = txs.iter().filter(|tx| Transaction::may_fill_slot(tx)).collect();
+        let is_excused = is_overdue && self.free_below(self.window.saturating_mul(2)) >= 2;
         batches.len() <= self.free_below(self.window.saturating_add(self.window / 2))
-            || matches!(batches[..], [only] if is_overdue || self.settles(only))
+            || matches!(batches[..], [only] if is_excused || self.needed_outcome(only).is_some())
     }
 
     fn free_below(self, slots: u64) -> usize {
         usize::try_from(slots.saturating_sub(self.backlog.slots)).unwrap_or(usize::MAX)
     }
 
-    fn settles(self, tx: &[u8]) -> bool {
-        let Some(Transaction::Batch(batch)) = Transaction::read(tx) else { return false };
-        Backlog::settled_by(&batch) > self.backlog.settled
+    /// A transaction's batch without its requests, if it has an outcome for a slot that has none.
+    fn needed_outcome(self, tx: &[u8]) -> Option<Batch> {
+        let Some(Transaction::Batch(Batch { time, items })) = Transaction::read(tx) else {
+            return None;
+        };
+        let is_needed =
+            |it: &Item| matches!(it, Item::Outcome(it) if it.slot > self.backlog.settled);
+        Some(Batch { time, items: vec![items.into_iter().find(is_needed)?] })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_types::{Batch, Item, Outcome, Slot, UnixMillis};
+    use quorate_types::{Outcome, Slot, UnixMillis};
 
     fn room(slots: u64) -> Room {
         Room { window: 8, backlog: Backlog { slots, settled: Slot(20) } }
@@ -77,9 +94,16 @@ mod tests {
     #[test]
     fn a_proposer_fills_one_window_and_then_takes_only_a_needed_outcome() {
         let pool = [requests(100), vec![outcome(20), outcome(21), outcome(21)]].concat();
-        assert_eq!(room(5).select(pool.clone()), requests(3));
-        assert_eq!(room(8).select(pool), [outcome(21)]);
-        assert_eq!(room(8).select(requests(100)), requests(0));
+        assert_eq!(room(5).select(pool.clone(), |_| true), requests(3));
+        assert_eq!(room(8).select(pool, |_| true), [outcome(21)]);
+        assert_eq!(room(8).select(requests(100), |_| true), requests(0));
+    }
+
+    #[test]
+    fn forged_outcomes_do_not_keep_the_real_one_waiting() {
+        let pool = [vec![outcome(u64::MAX); 256], vec![outcome(21)]].concat();
+        let is_valid = |batch: &Batch| Backlog::settled_by(batch) == Slot(21);
+        assert_eq!(room(8).select(pool, is_valid), [outcome(21)]);
     }
 
     #[test]
@@ -95,13 +119,17 @@ mod tests {
     #[test]
     fn a_locked_block_gets_its_votes_although_its_outcome_is_no_longer_needed() {
         assert!(room(13).admits(&[outcome(20)], true) && !room(13).admits(&requests(2), true));
+        assert!(!room(15).admits(&requests(1), true), "the last slot is for an outcome");
     }
 
     #[test]
     fn a_validator_half_a_window_behind_admits_what_a_correct_proposer_selects() {
         let pool = [requests(100), vec![outcome(21)]].concat();
         for slots in 0..16 {
-            assert!(room(slots + 4).admits(&room(slots).select(pool.clone()), false), "{slots}");
+            assert!(
+                room(slots + 4).admits(&room(slots).select(pool.clone(), |_| true), false),
+                "{slots}"
+            );
         }
     }
 }

@@ -20,10 +20,11 @@ use super::{
 use crate::{carrier::locked, driver::wall_clock, host::program::parent_of};
 use bytes::BytesMut;
 use prost::Message as _;
-use quorate_crypto::Domain;
+use quorate_crypto::{Domain, Inbound, Verifier, verify_one};
 use quorate_proof::SoundKey;
 use quorate_protocol::orderer::Backlog;
-use quorate_types::Committee;
+use quorate_replica::outcome;
+use quorate_types::{Batch, Committee, Item, ReplicaId};
 use std::{
     convert::Infallible,
     io,
@@ -68,9 +69,30 @@ pub(super) struct Parts {
     /// The block of the last certificate in the log, and what makes the log durable.
     pub(super) certified: watch::Receiver<u64>,
     pub(super) sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
-    /// The window, if slots may need outcomes, and how much of it is taken.
-    pub(super) outcome_window: Option<u64>,
+    /// `None` where no slot needs an outcome.
+    pub(super) outcomes: Option<Outcomes>,
+}
+
+/// What it takes to keep room for outcomes.
+pub(super) struct Outcomes {
+    pub(super) window: u64,
     pub(super) backlog: watch::Receiver<Backlog>,
+    pub(super) verifier: Verifier,
+    pub(super) calls_max: usize,
+}
+
+impl Outcomes {
+    fn room(&self) -> Room {
+        Room { window: self.window, backlog: *self.backlog.borrow() }
+    }
+
+    /// Whether replicas accept this batch of one outcome.
+    fn is_valid(&self, domain: &Domain, batch: &Batch) -> bool {
+        let [Item::Outcome(outcome)] = &batch.items[..] else { return false };
+        let inbound = Inbound { via: ReplicaId(0), message: batch.clone() };
+        outcome::is_sound(outcome, self.verifier.committee(), self.calls_max)
+            && verify_one(&self.verifier, domain, inbound).is_ok()
+    }
 }
 
 /// What all connections of one process share.
@@ -207,10 +229,15 @@ impl Server {
     }
 
     fn propose(&self, ask: PrepareProposal) -> Answer {
-        let mut txs = locked(&self.pool).unseal(ask.txs);
-        if let Some(room) = self.room() {
-            txs = room.select(txs);
-        }
+        let pool = locked(&self.pool);
+        let txs = match &self.parts.outcomes {
+            None => pool.unseal(ask.txs),
+            Some(outcomes) => {
+                let waiting = pool.unseal(ask.txs.into_iter().chain(pool.waiting()).collect());
+                outcomes.room().select(waiting, |it| outcomes.is_valid(&self.parts.domain, it))
+            }
+        };
+        drop(pool);
         let txs = self.parts.bodies.vouch(ask.height.unsigned_abs(), txs);
         Answer::PrepareProposal(application::propose(txs, ask.max_tx_bytes, wall_clock()))
     }
@@ -220,16 +247,13 @@ impl Server {
         let is_timely = application::proposed_time(proposal)
             .is_some_and(|time| locked(&self.timeliness).accepts(height, time, wall_clock()));
         let is_overdue = locked(&self.timeliness).is_overdue();
+        let room = self.parts.outcomes.as_ref().map(Outcomes::room);
         match self.earlier_verdict(height, &proposal.hash) {
             Some(verdict) => verdict,
             None if proposal.txs.iter().any(|tx| Envelope::read(tx).is_some()) => false,
-            None if self.room().is_some_and(|it| !it.admits(&proposal.txs, is_overdue)) => false,
+            None if room.is_some_and(|it| !it.admits(&proposal.txs, is_overdue)) => false,
             None => is_timely && self.parts.bodies.secure(height, &proposal.txs).await,
         }
-    }
-
-    fn room(&self) -> Option<Room> {
-        Some(Room { window: self.parts.outcome_window?, backlog: *self.parts.backlog.borrow() })
     }
 
     /// The verdict for which CometBFT signed a vote before it ended ([`super::last_vote`]).
