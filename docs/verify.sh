@@ -13,7 +13,7 @@ hex() { od -An -v -tx1 -w9999; }; sha() { openssl dgst -sha256 -binary | base64 
 node() { { printf '\1'; base64 -d <<<"$1"; base64 -d <<<"$2"; } | sha; }
 b64() { [[ $1 && $(base64 -d <<<"$1" 2>/dev/null | base64 -w0) == "$1" ]] || die "base64: $1"; }
 num() { [[ $1 =~ ^(0|[1-9][0-9]{0,18})$ && (${#1} -lt 19 || $1 < 9223372036854775808) ]] || die "number: $1"; }
-clean() { [[ $(tr -d "$1" | wc -c) -eq 0 ]] || die "control characters in the $2"; }
+clean() { [[ $(tr -d "$1" | wc -c) -eq 0 ]] || die "control characters, such as CR, in the $2"; }
 once() { [[ $1 != 'name none' && ! ${seen["$1"]-} ]] || die "twice: $1"; seen["$1"]=1; }
 key() { # VKEY TYPE: sets id to the key's name and id, under which K holds type and key.
   [[ $1 =~ ^([!-*,-~]+)\+([0-9a-f]{8})\+($b{44})$ ]] || die "key: $1"

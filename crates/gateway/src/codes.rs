@@ -136,12 +136,12 @@ codes! {
          backslash, or some replicas run a release that takes quoted keys only. This form always \
          works: Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
     KEY_TOO_LONG = 400 "key-too-long":
-        "The Idempotency-Key has more than 255 bytes. A random UUID in double quotes is enough: \
+        "The Idempotency-Key has more than 255 bytes. A random UUID is enough: \
          Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
     KEY_TOO_SHORT = 400 "key-too-short":
         "The Idempotency-Key is shorter than 22 characters and the request carries neither \
          Authorization nor a signature. All such clients share one space of keys, so a key must \
-         hold 128 random bits. A random UUID in double quotes will do: \
+         hold 128 random bits. A random UUID will do: \
          Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
     SIGNATURE_MALFORMED = 401 "signature-malformed":
         "Signature-Input and Signature are there but are not a client signature as defined for \

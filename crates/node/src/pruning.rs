@@ -30,7 +30,7 @@ use tracing::{info, warn};
 /// How often it is looked whether something grew too old.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// How long to wait after the archive's disk refused.
+/// How long to wait while something is in the way, such as a full disk under the archive.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Why less is pruned than `[log]` says.
@@ -166,6 +166,7 @@ impl Pruner {
         }
         match self.advance() {
             Ok(true) => {}
+            Ok(false) if self.status.obstacle().is_some() => self.next = Some(now + PAUSE),
             Ok(false) => self.next = Some(now + PERIOD),
             Err(ArchiveError::Log(error @ LogError::FsyncFailed { .. })) => return Err(error),
             Err(error) => {
@@ -205,14 +206,13 @@ impl Pruner {
         let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| self.keep.is_limited()) else {
             return;
         };
-        if checkpoints.is_overdue(self.reader.size()) {
-            let reason = format!(
-                "the instances need the requests since entry {}: no later checkpoint is the same \
-                 at enough replicas",
-                checkpoints.vouched()
-            );
-            self.status.set(Some(Obstacle { code: "log-needed", reason }));
-        }
+        let reason = format!(
+            "the instances need the requests since entry {}: no later checkpoint is the same at \
+             enough replicas",
+            checkpoints.vouched()
+        );
+        let is_overdue = checkpoints.is_overdue(self.reader.size());
+        self.status.set(is_overdue.then_some(Obstacle { code: "log-needed", reason }));
     }
 
     /// What an error means for the operator.

@@ -103,7 +103,8 @@ impl Show {
         let (policy, ground) = match (&self.url, self.policy.given()) {
             (_, Some(path)) => (trust::read_policy(&path)?, Ground::Given(path)),
             (Some(url), None) => {
-                let url = parse_url(url)?;
+                let (text, url) = (url, parse_url(url)?);
+                crate::files::check_is_url(text)?;
                 let trusted = block_on(self.policy.find(&url.endpoint))??;
                 (trusted.policy, trusted.ground)
             }

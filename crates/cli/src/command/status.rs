@@ -30,7 +30,7 @@ const AHEAD_MS_TOLD: u64 = 5_000;
 pub(crate) struct StatusCommand {
     #[command(flatten)]
     cacert: CacertArgument,
-    /// A gateway, or an operations listener
+    /// A gateway, an operations listener, or a sequencer
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
 }
@@ -40,10 +40,13 @@ impl StatusCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoint = parse_url(&self.url)?.endpoint;
         let authorities = self.cacert.authorities();
+        let document = block_on(document(&authorities, &endpoint))??;
         if console.is_json() {
-            console.json(&block_on(document(&authorities, &endpoint))??);
+            console.json(&document);
+        } else if document.get("sequencer").is_some() {
+            console.line(sequencer_text(&document).trim_end());
         } else {
-            console.line(text(&block_on(of(&authorities, &endpoint))??).trim_end());
+            console.line(text(&parse(document, &endpoint)?).trim_end());
         }
         Ok(Exit::Done)
     }
@@ -51,7 +54,11 @@ impl StatusCommand {
 
 /// The status that a gateway or an operations listener tells.
 pub(crate) async fn of(authorities: &Authorities, endpoint: &Endpoint) -> Result<Status, Failure> {
-    serde_json::from_value(document(authorities, endpoint).await?)
+    parse(document(authorities, endpoint).await?, endpoint)
+}
+
+fn parse(document: Value, endpoint: &Endpoint) -> Result<Status, Failure> {
+    serde_json::from_value(document)
         .map_err(|error| Failure::failed("status-malformed", format!("{endpoint}: {error}")))
 }
 
@@ -150,6 +157,25 @@ fn text(status: &Status) -> String {
     }
     line("version", status.version.clone());
     out
+}
+
+/// What a sequencer of layer 2 says of itself.
+fn sequencer_text(status: &Value) -> String {
+    let line = |(name, pointer): (&str, &str)| {
+        let value = status.pointer(pointer)?;
+        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        Some(format!("{name:<14}{value}\n"))
+    };
+    let lines = [
+        ("sequencer:", "/sequencer"),
+        ("origin:", "/origin"),
+        ("role:", "/role"),
+        ("paired:", "/paired"),
+        ("soft height:", "/soft"),
+        ("final height:", "/final"),
+        ("stopped:", "/difference/reason"),
+    ];
+    lines.into_iter().filter_map(line).collect()
 }
 
 fn ready_text(status: &Status) -> String {

@@ -103,6 +103,8 @@ fn an_answer_is_soft_at_once_and_final_a_moment_later() {
     let id = put(&person, &ready, (0, 1), "a");
     assert!(verify(&person, &ready, "a").starts_with("soft: sequencer s"));
     settle(&person, &ready, "a", &id);
+    let status = person.run(&["status", &sequencer(&ready, 0)]).exits(0).stdout;
+    assert!(status.contains("\nrole: ") && status.contains("\nfinal height: "), "{status}");
     let url = format!("{}/kv/a", sequencer(&ready, 0));
     let run =
         person.run(&["curl", "--wait", "final", "--also", &sequencer(&ready, 1), &url]).exits(0);

@@ -20,6 +20,7 @@ fn a_path_is_never_taken_for_a_url() {
         &["snapshot", "--config", "c/r0/quorate.toml", "missing/backup"],
         &["receipt", "--save", "missing", "--from", "http://127.0.0.1:1", "00"],
         &["keygen", "missing/me.key"],
+        &["policy", "show", "c.invalid/missing.txt"],
     ] {
         let run = person.run(arguments);
         assert!(run.stderr.contains("missing") && run.stderr.contains("No such file"), "{run:?}");
