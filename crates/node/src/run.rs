@@ -276,6 +276,7 @@ impl Assembled {
         let sight = host.as_ref().map(|host| Arc::clone(host.sight()));
         let reach = Reach::new(me, config.committee());
         let standing = Arc::new(NodeStatus::new(Arc::clone(&figures), evidence, sight, reach));
+        standing.recovered(recovered.certificate.as_deref());
         let Linked { links, faults, carrier, pages, states } =
             links(config, keys, listener, (&inbox, &standing), &reader)?;
         let log = Arc::new(LogWriter::new(log));

@@ -222,6 +222,11 @@ impl NodeStatus {
         self.figures.view_changes.inc();
     }
 
+    /// Publishes the certificate that the disk held, until a newer one comes.
+    pub(crate) fn recovered(&self, certificate: Option<&StableCertificate>) {
+        self.lock().certificate = certificate.cloned();
+    }
+
     /// Publishes a certificate.
     pub(crate) fn certified(&self, certificate: &StableCertificate) {
         self.figures.certificates.inc();

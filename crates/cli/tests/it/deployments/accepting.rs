@@ -94,6 +94,8 @@ impl Organisations {
         assert_eq!(instance["code"], "replay-differs", "{instance}");
         assert_eq!(instance["difference"]["accept"], command, "{instance}");
         let status = self.person.run(&["status", &format!("http://127.0.0.1:{}", self.port)]);
+        // An acceptance names the log's end, so a replica must know it before any request comes.
+        assert!(!status.stdout.contains("last head:    none"), "{status:?}");
         let mut refusal = String::new();
         wait_for("a 502", || {
             refusal = self.ask(1, "POST /orders", "");
