@@ -177,7 +177,7 @@ impl Member {
             (Some(Job::Follow(call, after)), Some(answer)) => {
                 self.instance.holds = held.and(Some(after));
                 if self.instance_point().is_some() {
-                    self.compare(&call, answer);
+                    self.compare(&call, answer, out);
                 }
             }
             (Some(Job::Lead(call, source)), Some(answer)) => {
@@ -199,7 +199,7 @@ impl Member {
         }
     }
 
-    fn compare(&mut self, call: &Call, answer: Response) {
+    fn compare(&mut self, call: &Call, answer: Response, out: &mut Vec<Effect>) {
         let (place, time, request) = (call.index.0, call.time, &call.request);
         let (response, exchange) = self.chain.executor().answered(request, answer);
         let leaf = At { place, time }.outcome(exchange).leaf();
@@ -211,6 +211,8 @@ impl Member {
                 self.instance.doubted.insert(place);
             } else if has_claim && !self.answers.is_unconfirmed(place) {
                 self.instance.replay.differs(place);
+                let (method, path) = (&request.method, &request.path);
+                out.push(Effect::Note(format!("position {place} differs: {method} {path:.120}")));
             }
         } else if self.answers.at(place).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
