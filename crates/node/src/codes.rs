@@ -303,6 +303,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
          read the variable PORT.",
     ),
     (
+        "program-not-ready",
+        "The service's program listens, but has not printed the text of `copy.ready_output` within \
+         `copy.start_timeout_ms`. Compare that text with its output, letter case included.",
+    ),
+    (
         "program-files",
         "The folder of the service's program cannot be made or copied (`files` in `[copy]`, or \
          `--files`): the message has the reason.",

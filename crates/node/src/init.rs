@@ -17,6 +17,7 @@ use crate::{
     config::{self, Config, ConfigError, ConfigFile, InstanceTable, Listen, Ordering, Snapshots},
     data::DataFolder,
     files::{self, Staging},
+    host::program::Readiness,
     host::program::{FilesError, copy_files},
     joint::JointError,
     member::MemberFile,
@@ -67,6 +68,8 @@ pub struct ProgramChoice {
     /// After how many entries it is started anew with the files that it wrote; none for a program
     /// that keeps anything in memory.
     pub checkpoint_entries: Option<u64>,
+    /// When it is ready for requests.
+    pub readiness: Readiness,
 }
 
 /// The cluster to make.
@@ -389,6 +392,8 @@ fn instance(plan: &Plan) -> InstanceTable {
         files,
         call_timeout_ms: PROGRAM_CALL_TIMEOUT_MS,
         checkpoint_entries: program.checkpoint_entries,
+        ready_output: program.readiness.output.clone(),
+        start_wait_ms: u64::try_from(program.readiness.wait.as_millis()).ok().filter(|ms| *ms > 0),
         ..table
     }
 }

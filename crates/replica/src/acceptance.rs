@@ -189,6 +189,17 @@ impl Acceptances {
         self.policy.is_satisfied(&self.accepting(entry, request, parts))
     }
 
+    /// Whether a quorum covers an entry by its number or by a prefix of its path, and not only by
+    /// its method.
+    #[must_use]
+    pub fn is_named(&self, entry: Index, request: &Request) -> bool {
+        let names = |(_, scope): &(Index, Scope)| {
+            scope.covers(entry, request) && (scope.entry == entry || scope.path != "/")
+        };
+        let naming: Vec<bool> = self.scopes.iter().map(|it| it.iter().any(names)).collect();
+        self.policy.is_satisfied(&naming)
+    }
+
     /// The operators who accept it so far.
     #[must_use]
     pub fn accepted_by(&self, entry: Index, request: &Request, parts: Parts) -> Vec<ReplicaId> {

@@ -8,6 +8,7 @@ use crate::{
 use quorate_node::{
     AnswerRules, InitError, Joined, Made, Plan,
     config::{InstanceTable, is_outside, service_named},
+    host::program::Readiness,
     init::ProgramChoice,
 };
 use serde_json::json;
@@ -75,6 +76,13 @@ pub(super) struct ProgramArguments {
     /// of the log, with the files that it wrote. They replace the requests before
     #[arg(long, value_name = "ENTRIES", requires = "run")]
     checkpoint_entries: Option<u64>,
+    /// For a program that listens before it is ready: a text that it prints once it is
+    #[arg(long, value_name = "TEXT", requires = "run")]
+    ready_output: Option<String>,
+    /// For such a program that prints nothing: how long to wait after each start
+    #[arg(long, value_name = "MS", requires = "run")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    start_wait_ms: Option<u64>,
 }
 
 impl ProgramArguments {
@@ -85,6 +93,8 @@ impl ProgramArguments {
             || files.is_some() && files != table.files
             || self.checkpoint_entries.is_some()
                 && self.checkpoint_entries != table.checkpoint_entries
+            || self.ready_output.is_some() && self.ready_output != table.ready_output
+            || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
     }
 
     /// What they say, with files that each replica gets a copy of, or else those of this folder.
@@ -98,7 +108,15 @@ impl ProgramArguments {
         });
         let with_files = here.is_none();
         let (files, checkpoint_entries) = (files.transpose()?, self.checkpoint_entries);
-        Ok(Some(ProgramChoice { run: run.clone(), files, with_files, checkpoint_entries }))
+        let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
+        let readiness = Readiness { output: self.ready_output.clone(), wait };
+        Ok(Some(ProgramChoice {
+            run: run.clone(),
+            files,
+            with_files,
+            checkpoint_entries,
+            readiness,
+        }))
     }
 }
 

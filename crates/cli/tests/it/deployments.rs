@@ -1,6 +1,7 @@
 //! New versions of a program that the replicas run: `quorate deploy`.
 
 mod accepting;
+mod late_programs;
 
 use crate::{
     binary::{Person, Run},

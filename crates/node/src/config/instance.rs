@@ -7,7 +7,7 @@ use crate::{
     host::{
         Reset, SavePlan,
         agreed::Agreed,
-        program::{Allowance, Exceptions, Kernel, ProgramPlan},
+        program::{Allowance, Exceptions, Kernel, ProgramPlan, Readiness},
     },
 };
 use quorate_client::{Endpoint, Url};
@@ -49,6 +49,13 @@ pub struct InstanceTable {
     /// With `run`: milliseconds that the program may take until it listens. Also the longest wait
     /// before a replay that differed is tried again.
     pub start_timeout_ms: u64,
+    /// With `run`, for a program that listens before it is ready: a text that it prints once it is.
+    /// It gets no request before that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_output: Option<String>,
+    /// With `run`, for such a program that prints nothing: milliseconds to wait after each start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_wait_ms: Option<u64>,
     /// With `run`, for a program that keeps its state in files alone: after how many entries of the
     /// log it is started anew with the files that it wrote. What it held then replaces the requests
     /// before, so that the log can be pruned and a start executes the newest ones alone. The same
@@ -125,6 +132,8 @@ impl Default for InstanceTable {
             run: None,
             files: None,
             start_timeout_ms: 30_000,
+            ready_output: None,
+            start_wait_ms: None,
             checkpoint_entries: None,
             open: Vec::new(),
             allow: Vec::new(),
@@ -154,6 +163,13 @@ impl InstanceTable {
             canonical_json: answers.canonical_json,
             ..Self::default()
         }
+    }
+
+    /// When its program is ready.
+    #[must_use]
+    pub fn readiness(&self) -> Readiness {
+        let wait = Duration::from_millis(self.start_wait_ms.unwrap_or(0));
+        Readiness { output: self.ready_output.clone(), wait }
     }
 
     /// What it says about answers, which all members share by their policy.
@@ -221,6 +237,10 @@ pub(super) fn plan(file: &ConfigFile, folder: &Path) -> Result<Option<InstancePl
             let reason = "`program` where [copy] has `open` or `allow`";
             return Err(value("service", &file.service, reason));
         }
+        if table.readiness() != Readiness::default() {
+            let reason = "`program` where [copy] has `ready_output` or `start_wait_ms`";
+            return Err(value("service", &file.service, reason));
+        }
         (endpoint(&file.service)?, reset(table, folder)?, saves(table)?)
     };
     let reset_url = match &reset {
@@ -283,6 +303,7 @@ fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError>
         variables: Vec::new(),
         agreed,
         start_timeout: Duration::from_millis(table.start_timeout_ms),
+        readiness: table.readiness(),
         checkpoint_entries: table.checkpoint_entries,
     })
 }

@@ -6,7 +6,7 @@ use super::{
     course::Course,
     figures::{InstanceFigures, InstanceState, Trouble},
     instance::{NoAnswer, REPEATED_TIMEOUTS, ServiceInstance},
-    layer2::{TIMEOUTS, Unbatcher},
+    layer2::{TIMEOUTS, Unbatcher, requests_in},
     lost::Lost,
     past::{Past, only_reads},
     program::{Program, ProgramPlan},
@@ -349,7 +349,7 @@ impl<D: Disk> Keeper<D> {
             };
             self.instance.hang_up();
             if let Some(program) = &mut self.program {
-                program.end().await;
+                program.end_after_saving().await;
             }
             // From here on the folder is no longer the instance's, whatever comes of it.
             self.lost = true;
@@ -437,12 +437,17 @@ impl<D: Disk> Keeper<D> {
                 let Some(answer) = departure(&self.past.rules, answer, logged) else {
                     return Ok(None);
                 };
-                let it = Difference::between(index, logged, &answer);
+                let mut it = Difference::between(index, logged, &answer);
+                if self.layer2.is_some() {
+                    it.detail += &requests_in(logged);
+                }
                 let is_accepted =
                     self.review.is_accepted(index, logged, it.parts, &self.past).await;
-                // A write that an unready program drops may differ in the accepted parts alone.
-                let is_risky =
-                    is_accepted && start != Start::Lagging && (!reads || self.layer2.is_some());
+                // A write that an unready program drops may differ in the accepted parts alone, and
+                // so may the only read that shows the loss.
+                let is_risky = is_accepted
+                    && start != Start::Lagging
+                    && !(reads && self.layer2.is_none() && self.review.is_named(index, logged));
                 if is_risky && !self.review.require_longest_wait() {
                     return Err(Lost::MaybeEarly(index));
                 }

@@ -7,7 +7,12 @@ use super::{
 };
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_replica::was_called;
-use quorate_rollup::{layered::Hosted, run::InstanceJob};
+use quorate_rollup::{
+    derive::executed,
+    layered::Hosted,
+    record::{Asked, Record},
+    run::InstanceJob,
+};
 use quorate_types::{Call, Exchange, Index, Response};
 use std::time::Duration;
 use tokio::{
@@ -18,6 +23,9 @@ use tracing::warn;
 
 /// After so many entries in a row that no instance answered, an overdue request is given up.
 const SILENT_MAX: u32 = 3;
+
+/// How many requests of a batch with a difference are named.
+const NAMED_MAX: usize = 20;
 
 /// How many times a sequencer's time a replica's instance has for a request: what was promised
 /// must not fail there by a hair.
@@ -84,6 +92,18 @@ impl Unbatcher {
         }
         Ok(begun.finish())
     }
+}
+
+/// The clients' requests in an entry's batch, for an operator who judges a difference in it.
+pub(super) fn requests_in(exchange: &Exchange) -> String {
+    let Some(batch) = executed(exchange) else { return String::new() };
+    let records = batch.records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
+    let named = records.take(NAMED_MAX).map(|(record, _)| match record.asked {
+        Asked::Here(request) => format!("{} {:.120}", request.method, request.path),
+        Asked::Forced(entry) => format!("the request of entry {entry}"),
+    });
+    let named = named.collect::<Vec<_>>().join(", ");
+    format!("; a batch of {}, which begins with: {named}", batch.records.len())
 }
 
 /// Runs a sequencer's instance of a program, for as long as the sequencer has jobs for it.

@@ -41,9 +41,10 @@ pub(super) enum Lost {
     /// It was restored, and answered a replayed request differently from the log.
     #[error("the instance's replay differs from the log: it answers {0}")]
     Replay(Box<Difference>),
-    /// The answer to a write differs as accepted, but the instance may not have been ready.
+    /// An answer differs as accepted, but the instance may not have been ready.
     #[error(
-        "entry {0} is a write with an accepted difference: the replay waits `start_timeout_ms`"
+        "the accepted difference in entry {0} could hide a lost write: the replay waits \
+         `start_timeout_ms`"
     )]
     MaybeEarly(Index),
     /// It executed what counts as not executed.

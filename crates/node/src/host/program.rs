@@ -10,6 +10,7 @@
 //! | file | holds |
 //! |---|---|
 //! | this | a start, and the wait for its port |
+//! | `readiness` | what else is waited for |
 //! | `port` | its port, which no other program is given |
 //! | `environment` | the variables that a program gets |
 //! | `files` | its folder, made anew for each start |
@@ -29,6 +30,7 @@ mod guard;
 mod output;
 mod packed;
 mod port;
+mod readiness;
 mod sandbox;
 pub(crate) mod states;
 pub(crate) mod versions;
@@ -37,6 +39,7 @@ mod written;
 pub use files::{FilesError, copy_files};
 pub use guard::run_program;
 pub use port::Port;
+pub use readiness::Readiness;
 pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS};
 pub use versions::Inheritance;
 
@@ -58,6 +61,7 @@ use std::{
 };
 use thiserror::Error;
 use tokio::{
+    io::AsyncWriteExt as _,
     net::TcpStream,
     process::{Child, ChildStdin, Command},
     time::{Instant, sleep, timeout},
@@ -101,8 +105,10 @@ pub struct ProgramPlan {
     /// Time and randomness that it has in common with the other instances; none in clusters without
     /// a common secret.
     pub agreed: Option<Agreed>,
-    /// How long the program may take until it listens.
+    /// How long the program may take until it listens and has said that it is ready.
     pub start_timeout: Duration,
+    /// When it is ready.
+    pub readiness: Readiness,
     /// After how many entries of the log it is started anew with the files that it wrote; none for
     /// a program that keeps anything in memory.
     pub checkpoint_entries: Option<u64>,
@@ -181,6 +187,18 @@ pub enum ProgramError {
         /// Its last lines.
         said: String,
     },
+    /// It listens, and does not say that it is ready.
+    #[error("`{line}` has not printed {text:?} after {} s{}", .after.as_secs(), quoted(.said))]
+    NotReady {
+        /// The command line.
+        line: String,
+        /// What it should print.
+        text: String,
+        /// How long it was waited for.
+        after: Duration,
+        /// Its last lines.
+        said: String,
+    },
 }
 
 fn quoted(said: &str) -> String {
@@ -202,6 +220,7 @@ impl ProgramError {
             Self::Start { .. } => "program-start",
             Self::Ended { .. } => "program-ended",
             Self::NotListening { .. } => "program-not-listening",
+            Self::NotReady { .. } => "program-not-ready",
         }
     }
 }
@@ -247,7 +266,9 @@ impl Program {
         let number = port.number();
         let running = self.spawn(&prepared, port).map_err(|error| self.cannot_start(&error))?;
         self.running = Some(running);
-        let at = self.wait(number).await?;
+        let until = Instant::now() + self.plan.start_timeout;
+        let at = self.wait_for_port(number, until).await?;
+        self.wait_until_ready(until).await?;
         info!(%at, "the service's program runs");
         Ok(at)
     }
@@ -280,9 +301,22 @@ impl Program {
 
     /// Ends the program with everything that it started: asked first, then killed.
     pub async fn end(&mut self) {
+        self.end_within(END_MAX).await;
+    }
+
+    /// The same for a program whose files are kept: it gets time to save what it has acknowledged.
+    pub async fn end_after_saving(&mut self) {
+        if let Some(leash) = self.running.as_mut().and_then(|it| it.leash.as_mut()) {
+            // A guard that has ended needs no time.
+            let _ = leash.write_all(guard::LET_IT_SAVE).await;
+        }
+        self.end_within(END_MAX + guard::SAVE_GRACE).await;
+    }
+
+    async fn end_within(&mut self, within: Duration) {
         let Some(mut running) = self.running.take() else { return };
         running.leash = None;
-        let _ = timeout(END_MAX, running.guard.wait()).await;
+        let _ = timeout(within, running.guard.wait()).await;
         // A guard that hangs is killed. The sandbox's init then ends the program.
         running.kill();
     }
@@ -312,15 +346,14 @@ impl Program {
             .spawn()?;
         let leash = guard.stdin.take();
         let group = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        let output = Output::follow(reader, files::log(&plan.home))?;
+        let text = plan.readiness.output.as_deref().unwrap_or_default();
+        let output = Output::follow_for(reader, files::log(&plan.home), text)?;
         let line = plan.fill(&plan.line, port);
         Ok(Running { line, guard, group, leash, output, _port: claimed, written })
     }
 
     /// Waits until somebody listens at the port.
-    async fn wait(&mut self, port: u16) -> Result<Endpoint, ProgramError> {
-        let after = self.plan.start_timeout;
-        let until = Instant::now() + after;
+    async fn wait_for_port(&mut self, port: u16, until: Instant) -> Result<Endpoint, ProgramError> {
         loop {
             if let Some(error) = self.ended() {
                 return Err(error);
@@ -333,14 +366,33 @@ impl Program {
                 }
             }
             if Instant::now() >= until {
-                let running = self.running.as_ref();
-                let said = running.map(|running| running.output.last_words()).unwrap_or_default();
-                let line = self.plan.line.clone();
-                self.end().await;
+                let (line, after, said) = self.give_up().await;
                 return Err(ProgramError::NotListening { line, port, after, said });
             }
             sleep(LOOK_EVERY).await;
         }
+    }
+
+    async fn wait_until_ready(&mut self, until: Instant) -> Result<(), ProgramError> {
+        while self.running.as_ref().is_some_and(|running| !running.output.has_text()) {
+            if let Some(error) = self.ended() {
+                return Err(error);
+            }
+            if Instant::now() >= until {
+                let (line, after, said) = self.give_up().await;
+                let text = self.plan.readiness.output.clone().unwrap_or_default();
+                return Err(ProgramError::NotReady { line, text, after, said });
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        timeout(self.plan.readiness.wait, self.wait_for_end()).await.map_or(Ok(()), Err)
+    }
+
+    /// Ends a program that took too long. Returns its command line, its timeout and its last lines.
+    async fn give_up(&mut self) -> (String, Duration, String) {
+        let said = self.running.as_ref().map(|it| it.output.last_words()).unwrap_or_default();
+        self.end().await;
+        (self.plan.line.clone(), self.plan.start_timeout, said)
     }
 }
 

@@ -78,6 +78,8 @@ pub(super) struct Review {
     /// The difference that is not accepted, and the request of its entry.
     open: Option<(Findings, Arc<Request>)>,
     next_tick: Instant,
+    /// The path of the last difference that operators named.
+    named_path: Option<String>,
     needed: usize,
     details: PathBuf,
     figures: Arc<InstanceFigures>,
@@ -96,6 +98,7 @@ impl Review {
             retries: Retries::new(plan.wait_max),
             must_wait: false,
             open: None,
+            named_path: None,
             next_tick: Instant::now(),
             needed: plan.needed,
             details,
@@ -157,6 +160,16 @@ impl Review {
         }
         self.search(past).await;
         self.acceptances.is_accepted(entry, &logged.request, parts)
+    }
+
+    /// Whether operators named the path of an accepted difference, by a prefix or by an entry. A
+    /// scope for all paths also covers pages that they never saw differ.
+    pub(super) fn is_named(&mut self, entry: Index, logged: &Exchange) -> bool {
+        let path = &logged.request.path;
+        if self.acceptances.is_named(entry, &logged.request) {
+            self.named_path = Some(path.clone());
+        }
+        self.named_path.as_ref() == Some(path)
     }
 
     /// Notes the first difference of an attempt. An earlier list of later differences stays,

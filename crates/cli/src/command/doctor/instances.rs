@@ -194,6 +194,7 @@ impl Surroundings {
                 .collect(),
             agreed: Some(self.agreed.clone()),
             start_timeout: within,
+            readiness: choice.readiness.clone(),
             checkpoint_entries: None,
         }
     }

@@ -93,6 +93,7 @@ impl Instance {
             variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
             agreed: Some(agreed),
             start_timeout: START_MAX,
+            readiness: choice.readiness.clone(),
             checkpoint_entries: None,
         };
         Ok(Self { plan, loading })

@@ -31,6 +31,16 @@ pub(super) fn reap(wanted: Pid) -> Option<ExitStatus> {
     wanted.map(|(_, status)| ExitStatus::from_raw(status.as_raw()))
 }
 
+/// Reaps the children that ended, and tells whether no descendant is left.
+pub(super) fn are_gone() -> bool {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            left => return left.is_err_and(|error| error == Errno::CHILD),
+        }
+    }
+}
+
 /// Kills all descendants, and waits until they are gone.
 pub(super) fn kill_all() {
     let until = Instant::now() + KILL_MAX;

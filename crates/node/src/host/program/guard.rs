@@ -7,6 +7,9 @@
 //! Each of the two kills all its descendants when its child ends, and when its pipe does, which the
 //! death of the process before it causes too. So whichever process is killed, nothing of the
 //! program is left. A program without a sandbox is the guard's own child, in the guard's group.
+//!
+//! When a pipe ends, all of the program's processes first get `SIGTERM` and time to end. The shell
+//! ends at once, but its child may have something to save.
 
 use super::{
     GUARD_COMMAND, THIS_BINARY, descendants,
@@ -36,6 +39,10 @@ use tokio::{
 
 /// How long a program may take to end by itself.
 const GRACE: Duration = Duration::from_secs(1);
+
+/// The same where its files are kept, and what is written to the pipe to ask for that.
+pub(super) const SAVE_GRACE: Duration = Duration::from_secs(5);
+pub(super) const LET_IT_SAVE: &[u8] = b"s";
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
@@ -107,11 +114,11 @@ fn guard(job: Job, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     match sandbox {
         Some(sandbox) => {
             sandbox.prepare().map_err(unconfined)?;
-            let ended = watch(Order::Init(job, sandbox).command()?, GRACE + INIT_GRACE)?;
+            let ended = watch(Order::Init(job, sandbox).command()?, INIT_GRACE)?;
             // Otherwise init has said how the program ended.
             say_end(ended.filter(|status| status.code().is_none()));
         }
-        None => say_end(watch(shell(&job.line), GRACE)?),
+        None => say_end(watch(shell(&job.line), Duration::ZERO)?),
     }
     kill_current_process_group(Signal::KILL)?;
     Err(io::Error::other("the program's processes cannot be killed"))
@@ -123,7 +130,7 @@ fn init(job: &Job, sandbox: &Sandbox) -> io::Result<Infallible> {
     let lock = File::open(&job.lock)?;
     flock(&lock, FlockOperation::LockShared)?;
     sandbox.enter(&job.line).map_err(unconfined)?;
-    say_end(watch(shell(&job.line), GRACE)?);
+    say_end(watch(shell(&job.line), Duration::ZERO)?);
     exit(0)
 }
 
@@ -147,16 +154,17 @@ fn say_end(status: Option<ExitStatus>) {
 }
 
 /// Runs a command, and leaves nothing of it behind. Tells how it ended, if it did so by itself.
+/// The command gets `extra` time beside the program's own.
 /// Starts no thread, which a process cannot do after it made a PID namespace.
-fn watch(command: Command, grace: Duration) -> io::Result<Option<ExitStatus>> {
+fn watch(command: Command, extra: Duration) -> io::Result<Option<ExitStatus>> {
     descendants::adopt()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(until_the_end(command, grace));
+    let ended = runtime.block_on(until_the_end(command, extra));
     descendants::kill_all();
     ended
 }
 
-async fn until_the_end(mut command: Command, grace: Duration) -> io::Result<Option<ExitStatus>> {
+async fn until_the_end(mut command: Command, extra: Duration) -> io::Result<Option<ExitStatus>> {
     // A signal for the whole group is the program's; this process stays to see it end.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -168,24 +176,32 @@ async fn until_the_end(mut command: Command, grace: Duration) -> io::Result<Opti
         io::Error::other(format!("`{name}` cannot be run: {error}"))
     })?;
     let id = Pid::from_child(&child);
-    let mut end = std::pin::pin!(async {
+    let end = async {
         loop {
             child_ended.recv().await;
             if let Some(status) = descendants::reap(id) {
                 return status;
             }
         }
-    });
+    };
     let mut nowhere = sink();
-    tokio::select! {
-        status = &mut end => return Ok(Some(status)),
-        _ = copy(&mut parent, &mut nowhere) => {}
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-        _ = hangup.recv() => {}
+    let may_save = tokio::select! {
+        status = end => return Ok(Some(status)),
+        read = copy(&mut parent, &mut nowhere) => read.is_ok_and(|bytes| bytes > 0),
+        _ = terminate.recv() => false,
+        _ = interrupt.recv() => false,
+        _ = hangup.recv() => false,
+    };
+    if let Some(mut pipe) = child.stdin.take().filter(|_| may_save) {
+        // Init may have ended by now.
+        let _ = pipe.write_all(LET_IT_SAVE);
     }
-    drop(child.stdin.take());
     let _ = kill_current_process_group(Signal::TERM);
-    let _ = timeout(grace, end).await;
+    let all_ended = async {
+        while !descendants::are_gone() {
+            child_ended.recv().await;
+        }
+    };
+    let _ = timeout(if may_save { SAVE_GRACE } else { GRACE } + extra, all_ended).await;
     Ok(None)
 }

@@ -1,5 +1,6 @@
 //! What a program writes to its output: the last of it, in a file and at hand.
 
+use super::readiness::Lookout;
 use std::{
     collections::VecDeque,
     fs::{self, File},
@@ -29,8 +30,13 @@ pub(crate) struct Output {
 
 impl Output {
     /// Takes what comes out of a pipe until nobody can write to it any more.
-    pub(crate) fn follow(mut pipe: PipeReader, path: PathBuf) -> io::Result<Self> {
-        let last = Arc::new(Mutex::new(Last::default()));
+    pub(crate) fn follow(pipe: PipeReader, path: PathBuf) -> io::Result<Self> {
+        Self::follow_for(pipe, path, "")
+    }
+
+    /// The same, and looks out for a text.
+    pub(super) fn follow_for(mut pipe: PipeReader, path: PathBuf, text: &str) -> io::Result<Self> {
+        let last = Arc::new(Mutex::new(Last { lookout: Lookout::new(text), ..Last::default() }));
         let kept = Arc::clone(&last);
         let mut file = LogFile::open(path);
         let follower = thread::Builder::new().name("output".into()).spawn(move || {
@@ -43,6 +49,11 @@ impl Output {
             }
         })?;
         Ok(Self { last, follower })
+    }
+
+    /// Whether that text has come.
+    pub(super) fn has_text(&self) -> bool {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner).lookout.has_seen()
     }
 
     /// Its last lines.
@@ -65,10 +76,12 @@ impl Output {
 struct Last {
     lines: VecDeque<Vec<u8>>,
     is_open: bool,
+    lookout: Lookout,
 }
 
 impl Last {
     fn take_in(&mut self, bytes: &[u8]) {
+        self.lookout.read(bytes);
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             if !self.is_open {
                 self.lines.push_back(Vec::new());

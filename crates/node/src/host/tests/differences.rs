@@ -214,3 +214,21 @@ async fn an_accepted_write_counts_only_in_an_attempt_with_the_longest_wait() {
     scene.comes_to(InstanceState::InStep { next: Index(5) }).await;
     assert_eq!(fake.lines()[before..], ["POST /reset HTTP/1.1", "POST /a HTTP/1.1"].repeat(2));
 }
+
+#[tokio::test]
+async fn a_read_that_no_operator_named_counts_only_in_an_attempt_with_the_longest_wait() {
+    for (path, attempts) in [("/read", 1), ("/orders", 2)] {
+        let fake = Fake::start(|_, before| Deed::Say(ok(&format!("time {before}")))).await;
+        let mut scene = Scene::new(&fake.address, reset_of(&fake), false, &[("/read", said("x"))]);
+        scene.stops().await;
+        let mut read = item(2, Some(("/read", said("x"))));
+        let exchange = read.exchange.as_mut().unwrap();
+        Arc::make_mut(&mut exchange.request).path = path.to_owned();
+        scene.log.append(&[read]).unwrap();
+        let before = fake.lines().len();
+        scene.accept(0..3, 1, "body", &["GET"]);
+        scene.comes_to(InstanceState::InStep { next: Index(6) }).await;
+        let resets = fake.lines()[before..].iter().filter(|line| line.contains("/reset")).count();
+        assert_eq!(resets, attempts, "{path}");
+    }
+}

@@ -27,6 +27,7 @@ impl Scene {
             variables: Vec::new(),
             agreed: None,
             start_timeout: Duration::from_secs(1),
+            readiness: crate::host::program::Readiness::default(),
             checkpoint_entries: None,
         };
         let versions = Versions::beside(&plan.home);

@@ -1,0 +1,69 @@
+//! Programs that load their data late, and save it only when they are asked to end.
+
+use super::{Scene, run_line};
+use crate::{
+    binary::Person,
+    running::{Dev, free_ports, gateway, wait_for},
+};
+use std::fs;
+
+/// Answers every write alike, so that no replay shows a loss.
+const LATE: &str = r#"
+import http.server, os, signal, sys, threading, time
+
+count = 0
+
+def load():
+    global count
+    count = int(open("count").read()) if os.path.exists("count") else 0
+    print("the count is loaded")
+
+def save(*_):
+    time.sleep(0.2)
+    open("count", "w").write(str(count))
+    os._exit(0)
+
+class Counter(http.server.BaseHTTPRequestHandler):
+    def answer(self, text):
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+    def do_GET(self):
+        self.answer(str(count))
+
+    def do_POST(self):
+        global count
+        count += 1
+        self.answer("ok")
+
+signal.signal(signal.SIGTERM, save)
+server = http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Counter)
+threading.Timer(0.5, load).start()
+server.serve_forever()
+"#;
+
+#[test]
+fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_or_a_restart() {
+    let (person, Some(line)) = (Person::new(), run_line()) else { return };
+    // The shell stays the program's parent, and ends before it.
+    let line = format!("{}; true", line.strip_prefix("exec ").unwrap());
+    fs::create_dir(person.home.path().join("app")).unwrap();
+    person.write("app/counter.py", LATE);
+    let base = free_ports().to_string();
+    let cluster = ["--dir", "cluster", "--port", &base, "--checkpoint-entries", "10"];
+    let program = ["--run", &line, "--files", "app", "--ready-output", "is loaded"];
+    let dev = Dev::start(&person, &[cluster, program].concat());
+    let scene = Scene { ready: dev.event("ready"), person, line };
+    // A write whose answer is lost may count as well, so the count is a lower bound.
+    (0..13).for_each(|_| wait_for("a write", || scene.count(0).exit == 0));
+    (0..4).for_each(|i| scene.kill(i));
+    let mut count = String::new();
+    wait_for("a read", || {
+        let run = scene.person.run(&["curl", &gateway(&scene.ready, 0)]);
+        count.clone_from(&run.stdout);
+        run.exit == 0
+    });
+    assert!(count.parse::<u32>().unwrap() >= 13, "{count} of 13 writes are left");
+}

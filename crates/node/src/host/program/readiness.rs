@@ -1,0 +1,64 @@
+//! When a program that listens is ready for requests.
+//!
+//! A replay shows an early start only if an answer differs. A program that acknowledges writes
+//! while it still loads its data shows nothing, so its operator has to say when it is ready. No
+//! request is sent to find that out: the first one ends the agreed clock of a program's start.
+
+use std::time::Duration;
+
+/// What is waited for after a program has begun to listen.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Readiness {
+    /// Text that the program prints once it is ready.
+    pub output: Option<String>,
+    /// How long to wait after that.
+    pub wait: Duration,
+}
+
+/// Looks for a text in output that arrives in pieces.
+#[derive(Debug, Default)]
+pub(super) struct Lookout {
+    /// Empty once it was seen.
+    wanted: Vec<u8>,
+    /// The last bytes, with which the text may have begun.
+    tail: Vec<u8>,
+}
+
+impl Lookout {
+    pub(super) fn new(wanted: &str) -> Self {
+        Self { wanted: wanted.into(), tail: Vec::new() }
+    }
+
+    pub(super) fn has_seen(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    pub(super) fn read(&mut self, bytes: &[u8]) {
+        if self.has_seen() {
+            return;
+        }
+        self.tail.extend_from_slice(bytes);
+        if self.tail.windows(self.wanted.len()).any(|it| it == self.wanted) {
+            self.wanted.clear();
+        }
+        self.tail.drain(..self.tail.len().saturating_sub(self.wanted.len()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_is_found_however_the_output_is_cut() {
+        let output = "loading\nis rea\nis ready: 7 rows\n".as_bytes();
+        for size in 1..=output.len() {
+            let (mut ready, mut other) = (Lookout::new("is ready"), Lookout::new("is Ready"));
+            for piece in output.chunks(size) {
+                ready.read(piece);
+                other.read(piece);
+            }
+            assert!(ready.has_seen() && !other.has_seen(), "pieces of {size}");
+        }
+    }
+}
