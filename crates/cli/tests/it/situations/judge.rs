@@ -2,7 +2,7 @@
 //!
 //! | promise | check |
 //! |---|---|
-//! | nothing acknowledged is lost or doubled | every key is read again, and its history is linearizable; the log holds each exchange that it has not pruned; a retry gets its first answer |
+//! | nothing acknowledged is lost or doubled | every key is read again, and its history is linearizable; the log holds each exchange that it has not pruned; a retry gets its first answer, or a sequencer says that it took effect |
 //! | proofs verify | [`super::route`] verifies each answer and each final receipt; the log passes an audit |
 //! | service returns without a person | every process takes part again, and all replicas have one head |
 //! | messages name the cause | each refusal has a detail, and a code that `quorate explain` knows; nothing panicked |
@@ -40,7 +40,11 @@ impl Recent {
                 site.note(&format!("the key of answer {} is too old for a retry", first.index));
                 continue;
             }
-            let again = send(site, first.sent.clone()).expect("a retry is answered");
+            let Some(again) = send(site, first.sent.clone()) else {
+                let refusals = site.clients().route.refusals.lock().unwrap().clone();
+                assert!(refusals.contains_key("layer2-answered-before"), "a retry is answered");
+                continue;
+            };
             let said = |it: &Acknowledged| (it.index, it.salt, it.status, it.body.clone());
             assert_eq!(said(&again), said(&first), "a retry of {:?}", first.sent.path);
         }

@@ -128,7 +128,13 @@ impl Route {
             for waits in [false, true] {
                 call.fields.extend(waits.then(|| ("prefer".to_owned(), "wait=final".to_owned())));
                 let response = plain(sequencer, call.clone(), attempt).await.ok();
-                let Some(response) = self.promised(response) else { break };
+                // After a restart, a sequencer has no answers from before its checkpoint.
+                let is_forgotten = response.as_ref().is_some_and(|it| it.status == 410);
+                let response = self.promised(response);
+                if is_forgotten {
+                    return Some(Outcome::Unknown);
+                }
+                let Some(response) = response else { break };
                 if response.status == 502 {
                     return Some(self.not_agreed(&response.body));
                 }

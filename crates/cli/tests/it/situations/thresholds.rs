@@ -39,8 +39,8 @@ pub(super) fn key_window(mode: &Mode) -> u64 {
 pub(super) fn replica_settings(site: &Site) -> toml::Table {
     let (mode, is_new) = (site.mode, !site.options.is_older_chain);
     let window = key_window(&mode);
-    // The answers to retries are with the sequencers, and an entry holds a whole batch.
-    let kept = if mode.tier == Tier::Layer2 { window / 2 } else { window };
+    // A sequencer cannot catch up from a pruned log, so the log must outlast its absence.
+    let kept = if mode.tier == Tier::Layer2 { window * 3 } else { window };
     let mut text = format!(
         "snapshots = {{ every_bytes = 65536, install_lag = 32 }}\n\
          log = {{ keep_bytes = 65536, keep_entries = {kept} }}\n\
