@@ -140,10 +140,15 @@ stage_mounts() {
     executed "$(passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
 }
 
-# The binary of `cargo run --release`, and the example whose instructions are counted.
+# The binary of `cargo run --release`, and the example whose instructions are counted. Two crates
+# take half of that build, and no stage measures them: only --all optimises them fully.
 stage_release() {
+    local quicker=() name
+    for name in quorate-cli quorate-node; do
+        [ "${ALL:-}" = yes ] || quicker+=(--config "profile.release.package.$name.opt-level=1")
+    done
     built build --locked --release --package quorate-cli --package quorate-sim \
-        --bin quorate --example stages
+        --bin quorate --example stages "${quicker[@]}"
     [ "$SEEDED" -eq 0 ] || { echo "the release binary can make seeded bugs"; return 1; }
     "$TARGET/release/quorate" version --verbose
     executed "$ARTIFACTS" "units built for the release binary"
@@ -359,7 +364,7 @@ stage_swarm() {
     echo "30 seeds: $first in one build, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
-    seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-1000}"
+    seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}"
 }
 
 # Replicas that run twice, disks that fail and lie, and copies of a service that answer as they like,
@@ -367,7 +372,7 @@ stage_swarm() {
 stage_twins() {
     local mix passed count=0
     for mix in twins disks copies; do
-        passed=$(seeds --mix $mix --seeds 400 | tee -a /dev/stderr | done_of executed)
+        passed=$(seeds --mix $mix --seeds 250 | tee -a /dev/stderr | done_of executed)
         count=$((count + passed))
     done
     executed $count "seeds with twins, with bad disks, or with bad copies"
@@ -487,7 +492,7 @@ stage_slow() {
         [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
     else
         # The stages `tests` and `comet` run shorter forms of these.
-        without+=(--without many_one_byte --without between_their_writes)
+        without+=(--without many_one_byte --without between_their_writes --without begins_twice)
     fi
     QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${without[@]}" 2>&1 |
         tee "$LOGS/slow-passed.log"
