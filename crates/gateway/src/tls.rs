@@ -150,6 +150,12 @@ impl Tls {
         }
     }
 
+    /// The configuration, for a listener that is not a gateway. It follows each renewal.
+    #[must_use]
+    pub fn server_config(&self) -> &ServerConfig {
+        &self.config
+    }
+
     /// The server's side of a handshake.
     ///
     /// # Errors

@@ -18,6 +18,12 @@ pub(crate) const CHAIN: &str = "quorate-chain";
 /// The fields that follow from a request's hash, and so are no part of it.
 const DERIVED: [&str; 3] = ["quorate-request", "quorate-seed", "traceparent"];
 
+/// The header with the hash of a request's `Idempotency-Key`, and with those of the request.
+pub(crate) const RETRY: &str = "quorate-retry";
+
+/// The bit of a name's time that says that the name holds the hash of a key.
+const KEYED: u64 = 1 << 47;
+
 /// How many chains a door remembers.
 const CHAINS_MAX: usize = 100_000;
 
@@ -28,14 +34,32 @@ pub(crate) fn hash(line: (&str, &str), mut fields: Vec<Field>, body: &[u8]) -> D
 }
 
 /// A request's name, its seed and its trace. The name has 32 hexadecimal digits: 12 of the time,
-/// and 20 of the hash.
-pub(crate) fn derived(time_ms: u64, hash: &Digest) -> [(&'static str, String); 3] {
-    let name = format!("{time_ms:012x}{}", hex(&hash.0[..10]));
+/// and 20 of the hash. With an `Idempotency-Key`, 16 of those 20 are the key's hash instead.
+pub(crate) fn derived(
+    time_ms: u64,
+    hash: &Digest,
+    retry: Option<&str>,
+) -> [(&'static str, String); 3] {
+    let name = match retry.and_then(|it| it.get(..16)) {
+        Some(key) => format!("{:012x}{key}{}", time_ms | KEYED, hex(&hash.0[..2])),
+        None => format!("{time_ms:012x}{}", hex(&hash.0[..10])),
+    };
     // Randomness is made of this, together with a secret of the middle tiers.
     let seed = hex(&Sha256::digest(format!("quorate-seed/1 {name}")));
     // Programs that write the trace into their SQL need nothing else.
     let trace = format!("00-{name}-{}-01", &seed[..16]);
     [(DERIVED[0], name), (DERIVED[1], seed), (DERIVED[2], trace)]
+}
+
+/// The time in a name that a client side made.
+pub(crate) fn time_of(name: &str) -> Option<u64> {
+    Some(u64::from_str_radix(name.get(..12)?, 16).ok()? & !KEYED)
+}
+
+/// The hash of the `Idempotency-Key` in such a name.
+pub(crate) fn key_of(name: &str) -> Option<u64> {
+    let is_keyed = name.len() == 32 && name.starts_with('8');
+    u64::from_str_radix(name.get(12..28).filter(|_| is_keyed)?, 16).ok()
 }
 
 /// A request's place in its chain.
@@ -58,7 +82,7 @@ impl Link {
         let (chain, previous) = (u128::from_str_radix(chain, 16).ok()?, previous.to_owned());
         let number = text("quorate-session")?.split_once(' ')?.1.parse().ok()?;
         let hash = hash(line, fields.to_vec(), body);
-        let derived = derived(text("quorate-time")?.parse().ok()?, &hash);
+        let derived = derived(text("quorate-time")?.parse().ok()?, &hash, text(RETRY));
         let fits = derived.iter().all(|(name, value)| text(name) == Some(value));
         fits.then_some(Self { chain, number, previous, hash })
     }
@@ -108,7 +132,7 @@ mod tests {
         fn a_name_fits_one_request_alone(at in 0..6_usize, other in "[0-9a-f é]{0,40}") {
             let own = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
             let mut fields: Vec<Field> = own.map(|(name, it)| (name.into(), it.into())).into();
-            let made = derived(9, &hash(LINE, fields.clone(), b"tea"));
+            let made = derived(9, &hash(LINE, fields.clone(), b"tea"), None);
             fields.extend(made.map(|(name, it)| (name.into(), it.into())));
             prop_assert!(Link::read(LINE, &fields, b"tea").is_some());
             prop_assert!(Link::read(LINE, &fields, other.as_bytes()).is_none());

@@ -2,8 +2,10 @@
 //! the program's replies are sealed on their way back.
 
 use crate::{
-    chain::{Heads, Link},
+    Tls,
+    chain::{Heads, Link, RETRY},
     front::Reply,
+    retry::Answers,
     seal::{MAC, SIGN, SIGNATURE, TierKey, answered_digest, request_digest, sealed_fields},
 };
 use bytes::Bytes;
@@ -29,6 +31,9 @@ use tokio::{net::TcpListener, sync::Semaphore};
 const CONNECTIONS_MAX: usize = 1_000;
 const HEAD_MAX: Duration = Duration::from_secs(30);
 
+/// How long a program may take: as long as any client side waits.
+const ANSWER_MAX: Duration = Duration::from_secs(3600);
+
 /// How many requests are remembered, so that none is passed on twice.
 const SEEN_MAX: usize = 1 << 20;
 
@@ -37,6 +42,7 @@ pub struct Door {
     shared: Arc<Shared>,
     listener: TcpListener,
     address: SocketAddr,
+    tls: Option<Tls>,
 }
 
 struct Shared {
@@ -45,6 +51,7 @@ struct Shared {
     client: Client<HttpConnector, Full<Bytes>>,
     body_bytes_max: usize,
     heads: Mutex<Heads>,
+    answers: Answers,
     seen: Mutex<(HashSet<String>, VecDeque<String>)>,
 }
 
@@ -65,9 +72,15 @@ impl Door {
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new()).build(connector);
         let program = RwLock::new(program);
-        let (heads, seen) = Default::default();
-        let shared = Shared { program, key, client, body_bytes_max, heads, seen };
-        Ok(Self { shared: Arc::new(shared), listener, address })
+        let (heads, answers, seen) = Default::default();
+        let shared = Shared { program, key, client, body_bytes_max, heads, answers, seen };
+        Ok(Self { shared: Arc::new(shared), listener, address, tls: None })
+    }
+
+    /// Has the client side connect by TLS, where there is a certificate.
+    #[must_use]
+    pub fn with_tls(self, tls: Option<Tls>) -> Self {
+        Self { tls, ..self }
     }
 
     /// Where it listens.
@@ -91,12 +104,12 @@ impl Door {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            let _ = socket.set_nodelay(true);
-            let shared = Arc::clone(&self.shared);
+            let (shared, tls) = (Arc::clone(&self.shared), self.tls.clone());
             tokio::spawn(async move {
+                let Ok(socket) = crate::tls::accept(tls.as_ref(), socket).await else { return };
                 let service = service_fn(move |request| {
                     let shared = Arc::clone(&shared);
-                    async move { Ok::<_, Infallible>(shared.answer(request).await) }
+                    async move { Ok::<_, Infallible>(shared.answer(request).await.map(Full::new)) }
                 });
                 let mut server = hyper::server::conn::http1::Builder::new();
                 server.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
@@ -107,9 +120,19 @@ impl Door {
     }
 }
 
-fn refused(status: StatusCode, reason: &'static str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from_static(reason.as_bytes())));
+fn refused(status: StatusCode, reason: &'static str) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from_static(reason.as_bytes()));
     *response.status_mut() = status;
+    response
+}
+
+/// Marks a response that is not the program's, and so gets no seal.
+#[derive(Clone)]
+struct Silent;
+
+fn silent(reason: &'static str) -> Response<Bytes> {
+    let mut response = refused(StatusCode::BAD_GATEWAY, reason);
+    response.extensions_mut().insert(Silent);
     response
 }
 
@@ -128,7 +151,7 @@ impl Shared {
         true
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
             return refused(StatusCode::PAYLOAD_TOO_LARGE, "the content is too long\n");
@@ -153,21 +176,28 @@ impl Shared {
         }
         let is_signed = head.headers.remove(SIGN).is_some();
         head.headers.remove(MAC);
-        let program = self.program.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let uri = Uri::builder().scheme("http").authority(program.address());
-        let Ok(uri) = uri.path_and_query(target.as_str()).build() else {
-            return refused(StatusCode::BAD_REQUEST, "the path makes no sense\n");
+        let retry = head.headers.get(RETRY).and_then(|it| it.to_str().ok()).map(str::to_owned);
+        let (shared, request) = (Arc::clone(&self), Request::from_parts(head, Full::new(body)));
+        // The answer is kept for a retry even if the client side gives up.
+        let is_keyed = retry.is_some();
+        let answering = async move {
+            shared
+                .answers
+                .once(retry.as_deref(), shared.ask(request, &target))
+                .await
+                .unwrap_or_else(|_| {
+                    let reason = "the Idempotency-Key was used for another request\n";
+                    refused(StatusCode::UNPROCESSABLE_ENTITY, reason)
+                })
         };
-        head.uri = uri;
-        let asking = self.client.request(Request::from_parts(head, Full::new(body))).await;
-        let Ok(response) = asking else {
-            return refused(StatusCode::BAD_GATEWAY, "the program does not answer\n");
+        let response = match is_keyed {
+            true => tokio::spawn(answering).await.unwrap_or_else(|_| silent("it ends\n")),
+            false => answering.await,
         };
+        if response.extensions().get::<Silent>().is_some() {
+            return response;
+        }
         let (mut head, body) = response.into_parts();
-        let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
-            return refused(StatusCode::BAD_GATEWAY, "the program's answer broke off\n");
-        };
-        let body = body.to_bytes();
         let answered = answered_digest(&asked, &Reply::new(&head, body.clone()));
         let mut seals = vec![(MAC, self.key.seal(&answered))];
         if is_signed {
@@ -180,6 +210,21 @@ impl Shared {
         }
         head.headers.remove(header::TRANSFER_ENCODING);
         head.headers.remove(header::CONNECTION);
-        Response::from_parts(head, Full::new(body))
+        Response::from_parts(head, body)
+    }
+
+    async fn ask(&self, mut request: Request<Full<Bytes>>, target: &str) -> Response<Bytes> {
+        let program = self.program.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let uri = Uri::builder().scheme("http").authority(program.address());
+        let Ok(uri) = uri.path_and_query(target).build() else {
+            return silent("the path makes no sense\n");
+        };
+        *request.uri_mut() = uri;
+        let asked = tokio::time::timeout(ANSWER_MAX, async {
+            let (head, body) = self.client.request(request).await.ok()?.into_parts();
+            let body = Limited::new(body, self.body_bytes_max).collect().await.ok()?;
+            Some(Response::from_parts(head, body.to_bytes()))
+        });
+        asked.await.ok().flatten().unwrap_or_else(|| silent("the program does not answer\n"))
     }
 }

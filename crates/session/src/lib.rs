@@ -19,6 +19,8 @@
 //! | [`saved`] | an exchange that f + 1 middle tiers signed, to be checked by anybody |
 //! | [`metrics`] | figures, in the text form that Prometheus reads |
 //! | `chain` | the hash chain over a session's requests |
+//! | `retry` | one answer per `Idempotency-Key` |
+//! | `tls` | TLS for the listeners |
 //! | `incident` | what is told of a replica that does what the others do not |
 
 mod chain;
@@ -28,10 +30,13 @@ pub mod gate;
 mod incident;
 pub mod metrics;
 pub mod program;
+mod retry;
 pub mod saved;
 pub mod seal;
+mod tls;
 
 pub use incident::Incident;
+pub use tls::Tls;
 
 /// So many cases of a property test, the same in every run.
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use crate::front::Reply;
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use http::HeaderMap;
-use quorate_types::Digest;
+use quorate_types::{Digest, plain_text};
 use ring::hmac;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -19,6 +19,9 @@ use thiserror::Error;
 
 /// The file of the client side's keys.
 pub const CLIENT_KEYS: &str = "client.keys";
+
+/// The file of the middle tiers' public keys, for the gate and for auditors.
+pub const GATE_KEYS: &str = "gate.keys";
 
 /// The field with the MAC of a request or a reply, in hexadecimal.
 pub(crate) const MAC: &str = "quorate-mac";
@@ -65,8 +68,12 @@ pub struct TierKey {
 #[derive(Clone, Debug)]
 pub struct ClientKey {
     mac: [u8; 32],
-    verify: VerifyingKey,
+    verify: PublicKey,
 }
+
+/// What checks a middle tier's signatures.
+#[derive(Clone, Copy, Debug)]
+pub struct PublicKey(VerifyingKey);
 
 /// Makes the keys of so many middle tiers: a file for each, `r0.key` and so on, and one for the
 /// client side.
@@ -76,7 +83,7 @@ pub struct ClientKey {
 pub fn make_keys(folder: &Path, replicas: u16) -> Result<(), KeysError> {
     let failed = |reason| KeysError::File { path: folder.display().to_string(), reason };
     fs::create_dir_all(folder).map_err(failed)?;
-    let mut client = String::new();
+    let (mut client, mut gate) = (String::new(), String::new());
     for replica in 0..replicas {
         let (mut mac, mut seed) = ([0; 32], [0; 32]);
         for key in [&mut mac, &mut seed] {
@@ -85,7 +92,9 @@ pub fn make_keys(folder: &Path, replicas: u16) -> Result<(), KeysError> {
         let verify = SigningKey::from_bytes(&seed).verifying_key();
         write(&folder.join(format!("r{replica}.key")), &format!("{} {}\n", hex(&mac), hex(&seed)))?;
         client.push_str(&format!("{} {}\n", hex(&mac), hex(verify.as_bytes())));
+        gate.push_str(&format!("{}\n", hex(verify.as_bytes())));
     }
+    write(&folder.join(GATE_KEYS), &gate)?;
     write(&folder.join(CLIENT_KEYS), &client)
 }
 
@@ -96,16 +105,16 @@ fn write(path: &Path, text: &str) -> Result<(), KeysError> {
     file.write_all(text.as_bytes()).map_err(failed)
 }
 
-fn read(path: &Path) -> Result<Vec<[[u8; 32]; 2]>, KeysError> {
+/// The lines of a file, each with so many keys.
+fn read<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, KeysError> {
     let name = || path.display().to_string();
-    let text = fs::read_to_string(path);
-    let text = text.map_err(|reason| KeysError::File { path: name(), reason })?;
-    let pair = |line: &str| {
-        let (first, second) = line.split_once(' ')?;
-        Some([unhex(first)?, unhex(second)?])
+    let bytes = fs::read(path).map_err(|reason| KeysError::File { path: name(), reason })?;
+    let text = plain_text(&bytes).map_err(|_| KeysError::Format(name()))?;
+    let keys = |line: &str| {
+        line.split_whitespace().map(unhex).collect::<Option<Vec<_>>>()?.try_into().ok()
     };
-    let pairs: Option<Vec<_>> = text.lines().map(pair).collect();
-    pairs.filter(|pairs| !pairs.is_empty()).ok_or_else(|| KeysError::Format(name()))
+    let lines: Option<Vec<_>> = text.lines().filter(|it| !it.trim().is_empty()).map(keys).collect();
+    lines.filter(|lines| !lines.is_empty()).ok_or_else(|| KeysError::Format(name()))
 }
 
 impl TierKey {
@@ -129,7 +138,11 @@ impl TierKey {
     }
 
     pub(crate) fn sign(&self, answered: &Digest) -> String {
-        hex(&self.sign.sign(&answered.0).to_bytes())
+        hex(&self.signature(answered))
+    }
+
+    pub(crate) fn signature(&self, digest: &Digest) -> [u8; 64] {
+        self.sign.sign(&digest.0).to_bytes()
     }
 }
 
@@ -141,7 +154,7 @@ impl ClientKey {
     pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
         let format = |_| KeysError::Format(path.display().to_string());
         let key = |[mac, verify]: [[u8; 32]; 2]| {
-            Ok(Self { mac, verify: VerifyingKey::from_bytes(&verify).map_err(format)? })
+            Ok(Self { mac, verify: PublicKey(VerifyingKey::from_bytes(&verify).map_err(format)?) })
         };
         read(path)?.into_iter().map(key).collect()
     }
@@ -155,6 +168,24 @@ impl ClientKey {
     }
 
     pub(crate) fn check_signature(&self, signature: &str, answered: &Digest) -> bool {
+        self.verify.check_signature(signature, answered)
+    }
+}
+
+impl PublicKey {
+    /// Reads a key for each middle tier, from the gate's file or from the client side's.
+    ///
+    /// # Errors
+    /// [`KeysError`].
+    pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
+        let Ok(lines) = read::<1>(path) else {
+            return Ok(ClientKey::read(path)?.into_iter().map(|it| it.verify).collect());
+        };
+        let format = |_| KeysError::Format(path.display().to_string());
+        lines.iter().map(|[key]| VerifyingKey::from_bytes(key).map(Self).map_err(format)).collect()
+    }
+
+    pub(crate) fn check_signature(&self, signature: &str, answered: &Digest) -> bool {
         let Some([first, second]) =
             signature.split_at_checked(64).map(|(a, b)| [unhex(a), unhex(b)])
         else {
@@ -162,7 +193,7 @@ impl ClientKey {
         };
         let (Some(first), Some(second)) = (first, second) else { return false };
         let signature = Signature::from_components(first, second);
-        self.verify.verify_strict(&answered.0, &signature).is_ok()
+        self.0.verify_strict(&answered.0, &signature).is_ok()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     end_signal,
-    session::{say_incident, serve_metrics},
+    session::{Certificate, public_keys, say_incident, serve_metrics},
 };
 use crate::{
     console::Console,
@@ -10,6 +10,7 @@ use crate::{
     log::LogArgument,
 };
 use quorate_session::gate::{AUDIT_LOG, Database, Gate as Server, GateError, Options, Summary};
+use quorate_session::seal::PublicKey;
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -28,13 +29,22 @@ pub(crate) struct Gate {
     /// The database, as postgres://USER:PASSWORD@HOST:PORT/NAME
     #[arg(long, value_name = "URL", required_unless_present = "check_log")]
     upstream: Option<String>,
+    /// The same database under a login that can only read, for reads without a vote
+    #[arg(long, value_name = "URL")]
+    read_upstream: Option<String>,
+    /// The middle tiers' public keys (gate.keys): take only signed votes, and log the signatures.
+    /// With --check-log, check them
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+    #[command(flatten)]
+    certificate: Certificate,
     /// How many middle tiers there are; 2f+1 survive f faults
     #[arg(long, value_name = "N", default_value_t = 3)]
     replicas: u16,
     /// The folder of the audit log and of the middle tiers' passwords
     #[arg(long, value_name = "DIR", default_value = "gate")]
     dir: PathBuf,
-    /// How many connections to the database operations share
+    /// How many connections to the database requests may own
     #[arg(long, value_name = "N", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
     connections: u16,
@@ -59,7 +69,7 @@ pub(crate) struct Gate {
 /// A gate that does not open, as a command says it.
 pub(super) fn failure(error: &GateError) -> Failure {
     let failure = match error {
-        GateError::Replicas(_) => Failure::usage(error.code(), error),
+        GateError::Replicas(_) | GateError::Keys(_) => Failure::usage(error.code(), error),
         _ => Failure::failed(error.code(), error),
     };
     match error {
@@ -79,12 +89,16 @@ pub(super) fn database(url: &str) -> Result<Database, Failure> {
 impl Gate {
     /// Serves until it is told to stop.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let keys = self.keys.as_deref().map(public_keys).transpose()?.unwrap_or_default();
         if let Some(path) = &self.check_log {
-            return check_log(path, console);
+            return check_log(path, &keys, console);
         }
-        let options = Options {
+        let mut options = Options {
             listen: self.listen,
             upstream: database(self.upstream.as_deref().unwrap_or_default())?,
+            reader: self.read_upstream.as_deref().map(database).transpose()?,
+            tls: None,
+            keys,
             replicas: self.replicas,
             folder: self.dir.clone(),
             connections_max: usize::from(self.connections),
@@ -96,6 +110,7 @@ impl Gate {
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
         runtime.block_on(async {
             let stop = end_signal()?;
+            options.tls = self.certificate.load()?;
             let upstream = options.upstream.to_string();
             let gate = Server::open(options).await.map_err(|error| failure(&error))?;
             self.say_ready(console, &gate, &upstream);
@@ -133,25 +148,36 @@ impl Gate {
     }
 }
 
-fn check_log(path: &std::path::Path, console: &Console) -> Result<Exit, Failure> {
-    let summary = Summary::read(path).map_err(|error| {
+fn check_log(
+    path: &std::path::Path,
+    keys: &[PublicKey],
+    console: &Console,
+) -> Result<Exit, Failure> {
+    let summary = Summary::check(path, keys).map_err(|error| {
         let error = GateError::Journal(error);
         match error.code() {
-            code @ "gate-log-changed" => Failure::not_verified(code, error),
+            code @ ("gate-log-changed" | "gate-log-unsigned") => Failure::not_verified(code, error),
             code => Failure::usage(code, error),
         }
     })?;
-    let Summary { lines, operations, committed, deviations, head, .. } = &summary;
+    let Summary { lines, operations, committed, deviations, head, signed, .. } = &summary;
+    if !keys.is_empty() && *operations > 0 && *signed == 0 {
+        let message = format!("{}: no operation is signed", path.display());
+        return Err(Failure::not_verified("gate-log-unsigned", message));
+    }
     if console.is_json() {
         console.json(&json!({
             "lines": lines, "operations": operations, "committed": committed,
-            "deviations": deviations, "head": head,
+            "deviations": deviations, "head": head, "signed": signed,
         }));
     } else {
         console.line(format_args!(
             "whole: {lines} lines, {operations} operations, {committed} commits, \
              {deviations} deviations\nhead   {head}"
         ));
+        if !keys.is_empty() {
+            console.line(format_args!("signed the last {signed} of {operations} operations"));
+        }
     }
     Ok(Exit::Done)
 }

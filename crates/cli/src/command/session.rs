@@ -10,17 +10,18 @@ mod instance;
 mod sealed;
 
 pub(super) use instance::{Closed, Ended, Event, Instance, say};
-pub(super) use sealed::client_keys;
+pub(super) use sealed::{client_keys, public_keys};
 
-use super::{curl::parse_instance, end_signal};
+use super::{curl::parse_url, end_signal};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
     log::LogArgument,
+    trust::CacertArgument,
 };
-use quorate_client::Endpoint;
+use quorate_client::{Authorities, Endpoint};
 use quorate_session::{
-    Incident,
+    Incident, Tls,
     front::{Front, FrontError, Options},
     metrics,
 };
@@ -64,6 +65,10 @@ pub(crate) struct Session {
     /// Save each exchange in this folder, signed by f+1 middle tiers
     #[arg(long, value_name = "DIR", requires = "keys")]
     save: Option<PathBuf>,
+    #[command(flatten)]
+    certificate: Certificate,
+    #[command(flatten)]
+    cacert: CacertArgument,
     /// Give the first reply, for measuring what the vote costs
     #[arg(long, hide = true)]
     without_votes: bool,
@@ -71,6 +76,35 @@ pub(crate) struct Session {
     sealed: sealed::Arguments,
     #[command(flatten)]
     log: LogArgument,
+}
+
+/// How often the files of a certificate are checked for a renewal.
+const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
+
+/// The certificate of a listener.
+#[derive(clap::Args)]
+#[group(id = "session-certificate")]
+pub(super) struct Certificate {
+    /// Take only connections with TLS, and show this certificate (PEM); a renewal needs no restart
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The certificate's private key (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+impl Certificate {
+    /// Reads the files, and watches them on the current runtime.
+    pub(super) fn load(&self) -> Result<Option<Tls>, Failure> {
+        let Some((certificate, key)) = self.tls_cert.clone().zip(self.tls_key.clone()) else {
+            return Ok(None);
+        };
+        let loaded = quorate_gateway::Tls::load(quorate_gateway::TlsFiles { certificate, key });
+        let loaded = loaded.map_err(|error| Failure::usage(error.code(), error))?;
+        let tls = Tls::new(loaded.server_config());
+        tokio::spawn(loaded.watch(CERTIFICATE_PERIOD));
+        Ok(Some(tls))
+    }
 }
 
 /// What a client side does at the same time, and for how long.
@@ -100,6 +134,8 @@ impl Limits {
             keys: Vec::new(),
             save: None,
             votes: true,
+            tls: None,
+            authorities: Authorities::of_system(),
         }
     }
 }
@@ -150,10 +186,14 @@ impl Session {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if self.sealed.is_asked() {
             let _log = self.log.start(console.is_json())?;
-            return self.sealed.run(self.listen, self.keys.as_deref(), console);
+            return self.sealed.run(
+                (self.listen, &self.certificate),
+                self.keys.as_deref(),
+                console,
+            );
         }
         let endpoints = self.replica.iter().map(|url| {
-            let url = parse_instance(url)?;
+            let url = parse_url(url)?;
             if url.path != "/" {
                 let message = format!("{} names more than a host and a port", url.path);
                 return Err(Failure::usage("session-replica", message));
@@ -176,12 +216,18 @@ impl Session {
             }
             options.save.clone_from(&self.save);
             options.votes = !self.without_votes;
+            (options.tls, options.authorities) =
+                (self.certificate.load()?, self.cacert.authorities());
+            if options.replicas.iter().any(Endpoint::is_by_tls) {
+                options.authorities.check().map_err(|it| Failure::usage(it.code(), it))?;
+            }
+            let scheme = if options.tls.is_some() { "https" } else { "http" };
             let front = Front::open(options).await.map_err(|error| failure(&error))?;
             if console.is_json() {
                 console.json(&json!({ "event": "ready", "listen": front.address() }));
             } else {
                 let address = front.address();
-                console.line(format_args!("ready: http://{address} asks {n} middle tiers"));
+                console.line(format_args!("ready: {scheme}://{address} asks {n} middle tiers"));
             }
             let counters = front.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;

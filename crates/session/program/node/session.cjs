@@ -3,6 +3,7 @@
  *
  * The client side gives each request a name, in the field `Quorate-Request`. Before a connection of
  * node-postgres is used for another request than before, it sets `quorate.session` to that name.
+ * With postgres.js, each query gets a comment with the name.
  * What a program does outside of requests has no name, and may only read.
  */
 "use strict";
@@ -11,6 +12,7 @@ const { AsyncLocalStorage, AsyncResource } = require("node:async_hooks");
 const http = require("node:http");
 const https = require("node:https");
 const Module = require("node:module");
+const { promiseHooks } = require("node:v8");
 
 /** The name of the request that code works for. */
 const current = new AsyncLocalStorage();
@@ -24,6 +26,11 @@ if (process.env.QUORATE_SECRET_FILE) {
   for (const { prototype } of [http.Server, https.Server]) {
     prototype.emit = handling(prototype.emit);
   }
+  // postgres.js is an ES module that does not export its class of queries, but they are promises.
+  promiseHooks.onInit((promise) => {
+    const { constructor } = promise;
+    if (constructor !== Promise && constructor?.name === "Query") markQueries(constructor.prototype);
+  });
   const load = /** @type {any} */ (Module)._load;
   /** @type {any} */ (Module)._load = /** @type {Method} */ (
     function (name, ...rest) {
@@ -64,6 +71,40 @@ function handling(emit) {
  */
 function bound(args) {
   return args.map((it) => (typeof it === "function" ? AsyncResource.bind(it) : it));
+}
+
+/**
+ * Wraps the queries of postgres.js, which sends those of several requests over one connection.
+ *
+ * @param {any} prototype
+ */
+function markQueries(prototype) {
+  const { handle } = prototype;
+  if (prototype[BOUND] || !handle || !prototype.cursor || !prototype.describe) return;
+  prototype[BOUND] = true;
+  prototype.handle = /** @type {Method} */ (
+    function (...args) {
+      if (!this.executed) {
+        const name = current.getStore() ?? "";
+        /** @param {any} strings */
+        const marked = (strings) =>
+          strings.length === 0
+            ? strings
+            : Object.assign([`/*quorate.session='${name}'*/${strings[0]}`, ...strings.slice(1)], {
+                raw: strings.raw,
+              });
+        // A query from a file gets its text later.
+        let strings = marked(this.strings);
+        Object.defineProperty(this, "strings", {
+          get: () => strings,
+          set: (later) => (strings = marked(later)),
+        });
+        // No other request has this text, so a prepared statement would never be used again.
+        if (name) this.options = { ...this.options, prepare: false };
+      }
+      return handle.apply(this, args);
+    }
+  );
 }
 
 /**

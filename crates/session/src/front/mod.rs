@@ -13,14 +13,15 @@
 
 mod reply;
 mod request;
-mod sessions;
+pub(crate) mod sessions;
 mod tier;
 
 pub use reply::{Field, Reply};
 
 use crate::{
-    Incident,
+    Incident, Tls,
     metrics::{PerReplica, write},
+    retry::{Answers, Reused, identify},
     saved::Saved,
     seal::ClientKey,
 };
@@ -29,7 +30,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_client::Endpoint;
+use quorate_client::{Authorities, Endpoint};
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId};
 use reply::{Ballot, Standing};
 use request::Agreed;
@@ -79,6 +80,10 @@ pub struct Options {
     pub save: Option<PathBuf>,
     /// Whether replies are voted on. Without, the first one counts: that is for measuring alone.
     pub votes: bool,
+    /// The certificate with which clients connect by TLS.
+    pub tls: Option<Tls>,
+    /// Who vouches for middle tiers with `https` URLs.
+    pub authorities: Authorities,
 }
 
 /// Why the client side does not start.
@@ -159,6 +164,8 @@ struct Shared {
     body_bytes_max: usize,
     save: Option<PathBuf>,
     votes: bool,
+    tls: Option<Tls>,
+    answers: Answers,
     counters: Arc<Counters>,
     incidents: broadcast::Sender<Incident>,
 }
@@ -179,7 +186,8 @@ impl Front {
             return Err(FrontError::Keys { keys: options.keys.len(), replicas: committee.n() });
         }
         let (mut keys, signs) = (options.keys.into_iter(), options.save.is_some());
-        let tier = |at| Arc::new(Tier::new(at, keys.next(), signs, body_bytes_max));
+        let tier =
+            |at| Arc::new(Tier::new(at, keys.next(), signs, body_bytes_max, &options.authorities));
         let tiers = options.replicas.into_iter().map(tier).collect();
         let shared = Arc::new(Shared {
             committee,
@@ -190,6 +198,8 @@ impl Front {
             body_bytes_max,
             save: options.save,
             votes: options.votes,
+            tls: options.tls,
+            answers: Answers::default(),
             counters: Arc::new(Counters {
                 agreed: AtomicU64::new(0),
                 failed: AtomicU64::new(0),
@@ -248,10 +258,10 @@ impl Front {
 }
 
 async fn serve(shared: Arc<Shared>, socket: TcpStream) {
-    let _ = socket.set_nodelay(true);
+    let Ok(socket) = crate::tls::accept(shared.tls.as_ref(), socket).await else { return };
     let service = service_fn(move |request| {
         let shared = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(shared.answer(request).await) }
+        async move { Ok::<_, Infallible>(shared.answer(request).await.map(Full::new)) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
@@ -268,11 +278,11 @@ fn opens_websocket(headers: &http::HeaderMap) -> bool {
 }
 
 /// An answer of our own.
-fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Full<Bytes>> {
+fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Bytes> {
     let body = serde_json::json!({
         "title": code, "status": status.as_u16(), "detail": detail, "code": code,
     });
-    let mut response = Response::new(Full::new(body.to_string().into()));
+    let mut response = Response::new(body.to_string().into());
     *response.status_mut() = status;
     let kind = HeaderValue::from_static("application/problem+json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -280,8 +290,8 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Full<Bytes>
 }
 
 impl Shared {
-    async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let (head, body) = request.into_parts();
+    async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
+        let (mut head, body) = request.into_parts();
         if opens_websocket(&head.headers) {
             let detail = "WebSockets cannot be voted on";
             return problem(StatusCode::NOT_IMPLEMENTED, "session-upgrade", detail);
@@ -294,6 +304,33 @@ impl Shared {
                 return problem(status, "session-too-large", &detail);
             }
         };
+        if self.tls.is_some() {
+            head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+        }
+        let Some(retry) = identify(&head, &body) else { return self.send(&head, body, None).await };
+        let shared = Arc::clone(self);
+        // The answer is kept for the retry even if this client goes away.
+        let answering = tokio::spawn(async move {
+            shared.answers.once(Some(&retry), shared.send(&head, body, Some(&retry))).await
+        });
+        match answering.await {
+            Ok(Ok(response)) => response,
+            Ok(Err(Reused)) => {
+                let detail =
+                    "the Idempotency-Key was used for another request, or with other cookies";
+                problem(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", detail)
+            }
+            Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "it ends"),
+        }
+    }
+
+    /// Makes a request the next of its session, and has it answered.
+    async fn send(
+        self: &Arc<Self>,
+        head: &http::request::Parts,
+        body: Bytes,
+        retry: Option<&str>,
+    ) -> Response<Bytes> {
         let Ok((name, time)) = random_name() else {
             let detail = "the system gives no randomness";
             return problem(StatusCode::INTERNAL_SERVER_ERROR, "key-randomness", detail);
@@ -305,10 +342,12 @@ impl Shared {
         let Ok(_permit) = self.at_once.acquire().await else {
             return problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "it ends");
         };
-        let agreed = Agreed::next(&head, body, &session.name, &mut lanes, time);
+        let agreed = Agreed::next(head, body, &session.name, &mut lanes, (time, retry));
         let mut response = self.ask(agreed, &mut lanes).await;
         if is_new {
-            let cookie = format!("{COOKIE}={}; Path=/; HttpOnly; SameSite=Lax", session.name);
+            let secure = if self.tls.is_some() { "; Secure" } else { "" };
+            let cookie =
+                format!("{COOKIE}={}; Path=/; HttpOnly; SameSite=Lax{secure}", session.name);
             if let Ok(cookie) = HeaderValue::from_str(&cookie) {
                 response.headers_mut().append(header::SET_COOKIE, cookie);
             }
@@ -317,7 +356,7 @@ impl Shared {
     }
 
     /// Asks all middle tiers, and answers as soon as f + 1 agree. The others are still heard.
-    async fn ask(self: &Arc<Self>, agreed: Agreed, lanes: &mut Lanes) -> Response<Full<Bytes>> {
+    async fn ask(self: &Arc<Self>, agreed: Agreed, lanes: &mut Lanes) -> Response<Bytes> {
         let request = Arc::new(agreed);
         let deadline = Instant::now() + self.timeout;
         let (replies, mut coming) = mpsc::channel(self.tiers.len());
@@ -406,11 +445,11 @@ impl Shared {
     }
 }
 
-fn accepted(ballot: &Ballot, agreed: &Agreed) -> Response<Full<Bytes>> {
+fn accepted(ballot: &Ballot, agreed: &Agreed) -> Response<Bytes> {
     let Some((reply, by)) = ballot.agreed().or_else(|| ballot.first()) else {
         return problem(StatusCode::BAD_GATEWAY, "session-no-agreement", "nobody answered");
     };
-    let mut response = Response::new(Full::new(reply.body.clone()));
+    let mut response = Response::new(reply.body.clone());
     *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);
     *response.headers_mut() = reply.headers();
     let by: Vec<String> = by.members().map(|it| format!("r{}", it.0)).collect();

@@ -2,7 +2,7 @@
 
 use super::sessions::Lanes;
 use crate::{
-    chain::{self, CHAIN},
+    chain::{self, CHAIN, RETRY},
     saved::Asked,
     seal::{hex, request_digest, sealed_fields},
 };
@@ -42,7 +42,7 @@ impl Agreed {
         body: Bytes,
         session: &str,
         lanes: &mut Lanes,
-        time_ms: u64,
+        (time_ms, retry): (u64, Option<&str>),
     ) -> Self {
         let method = head.method.to_string();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
@@ -53,9 +53,10 @@ impl Agreed {
             (CHAIN, format!("{} {}", lanes.chain, hex(&lanes.head.0))),
         ];
         insert(&mut fields, place);
+        insert(&mut fields, retry.map(|it| (RETRY, it.to_owned())));
         lanes.head = chain::hash((&method, &target), sealed_fields(&fields), &body);
         lanes.next += 1;
-        let derived = chain::derived(time_ms, &lanes.head);
+        let derived = chain::derived(time_ms, &lanes.head, retry);
         let request = derived[0].1.clone();
         insert(&mut fields, derived);
         let sealed = sealed_fields(&fields);
@@ -64,7 +65,7 @@ impl Agreed {
     }
 }
 
-fn insert(fields: &mut HeaderMap, ours: [(&'static str, String); 3]) {
+fn insert(fields: &mut HeaderMap, ours: impl IntoIterator<Item = (&'static str, String)>) {
     for (name, value) in ours {
         if let Ok(value) = HeaderValue::try_from(value) {
             fields.insert(name, value);

@@ -6,6 +6,7 @@ use crate::{
     saved::Saved,
     seal::{CLIENT_KEYS, ClientKey, TierKey, make_keys},
 };
+use http_body_util::Full;
 use std::sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -54,6 +55,8 @@ fn options(replicas: Vec<Endpoint>) -> Options {
         keys: Vec::new(),
         save: None,
         votes: true,
+        tls: None,
+        authorities: Default::default(),
     }
 }
 
@@ -162,13 +165,13 @@ async fn a_door_finds_a_client_side_that_sends_different_requests() {
     let at = Endpoint::parse(&door.address().to_string()).unwrap();
     tokio::spawn(door.run());
     let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
-    let tier = Tier::new(at, key, false, 1000);
+    let tier = Tier::new(at, key, false, 1000, &Default::default());
     let chain = |paths: [&str; 5]| {
         let session = Sessions::new(3).of(None, "ab").0;
         let mut lanes = session.turn.try_lock().unwrap();
         paths.map(|path| {
             let head = Request::get(path).body(()).unwrap().into_parts().0;
-            Agreed::next(&head, Bytes::new(), "ab", &mut lanes, 7)
+            Agreed::next(&head, Bytes::new(), "ab", &mut lanes, (7, None))
         })
     };
     let (ours, theirs) =

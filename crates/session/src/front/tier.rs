@@ -6,11 +6,17 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioIo},
 };
-use quorate_client::Endpoint;
-use std::sync::{Arc, PoisonError, RwLock, atomic::AtomicBool};
+use quorate_client::{Authorities, Endpoint, Stream, Url, connect};
+use std::{
+    error::Error,
+    io,
+    pin::Pin,
+    sync::{Arc, PoisonError, RwLock, atomic::AtomicBool},
+    task::{Context, Poll},
+};
 use tokio::sync::Semaphore;
 
 /// How many requests may wait for a middle tier that lags. It misses those beyond.
@@ -24,6 +30,28 @@ pub(super) struct Answer {
     pub(super) signed: Option<String>,
 }
 
+/// Connects to middle tiers, with TLS where their URLs say so.
+#[derive(Clone)]
+struct Connector(Authorities);
+
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let authorities = self.0.clone();
+        Box::pin(async move {
+            let url = Url::parse(&uri.to_string()).map_err(io::Error::other)?;
+            connect(&url.endpoint, &authorities).await.map(TokioIo::new).map_err(io::Error::other)
+        })
+    }
+}
+
 /// See the module.
 pub(super) struct Tier {
     at: RwLock<Endpoint>,
@@ -31,7 +59,7 @@ pub(super) struct Tier {
     key: Option<ClientKey>,
     /// Whether replies are to be signed.
     signs: bool,
-    client: Client<HttpConnector, Full<Bytes>>,
+    client: Client<Connector, Full<Bytes>>,
     waiting: Arc<Semaphore>,
     body_bytes_max: usize,
     /// Whether its last request got no answer.
@@ -44,9 +72,9 @@ impl Tier {
         key: Option<ClientKey>,
         signs: bool,
         body_bytes_max: usize,
+        authorities: &Authorities,
     ) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
+        let connector = Connector(authorities.clone());
         let client = Client::builder(TokioExecutor::new()).build(connector);
         let waiting = Arc::new(Semaphore::new(WAITING_MAX));
         Self {
@@ -70,7 +98,10 @@ impl Tier {
         let _permit = self.waiting.try_acquire().map_err(|_| "too many requests wait for it")?;
         let message = self.message(request).map_err(|error| error.to_string())?;
         let response = self.client.request(message).await.map_err(|error| {
-            if error.is_connect() { "it takes no connection" } else { "its connection broke" }
+            match error.source().filter(|_| error.is_connect()) {
+                Some(reason) => format!("it takes no connection: {reason}"),
+                None => "its connection broke".to_owned(),
+            }
         })?;
         let (head, body) = response.into_parts();
         let body = Limited::new(body, self.body_bytes_max).collect().await;
@@ -94,8 +125,10 @@ impl Tier {
     /// The request as the middle tier gets it.
     fn message(&self, request: &Agreed) -> http::Result<Request<Full<Bytes>>> {
         let Agreed { asked, fields, digest, .. } = request;
-        let at = self.at.read().unwrap_or_else(PoisonError::into_inner).address().to_owned();
-        let uri = Uri::builder().scheme("http").authority(at).path_and_query(&*asked.target);
+        let at = self.at.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let scheme = if at.is_by_tls() { "https" } else { "http" };
+        let uri =
+            Uri::builder().scheme(scheme).authority(at.address()).path_and_query(&*asked.target);
         let message = Request::builder().method(&*asked.method).uri(uri.build()?);
         let mut message = message.body(Full::new(asked.body.clone()))?;
         message.headers_mut().clone_from(fields);

@@ -1,127 +1,38 @@
-//! A replica's connection: it speaks to the gate as to the database.
+//! An instance's connection: reads its messages in batches, and keeps what belongs to it.
+//!
+//! A batch ends at Sync, at Flush, after a Query, and after a statement whose outcome decides what
+//! the next messages mean. It never ends because of how bytes arrive, so instances make equal ones.
 
 use super::{
+    cancel::Cancel,
     core::Core,
     entry::Entered,
-    format::described_as,
     listen::Listening,
-    operation::{Outcome, Settings, Stage},
-    scope::Place,
-    sessions::Session,
-    settings::Defaults,
-    sql::{self, Class, Statement},
-    upstream::{CancelKey, error},
-    wire::{Asked, Frame, Frames, Value, put, put_ready, rows},
+    operation::{Action, Outcome, Phase},
+    plan::{Edits, Kind, Names, Plan, ends_batch},
+    private::Private,
+    route::Transaction,
+    settings::{Defaults, Settings},
+    signed::{Chunks, Claims},
+    sql::{Effect, Form, Script, Space},
+    state::Leftovers,
+    wire::{Asked, Frames, MESSAGE_BYTES_MAX, Value, error, put_ready},
 };
+use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
 use quorate_types::ReplicaId;
-use std::{
-    collections::{HashMap, VecDeque},
-    io,
-    sync::Arc,
-};
+use std::{io, sync::Arc};
 use tokio::{
-    io::AsyncWriteExt as _,
-    net::tcp::{OwnedReadHalf, OwnedWriteHalf},
+    io::{AsyncWriteExt as _, ReadHalf, WriteHalf},
+    time::sleep,
 };
 
-/// How many statements and portals a connection may keep.
-const KEPT_MAX: usize = 10_000;
+/// After how many executions, and how many messages in all, a batch ends without a Sync.
+const EXECUTIONS_MAX: usize = 1_000;
+const MESSAGES_MAX: usize = 20_000;
 
-/// How many messages are read ahead.
-const AHEAD_MAX: usize = 8;
-
-/// What waits to be sent before it is, in bytes.
-const OUT_BYTES_MAX: usize = 256 << 10;
-
-/// How the connection's transaction stands.
-#[derive(Clone, Debug)]
-pub(super) enum Transaction {
-    /// There is none.
-    None,
-    /// It begins with its first operation, in these words.
-    Begun(String),
-    /// It is open at the database.
-    Open {
-        session: Arc<Session>,
-        /// Where the next operation goes.
-        next: Place,
-    },
-    /// The gate ended it, and the program does not know yet.
-    Broken,
-}
-
-/// See the module.
-pub(super) struct Connection {
-    pub(super) core: Arc<Core>,
-    pub(super) replica: ReplicaId,
-    pub(super) settings: Arc<Settings>,
-    /// The settings with which it connected, to which `RESET` goes back.
-    pub(super) defaults: Arc<Defaults>,
-    pub(super) session: Option<String>,
-    /// By what its statements can be cancelled.
-    pub(super) cancel_key: CancelKey,
-    pub(super) transaction: Transaction,
-    /// Whether the transaction ends with the group, without a word from the program.
-    pub(super) is_implicit: bool,
-    /// Whether a statement of the transaction failed.
-    pub(super) has_failed: bool,
-    /// Whether it may have changed something.
-    pub(super) has_written: bool,
-    /// Savepoints in which nothing happened yet, with their names.
-    pub(super) savepoints: Vec<(String, Statement)>,
-    /// Results that the program reads piece by piece.
-    pub(super) cursors: HashMap<String, Cursor>,
-    /// Names of savepoints, in the order in which they were made.
-    pub(super) names: Vec<String>,
-    pub(super) statements: HashMap<String, Prepared>,
-    pub(super) listening: Listening,
-    /// Whether the last group is answered and no transaction is open.
-    is_idle: bool,
-    portals: HashMap<String, Portal>,
-    frames: Frames<OwnedReadHalf>,
-    /// Messages that were read ahead.
-    ahead: VecDeque<Asked>,
-    socket: OwnedWriteHalf,
-    out: BytesMut,
-    /// Where the answer to the last Parse stands in what waits to be sent.
-    parsed_at: Option<usize>,
-    /// An error came: nothing counts until the group's end.
-    is_skipping: bool,
-}
-
-/// A statement with a name.
-#[derive(Clone, Debug)]
-pub(super) struct Prepared {
-    pub(super) statement: Arc<Statement>,
-    pub(super) types: Vec<u32>,
-}
-
-/// What a statement is run with.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Bound {
-    pub(super) types: Vec<u32>,
-    pub(super) values: Vec<Value>,
-    pub(super) formats: Vec<i16>,
-}
-
-/// The whole result of a query, and how far it was read.
-pub(super) struct Cursor {
-    pub(super) outcome: Arc<Outcome>,
-    pub(super) read: usize,
-    /// Whether it outlives its transaction.
-    pub(super) holds: bool,
-}
-
-struct Portal {
-    statement: Arc<Statement>,
-    name: String,
-    bound: Bound,
-    is_described: bool,
-    outcome: Option<Arc<Outcome>>,
-    /// How far its rows were sent.
-    sent: usize,
-}
+/// How many things of earlier requests are remembered.
+const LOST_MAX: usize = 1_000;
 
 /// The connection cannot go on.
 pub(super) enum Ended {
@@ -129,385 +40,362 @@ pub(super) enum Ended {
     Told(Bytes),
 }
 
-impl From<io::Error> for Ended {
-    fn from(_: io::Error) -> Self {
-        Self::Socket
+impl Ended {
+    pub(super) fn fatal(code: &str, message: &str, hint: &str) -> Self {
+        Self::Told(error("FATAL", code, message, hint))
     }
+}
+
+impl From<io::Error> for Ended {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::fatal("08P01", &error.to_string(), ""),
+            _ => Self::Socket,
+        }
+    }
+}
+
+pub(super) struct Connection {
+    pub(super) core: Arc<Core>,
+    pub(super) replica: ReplicaId,
+    pub(super) settings: Arc<Settings>,
+    /// The request for which it works.
+    pub(super) request: Option<String>,
+    /// The database connection that it last used, and for which request.
+    pub(super) slot: Option<(u64, Arc<str>)>,
+    pub(super) leftovers: Leftovers,
+    /// Whether the program discarded the slot's state.
+    pub(super) drops_slot: bool,
+    /// What ended with earlier requests, although PostgreSQL would have kept it.
+    lost: Leftovers,
+    /// Whether an earlier request had a slot.
+    pub(super) has_served: bool,
+    pub(super) transaction: Transaction,
+    pub(super) private: Option<Private>,
+    pub(super) names: Names,
+    /// The text that runs, and how many of its statements have completed.
+    pub(super) running: Option<(Arc<Script>, usize)>,
+    pub(super) listening: Listening,
+    pub(super) cancel: Cancel,
+    pub(super) claims: Claims,
+    pub(super) out: BytesMut,
+    frames: Frames<ReadHalf<Box<dyn Socket>>>,
+    socket: WriteHalf<Box<dyn Socket>>,
+    ahead: Option<Asked>,
+    /// After an error, messages are ignored until Sync.
+    is_skipping: bool,
+    _defaults: Arc<Defaults>,
 }
 
 impl Connection {
     pub(super) fn new(core: Arc<Core>, entered: Entered) -> Self {
-        let Entered { replica, frames, socket, defaults, session, cancel_key } = entered;
+        let Entered { replica, frames, socket, defaults, settings, request, cancel } = entered;
         Self {
+            claims: Claims::new(core.verifying.get(replica.position()).copied()),
             core,
             replica,
-            settings: Arc::clone(&defaults.settings),
-            defaults,
-            session,
-            cancel_key,
-            transaction: Transaction::None,
-            is_implicit: false,
-            has_failed: false,
-            has_written: false,
-            savepoints: Vec::new(),
-            cursors: HashMap::new(),
-            names: Vec::new(),
-            statements: HashMap::new(),
+            settings,
+            request,
+            slot: None,
+            leftovers: Leftovers::default(),
+            drops_slot: false,
+            lost: Leftovers::default(),
+            has_served: false,
+            transaction: Transaction::default(),
+            private: None,
+            names: Names::default(),
+            running: None,
             listening: Listening::default(),
-            is_idle: true,
-            portals: HashMap::new(),
-            frames,
-            ahead: VecDeque::new(),
-            socket,
+            cancel,
             out: BytesMut::new(),
-            parsed_at: None,
+            frames,
+            socket,
+            ahead: None,
             is_skipping: false,
+            _defaults: defaults,
         }
     }
 
-    /// Serves the replica until it goes.
+    /// Serves the instance until it goes.
     pub(super) async fn run(mut self) {
-        while let Ok(Some(asked)) = self.next().await {
-            match self.answer(asked).await {
-                Ok(()) => {}
-                Err(Ended::Told(error)) => {
-                    self.out.extend_from_slice(&error);
-                    let _ = self.flush().await;
-                    break;
-                }
-                Err(Ended::Socket) => break,
-            }
-        }
-        // A program that hangs up drops its transaction.
-        self.hang_up().await;
-    }
-
-    async fn next(&mut self) -> Result<Option<Asked>, Ended> {
-        self.peek(0).await?;
-        Ok(self.ahead.pop_front())
-    }
-
-    /// The message after so many others that are not answered yet.
-    async fn peek(&mut self, at: usize) -> Result<Option<&Asked>, Ended> {
-        while self.ahead.len() <= at {
-            let Some(asked) = self.read().await? else { break };
-            self.ahead.push_back(asked);
-        }
-        Ok(self.ahead.get(at))
-    }
-
-    /// Whether the group ends here. A driver's cache decides what it closes before that.
-    async fn is_group_over(&mut self) -> Result<bool, Ended> {
-        for at in 0..AHEAD_MAX {
-            match self.peek(at).await? {
-                Some(Asked::Close { .. }) => {}
-                next => return Ok(matches!(next, Some(Asked::Sync))),
-            }
-        }
-        Ok(false)
-    }
-
-    async fn read(&mut self) -> Result<Option<Asked>, Ended> {
-        let frame = loop {
-            tokio::select! {
-                frame = self.frames.next() => break frame?,
-                heard = self.listening.next(), if self.is_idle => self.notify(heard).await?,
+        let ended = loop {
+            if let Err(ended) = Box::pin(self.serve_batch()).await {
+                break ended;
             }
         };
-        self.is_idle = false;
-        let Some(frame) = frame else { return Ok(None) };
-        match Asked::read(&frame) {
-            Ok(Asked::Terminate) => Ok(None),
-            Ok(asked) => Ok(Some(asked)),
-            Err(_) => {
-                self.out.extend_from_slice(&malformed(&frame));
-                self.flush().await?;
-                Err(Ended::Socket)
-            }
+        self.leave_transaction().await;
+        self.leave_slot().await;
+        if let Ended::Told(error) = ended {
+            self.out.extend_from_slice(&error);
+            let _ = self.flush().await;
         }
-    }
-
-    /// Passes a notification on. Where some are lost the connection ends, so the program knows.
-    async fn notify(&mut self, heard: Option<Bytes>) -> Result<(), Ended> {
-        let reason = "notifications are lost: the database went away, or too many were not read";
-        let lost = || error("FATAL", "08006", reason, Some("connect and LISTEN again"));
-        self.out.extend_from_slice(&heard.clone().unwrap_or_else(lost));
-        self.flush().await?;
-        heard.map(drop).ok_or(Ended::Socket)
-    }
-
-    async fn answer(&mut self, asked: Asked) -> Result<(), Ended> {
-        if self.is_skipping && !matches!(asked, Asked::Sync) {
-            return Ok(());
-        }
-        match asked {
-            Asked::Query(text) => self.query(&text).await?,
-            Asked::Parse { name, sql, types } => self.parse(name, &sql, types).await?,
-            Asked::Bind { portal, statement, values, formats } => {
-                self.bind(portal, &statement, values, formats).await?;
-            }
-            Asked::Describe { kind: b'S', name } => self.describe(&name).await?,
-            Asked::Describe { name, .. } => self.describe_portal(&name).await?,
-            Asked::Execute { portal, rows } => self.execute(&portal, rows).await?,
-            Asked::Close { kind, name } => {
-                match kind {
-                    b'S' => drop(self.statements.remove(&name)),
-                    _ => drop(self.portals.remove(&name)),
-                }
-                put(&mut self.out, b'3', |_| {});
-            }
-            Asked::Flush => self.flush().await?,
-            Asked::Sync => self.sync().await?,
-            Asked::Other(b'd' | b'c' | b'f') | Asked::Terminate => {}
-            Asked::Other(b'F') => {
-                let hint = "large objects and calls by number are not possible: use `bytea`";
-                self.fail(&error("ERROR", "0A000", "the gate calls no functions", Some(hint)))
-                    .await?;
-                // No Sync follows a call.
-                self.sync().await?;
-            }
-            Asked::Other(_) => {
-                let reason = "a message of this kind makes no sense here";
-                return Err(Ended::Told(error("FATAL", "08P01", reason, None)));
-            }
-        }
-        if self.out.len() > OUT_BYTES_MAX { self.flush().await } else { Ok(()) }
     }
 
     async fn flush(&mut self) -> Result<(), Ended> {
-        self.parsed_at = None;
-        self.socket.write_all(&self.out).await?;
-        self.out.clear();
+        if !self.out.is_empty() {
+            self.socket.write_all(&std::mem::take(&mut self.out)).await?;
+            self.socket.flush().await?;
+        }
         Ok(())
     }
 
-    /// Sends an error at once, and passes over the rest of the group.
-    async fn fail(&mut self, error: &Bytes) -> Result<(), Ended> {
-        self.out.extend_from_slice(error);
-        self.is_skipping = true;
-        self.has_failed = !matches!(self.transaction, Transaction::None);
-        self.flush().await
-    }
-
-    fn status(&self) -> u8 {
-        match &self.transaction {
-            Transaction::None => b'I',
-            _ if self.is_implicit => b'I',
-            Transaction::Begun(_) | Transaction::Open { .. } if !self.has_failed => b'T',
-            _ => b'E',
+    async fn next(&mut self) -> Result<Asked, Ended> {
+        if let Some(asked) = self.ahead.take() {
+            return Ok(asked);
+        }
+        loop {
+            let frame = tokio::select! {
+                biased;
+                frame = self.frames.next() => frame?.ok_or(Ended::Socket)?,
+                heard = self.listening.next(), if self.transaction.is_idle() => {
+                    let reason = "notifications are lost: the database went away, or too many \
+                                  were not read";
+                    let lost = || Ended::fatal("08006", reason, "connect and LISTEN again");
+                    self.out.extend_from_slice(&heard.ok_or_else(lost)?);
+                    self.flush().await?;
+                    continue;
+                }
+                () = sleep(self.core.idle_timeout), if self.private.is_some() => {
+                    let reason = "the transaction or cursor was idle for too long";
+                    return Err(Ended::fatal("25P03", reason, "see the gate's --idle-time"));
+                }
+            };
+            let message = format!("a message of kind `{}` makes no sense", char::from(frame.tag()));
+            match Asked::read(&frame) {
+                Ok(Asked::Terminate) => return Err(Ended::Socket),
+                Ok(Asked::Signature(signature)) => self.claims.add_signature(signature),
+                Ok(Asked::Other(tag)) if tag != b'F' => {
+                    return Err(Ended::fatal("08P01", &message, ""));
+                }
+                Ok(asked) => return Ok(asked),
+                Err(_) => return Err(Ended::fatal("08P01", &message, "texts have to be UTF-8")),
+            }
         }
     }
 
-    async fn sync(&mut self) -> Result<(), Ended> {
-        self.end_implicit().await?;
-        self.is_skipping = false;
-        if matches!(self.transaction, Transaction::None) {
-            self.portals.clear();
+    async fn serve_batch(&mut self) -> Result<(), Ended> {
+        let mut plan = self.read_batch().await?;
+        let ends_query = self.transaction.phase == Phase::Copying { is_simple: true };
+        let is_synced = plan.batch.is_synced() || ends_query;
+        let is_ready = self.transaction.phase == Phase::Ready;
+        let is_empty = plan.batch.0.iter().all(|it| matches!(it, Action::Sync));
+        // What needs no Sync gets one, so that instances that leave it out are in the same state.
+        let is_complete = plan.batch.only_prepares()
+            || plan.batch.forms() == [Form::Begin] && plan.batch.is_closed();
+        if is_ready && !is_synced && is_complete {
+            plan.push(Action::Sync, &Edits::default());
         }
-        let status = self.status();
-        self.is_idle = status == b'I';
-        put_ready(&mut self.out, status);
+        let batch = Arc::new(std::mem::take(&mut plan.batch));
+        let outcome = if batch.0.is_empty() || is_empty && is_ready {
+            let (status, phase) = (self.transaction.status, self.transaction.phase);
+            let mut ready = BytesMut::new();
+            put_ready(&mut ready, status);
+            let parts = vec![ready.freeze(); batch.0.len()];
+            Ok((Arc::new(Outcome { batch, parts, status, phase, ..Outcome::default() }), false))
+        } else {
+            self.cancel.forget_earlier();
+            self.route(&batch).await?
+        };
+        let has_failed = match outcome {
+            Ok((outcome, is_elsewhere)) => {
+                let has_failed = self.reply(&plan, &outcome).await?;
+                if is_elsewhere
+                    && outcome.batch.0.iter().any(|it| matches!(it, Action::Bind { .. }))
+                {
+                    self.names.portals.entry(String::new()).and_modify(|it| it.is_lost = true);
+                }
+                self.transaction.phase = outcome.phase;
+                has_failed
+            }
+            Err(error) => {
+                self.out.extend_from_slice(&error);
+                if is_synced {
+                    put_ready(&mut self.out, self.transaction.status);
+                }
+                self.transaction.phase = Phase::Ready;
+                true
+            }
+        };
+        self.is_skipping |= has_failed && !is_synced;
+        self.end_batch(has_failed).await?;
         self.flush().await
     }
 
-    /// Statements of one group are kept or dropped together.
-    async fn end_implicit(&mut self) -> Result<(), Ended> {
-        if !std::mem::take(&mut self.is_implicit) {
+    async fn end_batch(&mut self, has_failed: bool) -> Result<(), Ended> {
+        self.claims.clear();
+        self.transaction.has_failed |= has_failed;
+        if !self.transaction.is_idle() {
             return Ok(());
         }
-        let class = if self.is_skipping { Class::Rollback } else { Class::Commit };
-        let end = Statement { class, text: String::new() };
-        let outcome = self.run_statement(&end, Bound::default()).await?;
-        if outcome.stage != Stage::Done {
-            self.out.extend_from_slice(&outcome.end);
+        let has_failed = std::mem::take(&mut self.transaction).has_failed;
+        self.names.end_transaction();
+        self.listening.end_transaction(!has_failed);
+        if std::mem::take(&mut self.drops_slot) && self.leftovers.is_empty() {
+            self.leave_slot().await;
         }
-        Ok(())
+        self.follow_request().await;
+        self.listening.apply(&self.core, self.replica).await.map_err(|reason| {
+            let message = format!("the transaction is committed, but its LISTEN failed: {reason}");
+            Ended::fatal("08006", &message, "use one connection for all channels")
+        })
     }
 
-    /// Statements in one text. More than one are kept or dropped together.
-    async fn query(&mut self, text: &str) -> Result<(), Ended> {
-        let script = sql::read(text);
-        if script.session.is_some() {
-            self.session = script.session;
+    /// Gives the slot up once the connection works for another request.
+    async fn follow_request(&mut self) {
+        let is_other = self.slot.as_ref().is_some_and(|it| Some(&*it.1) != self.request.as_deref());
+        if is_other && self.transaction.voted.is_none() {
+            let Leftovers { temporary, has_locks, has_settings, .. } = self.leftovers.clone();
+            self.lost.temporary.extend(temporary);
+            self.lost.temporary.extend(
+                self.names.own.iter().filter(|it| it.1.1).map(|it| (it.0.1.clone(), false)),
+            );
+            self.lost.temporary.truncate(LOST_MAX);
+            self.lost.has_locks |= has_locks;
+            self.lost.has_settings |= has_settings;
+            self.names.own.retain(|_, it| !it.1);
+            self.has_served = true;
+            self.leave_slot().await;
         }
-        if script.statements.is_empty() {
-            put(&mut self.out, b'I', |_| {});
+    }
+
+    pub(super) async fn leave_slot(&mut self) {
+        self.leftovers = Leftovers::default();
+        if let Some((id, _)) = self.slot.take() {
+            self.core.slots.leave(id, self.replica).await;
         }
-        let is_alone = script.statements.len() < 2;
-        for statement in script.statements {
-            if !is_alone {
-                self.begin_implicit();
+    }
+
+    /// Takes the request that a text names, and refuses one that expects what an earlier one left.
+    async fn see(&mut self, plan: &mut Plan, script: &Script, values: &[Value]) {
+        if let Some(name) = script.request(values) {
+            self.request = Some(name).filter(|it| !it.is_empty());
+            self.follow_request().await;
+        }
+        if self.lost.is_empty() || script.is_naming(values) {
+            return;
+        }
+        if script.statements.iter().any(|it| it.effect == Effect::DiscardAll) {
+            self.lost = Leftovers::default();
+        }
+        self.lost.has_locks &= !script.has(&["pg_advisory_unlock_all"]);
+        self.lost.has_settings &= !(script.has(&["reset"]) && script.has(&["all"]));
+        let creates = script.has(&["create", "declare"])
+            || script.names.iter().any(|it| it.is_new && it.space == Space::Statement);
+        let keeps = script.has(&["exists"]) && !script.has(&["drop"]);
+        self.lost.temporary.retain(|(name, has_rows)| {
+            let is_replaced = creates && !(keeps && *has_rows)
+                || script.has(&["drop"]) && script.has(&["exists"]);
+            !(script.words.contains(name) && is_replaced)
+        });
+        let named = self.lost.temporary.iter().position(|it| script.words.contains(&it.0));
+        let what = match named {
+            Some(at) => {
+                format!("the temporary object or cursor \"{}\"", self.lost.temporary.remove(at).0)
             }
-            let outcome = self.run_statement(&statement, Bound::default()).await?;
-            self.out.extend_from_slice(&outcome.notices);
-            if outcome.stage != Stage::Done {
-                self.fail(&outcome.end).await?;
+            None if script.has_form(&[Form::Begin, Form::Rollback]) => return,
+            None if std::mem::take(&mut self.lost.has_locks) => "an advisory lock".to_owned(),
+            None if std::mem::take(&mut self.lost.has_settings) => "a computed setting".to_owned(),
+            None => return,
+        };
+        let message = format!("{what} belonged to an earlier request, and ended with it");
+        plan.refuse("QU005", &message, "keep state that outlives a request in a table");
+    }
+
+    async fn read_batch(&mut self) -> Result<Plan, Ended> {
+        if matches!(self.transaction.phase, Phase::Copying { .. }) {
+            return self.read_copy().await;
+        }
+        let (mut plan, mut executions, mut bytes) = (Plan::default(), 0, 0);
+        self.claims.chunks = Chunks::default();
+        for _ in 0..MESSAGES_MAX {
+            let asked = self.next().await?;
+            self.is_skipping &= asked != Asked::Sync;
+            match &asked {
+                _ if self.is_skipping => continue,
+                Asked::CopyData(_) | Asked::CopyEnd(_) => continue,
+                Asked::Query(_) | Asked::Other(_) if !plan.steps.is_empty() => {
+                    self.ahead = Some(asked);
+                    break;
+                }
+                Asked::Query(_) | Asked::Other(_) => return Ok(self.plan_query(asked).await),
+                Asked::Flush => break,
+                Asked::Parse { sql, .. } => bytes += sql.len(),
+                Asked::Bind { statement, values, .. } => {
+                    bytes += values.iter().flat_map(|it| &it.bytes).map(Bytes::len).sum::<usize>();
+                    if let Some(prepared) = plan.prepared(&self.names, statement) {
+                        bytes += prepared.script.text.len();
+                        self.see(&mut plan, &prepared.script, values).await;
+                        self.claims.add(
+                            &self.request,
+                            &prepared.script.text,
+                            &prepared.types,
+                            values,
+                        );
+                    }
+                }
+                _ => {}
+            }
+            let (is_sync, is_parse) = (asked == Asked::Sync, matches!(asked, Asked::Parse { .. }));
+            let executed = plan.add(&mut self.names, asked);
+            if is_parse && let Some(Action::Prepare(sql)) = plan.batch.0.last() {
+                let name = sql.script.request(&[]).filter(|_| !sql.script.sets);
+                self.request = name.or(self.request.take()).filter(|it| !it.is_empty());
+                self.follow_request().await;
+            }
+            executions += usize::from(executed.is_some());
+            let is_long = executions == EXECUTIONS_MAX || bytes > MESSAGE_BYTES_MAX;
+            let is_copy = executed.as_ref().is_some_and(|it| it.has_form(&[Form::Copy]));
+            if is_sync || is_copy || bytes > 4 * MESSAGE_BYTES_MAX {
                 break;
             }
-            self.out.extend_from_slice(outcome.columns.as_ref().unwrap_or(&Bytes::new()));
-            self.out.extend_from_slice(&outcome.rows);
-            self.out.extend_from_slice(&outcome.end);
-        }
-        self.sync().await
-    }
-
-    /// What comes next belongs together with what follows it.
-    fn begin_implicit(&mut self) {
-        if matches!(self.transaction, Transaction::None) {
-            self.transaction = Transaction::Begun("BEGIN".to_owned());
-            self.is_implicit = true;
-        }
-    }
-
-    async fn parse(&mut self, name: String, text: &str, types: Vec<u32>) -> Result<(), Ended> {
-        let mut script = sql::read(text);
-        if script.session.is_some() {
-            self.session = script.session;
-        }
-        if script.statements.len() > 1 {
-            let message = "cannot insert multiple commands into a prepared statement";
-            return self.fail(&error("ERROR", "42601", message, None)).await;
-        }
-        if self.statements.len() == KEPT_MAX {
-            let hint = "close statements that are not used any more";
-            let message = "the connection has too many prepared statements";
-            return self.fail(&error("ERROR", "54000", message, Some(hint))).await;
-        }
-        let empty = Statement { class: Class::Empty, text: String::new() };
-        let statement = Arc::new(script.statements.pop().unwrap_or(empty));
-        self.statements.insert(name, Prepared { statement, types });
-        self.parsed_at = Some(self.out.len());
-        put(&mut self.out, b'1', |_| {});
-        Ok(())
-    }
-
-    async fn bind(
-        &mut self,
-        portal: String,
-        name: &str,
-        values: Vec<Value>,
-        formats: Vec<i16>,
-    ) -> Result<(), Ended> {
-        let Some(prepared) = self.statements.get(name).cloned() else {
-            let message = format!("prepared statement \"{name}\" does not exist");
-            return self.fail(&error("ERROR", "26000", &message, None)).await;
-        };
-        if self.portals.len() == KEPT_MAX {
-            let message = "the connection has too many portals";
-            return self.fail(&error("ERROR", "54000", message, None)).await;
-        }
-        let bound = Bound { types: prepared.types, values, formats };
-        let (statement, name) = (prepared.statement, name.to_owned());
-        let (is_described, outcome, sent) = (false, None, 0);
-        let made = Portal { statement, name, bound, is_described, outcome, sent };
-        self.portals.insert(portal, made);
-        put(&mut self.out, b'2', |_| {});
-        Ok(())
-    }
-
-    async fn describe(&mut self, name: &str) -> Result<(), Ended> {
-        let Some(Prepared { statement, types }) = self.statements.get(name).cloned() else {
-            let message = format!("prepared statement \"{name}\" does not exist");
-            return self.fail(&error("ERROR", "26000", &message, None)).await;
-        };
-        let settings = Arc::clone(&self.settings);
-        let asked = self.core.describe(self.replica, &settings, (&statement.text, &types)).await;
-        match asked {
-            Ok(described) => match described.error {
-                Some(error) => {
-                    if let Some(at) = self.parsed_at {
-                        self.out.truncate(at);
-                    }
-                    self.fail(&error).await
+            if executed.is_some_and(|it| is_long || ends_batch(&it)) {
+                self.ahead = Some(self.next().await?);
+                if self.ahead != Some(Asked::Sync) {
+                    break;
                 }
-                None => {
-                    self.out.extend_from_slice(&described.parameters);
-                    self.out.extend_from_slice(&described.columns);
-                    Ok(())
-                }
-            },
-            Err(lost) => self.fail(&error("ERROR", "08006", &lost.to_string(), None)).await,
+            }
         }
+        Ok(plan)
     }
 
-    /// Drivers ask this right before they execute: the result knows it.
-    async fn describe_portal(&mut self, name: &str) -> Result<(), Ended> {
-        let next = self.peek(0).await?;
-        let is_executed = matches!(next, Some(Asked::Execute { portal, .. }) if portal == name);
-        if let Some(columns) = self.cursors.get(name).and_then(|it| it.outcome.columns.as_ref()) {
-            self.out.extend_from_slice(columns);
-            return Ok(());
-        }
-        let Some(portal) = self.portals.get_mut(name) else {
-            let message = format!("portal \"{name}\" does not exist");
-            return self.fail(&error("ERROR", "34000", &message, None)).await;
-        };
-        if is_executed {
-            portal.is_described = true;
-            return Ok(());
-        }
-        let (statement, formats) = (portal.name.clone(), portal.bound.formats.clone());
-        let before = self.out.len();
-        self.describe(&statement).await?;
-        // Of the two messages it wants the second.
-        if !self.is_skipping && self.out.len() > before {
-            let both = self.out.split_off(before).freeze();
-            let (_, at) = rows(&both, 0, 1);
-            let columns = both.slice(at..);
-            self.out
-                .extend_from_slice(&described_as(&columns, &formats).map_or(columns, |it| it.0));
-        }
-        Ok(())
-    }
-
-    async fn execute(&mut self, name: &str, rows_max: usize) -> Result<(), Ended> {
-        let Some(portal) = self.portals.get(name) else {
-            let message = format!("portal \"{name}\" does not exist");
-            return self.fail(&error("ERROR", "34000", &message, None)).await;
-        };
-        let outcome = if let Some(outcome) = &portal.outcome {
-            Arc::clone(outcome)
+    async fn plan_query(&mut self, asked: Asked) -> Plan {
+        let mut plan = Plan::default();
+        let text = if let Asked::Query(text) = asked {
+            text
         } else {
-            let (statement, bound) = (Arc::clone(&portal.statement), portal.bound.clone());
-            let prepared = portal.name.clone();
-            // What does not end its group here belongs together with what follows.
-            if !self.is_group_over().await? {
-                self.begin_implicit();
-            }
-            let outcome = self.run_statement(&statement, bound).await?;
-            self.out.extend_from_slice(&outcome.notices);
-            if outcome.stage != Stage::Done {
-                if let Some(at) = self.parsed_at.filter(|_| outcome.stage == Stage::Parse) {
-                    self.out.truncate(at);
-                    self.statements.remove(&prepared);
-                }
-                return self.fail(&outcome.end).await;
-            }
-            self.parsed_at = None;
-            outcome
+            let hint = "large objects and calls by number are not possible: use `bytea`";
+            plan.refuse("0A000", "the gate does not do this", hint);
+            String::new()
         };
-        let Some(portal) = self.portals.get_mut(name) else { return Ok(()) };
-        if std::mem::take(&mut portal.is_described) {
-            match &outcome.columns {
-                Some(columns) => self.out.extend_from_slice(columns),
-                None => put(&mut self.out, b'n', |_| {}),
-            }
+        let script = Script::read(&text);
+        self.see(&mut plan, &script, &[]).await;
+        self.claims.add(&self.request, &text, &[], &[]);
+        plan.query(&mut self.names, script);
+        if let Some(Action::Query(sql)) = plan.batch.0.last() {
+            self.running = Some((Arc::clone(&sql.script), 0));
         }
-        let rows_max = if rows_max == 0 { usize::MAX } else { rows_max };
-        let (sent, at) = rows(&outcome.rows, portal.sent, rows_max);
-        self.out.extend_from_slice(&sent);
-        portal.sent = at;
-        if at < outcome.rows.len() {
-            put(&mut self.out, b's', |_| {});
-        } else {
-            self.out.extend_from_slice(&outcome.end);
-        }
-        portal.outcome = Some(outcome);
-        Ok(())
+        plan
     }
-}
 
-fn malformed(frame: &Frame) -> Bytes {
-    let message = format!("a message of kind `{}` makes no sense", char::from(frame.tag()));
-    error("FATAL", "08P01", &message, Some("texts have to be UTF-8"))
+    /// The next piece of a `COPY`. Pieces have one length, however the driver cuts its data.
+    async fn read_copy(&mut self) -> Result<Plan, Ended> {
+        let (data, end) = loop {
+            if let Some(data) = self.claims.chunks.next() {
+                break (data, None);
+            }
+            match self.next().await? {
+                Asked::CopyData(data) => self.claims.chunks.add(&data),
+                Asked::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
+                Asked::Flush | Asked::Sync => {}
+                _ => return Err(Ended::fatal("08P01", "unexpected message during COPY", "")),
+            }
+        };
+        self.claims.add_data(&self.request, &data);
+        let (mut plan, is_last) = (Plan::default(), end.is_some());
+        let part = plan.push(Action::Copy { data, end }, &Edits::default());
+        if is_last {
+            plan.steps.push(super::plan::Step { part, kind: Kind::Plain });
+        }
+        Ok(plan)
+    }
 }

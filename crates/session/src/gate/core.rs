@@ -2,18 +2,21 @@
 
 use super::{
     cancel::Cancels,
-    execute::Open,
+    catalog::Catalog,
     journal::Journal,
-    operation::{Operation, Outcome, Settings, Stage, short},
+    keys::Keys,
+    operation::{Batch, Outcome, short},
     pool::{Pool, Taken},
-    scope::{Place, Trouble, Verdict},
-    sessions::{Session, Sessions},
-    settings::Connected,
-    upstream::{Database, Described},
+    requests::Requests,
+    settings::{Connected, Settings, Values},
+    slots::Slots,
+    vote::Trouble,
+    wire::frames,
 };
 use crate::{
     Incident,
     metrics::{PerReplica, write},
+    seal::PublicKey,
 };
 use quorate_types::{Committee, ReplicaId};
 use serde_json::json;
@@ -26,19 +29,20 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::{sync::broadcast, time::timeout};
-
-/// After this time a replica that waits alone is compared with what the others do.
-const COMPARE_AFTER: Duration = Duration::from_secs(1);
+use tokio::sync::broadcast;
 
 /// How much of a statement is put on record that was not executed.
 const SQL_SHOWN_MAX: usize = 1000;
 
-/// How long what one replica reads for itself may take.
-const PRIVATE_BEGIN: &str = "BEGIN READ ONLY; SET LOCAL statement_timeout = '30s'";
+/// How long the copy of the catalog is used.
+const CATALOG_KEPT: Duration = Duration::from_secs(10);
 
-/// Transactions that are open at the database, by session and number.
-pub(crate) type OpenTransactions = HashMap<(Arc<str>, usize), Open>;
+/// For how many forms of `BEGIN` the reply is kept.
+const BEGINS_MAX: usize = 100;
+
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Figures of a gate.
 #[derive(Debug)]
@@ -77,157 +81,113 @@ impl Counters {
     }
 }
 
-/// See the module.
+/// The state of a gate.
 pub(crate) struct Core {
     pub(crate) committee: Committee,
-    pub(crate) database: Arc<Database>,
     pub(crate) journal: Journal,
-    pub(crate) sessions: Sessions,
+    pub(crate) keys: Keys,
+    pub(crate) requests: Requests,
+    pub(crate) slots: Slots,
     pub(crate) pool: Pool,
-    /// One a replica, so that none can have the connections of another.
+    /// One for each instance, so that none can have the connections of another.
     pub(crate) private: Vec<Pool>,
-    /// The same for connections that listen, which are never put back.
+    /// The same under the login that can only read; empty without one.
+    pub(crate) readers: Vec<Pool>,
+    /// What makes that login see the same as the gate's.
+    pub(crate) reader_settings: Values,
+    /// The same for connections that listen, which are never used again.
     pub(crate) listeners: Vec<Pool>,
-    pub(crate) open: Mutex<OpenTransactions>,
+    /// For the gate's questions to the catalog.
+    pub(crate) service: Pool,
+    /// The copy of the catalog, and when it has to be read again.
+    pub(crate) catalog: Mutex<(Arc<Catalog>, Instant)>,
+    /// PostgreSQL's reply to each form of `BEGIN`, which never changes.
+    pub(crate) begins: Mutex<HashMap<String, Arc<Outcome>>>,
+    /// The database's default isolation level.
+    pub(crate) isolation: String,
+    /// Each instance's key; empty where votes need no signatures.
+    pub(crate) verifying: Vec<PublicKey>,
     pub(super) connected: Connected,
-    pub(super) cancels: Cancels,
-    /// Counts changes of tables.
-    pub(crate) schema: AtomicU64,
+    pub(super) cancels: Arc<Cancels>,
     pub(crate) vote_timeout: Duration,
+    /// How long a read waits for a vote.
+    pub(crate) alone_after: Duration,
+    pub(crate) idle_timeout: Duration,
     pub(crate) counters: Arc<Counters>,
     pub(crate) incidents: broadcast::Sender<Incident>,
 }
 
 impl Core {
-    pub(crate) fn open(&self) -> MutexGuard<'_, OpenTransactions> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn has_reader(&self) -> bool {
+        !self.readers.is_empty()
     }
 
-    /// Waits for what comes of an operation that a replica voted for.
-    pub(crate) async fn outcome(
-        self: &Arc<Self>,
-        session: &Arc<Session>,
-        (place, verdict): (Place, Verdict),
-        by: ReplicaId,
-    ) -> Result<Arc<Outcome>, Arc<Trouble>> {
-        match verdict {
-            // Nobody cancels this when the replica that asked last is gone.
-            Verdict::Execute => {
-                Box::pin(Arc::clone(self).execute(Arc::clone(session), place)).await;
-            }
-            Verdict::Wait => {}
-            Verdict::Refused(trouble @ Trouble::NoAgreement(_)) => {
-                return Err(self.end_for_all(session, place, trouble).await);
-            }
-            Verdict::Refused(trouble) => return Err(trouble.into()),
+    /// An instance's own connections. Only a member of the committee gets in.
+    pub(crate) fn private(&self, by: ReplicaId, is_reader: bool) -> &Pool {
+        &(if is_reader { &self.readers } else { &self.private })[by.position()]
+    }
+
+    /// A driver's settings, for the gate's login or the one that can only read.
+    pub(crate) fn settings_for(&self, settings: &Settings, is_reader: bool) -> Settings {
+        let mut settings = settings.clone();
+        for (name, value) in self.reader_settings.iter().filter(|_| is_reader) {
+            settings.startup.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        let forgotten = || Arc::new(Trouble::Full("the session is forgotten"));
-        let mut outcome = session.scope().outcome(place).ok_or_else(forgotten)?;
-        let until = Instant::now() + self.vote_timeout;
-        loop {
-            let told = {
-                let told = timeout(COMPARE_AFTER, outcome.wait_for(Option::is_some)).await;
-                told.ok().map(|told| told.ok().and_then(|it| it.clone()))
-            };
-            let left = {
-                let mut scope = session.scope();
-                if let Some(trouble) = scope.outvoted(place, by) {
-                    return Err(trouble.into());
-                }
-                if let Some(told) = told {
-                    return told.ok_or_else(forgotten)?;
-                }
-                if let Some(trouble) = scope.stuck(place, by) {
-                    scope.withdraw(place, by);
-                    return Err(trouble.into());
-                }
-                if Instant::now() < until { None } else { scope.leave(place, by) }
-            };
-            match left {
-                Some((trouble, true)) => {
-                    return Err(self.end_for_all(session, place, trouble).await);
-                }
-                Some((trouble, false)) => return Err(trouble.into()),
-                // An operation that was decided takes the time that the database needs.
-                None => {}
+        settings
+    }
+
+    pub(crate) async fn service(&self) -> io::Result<Taken> {
+        let startup = [
+            ("jit", "off"),
+            ("search_path", "pg_catalog"),
+            ("default_transaction_isolation", "read committed"),
+        ];
+        let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        self.service.take(&Settings { startup, ..Settings::default() }).await
+    }
+
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&locked(&self.catalog).0)
+    }
+
+    pub(crate) fn expire_catalog(&self) {
+        locked(&self.catalog).1 = Instant::now();
+    }
+
+    /// Has the first caller that finds the copy of the catalog too old read it again.
+    pub(crate) async fn refresh_catalog(&self) {
+        {
+            let (mut catalog, now) = (locked(&self.catalog), Instant::now());
+            if now < catalog.1 {
+                return;
             }
+            catalog.1 = now + CATALOG_KEPT;
+        }
+        if let Err(error) = self.load_catalog().await {
+            tracing::warn!(%error, "the catalog could not be read");
         }
     }
 
-    /// No operation can be decided at this place any more: frees the transaction's locks, and tells
-    /// all who wait.
-    pub(super) async fn end_for_all(
-        &self,
-        session: &Session,
-        place: Place,
-        trouble: Trouble,
-    ) -> Arc<Trouble> {
-        self.abort(|key, _| key.0 == session.name && key.1 == place.transaction).await;
-        let trouble = Arc::new(trouble);
-        session.scope().settle(place, Err(Arc::clone(&trouble)));
-        trouble
+    pub(crate) async fn load_catalog(&self) -> io::Result<()> {
+        let mut taken = self.service().await?;
+        let catalog = Catalog::load(&mut taken.upstream, None).await?;
+        taken.release().await;
+        *locked(&self.catalog) = (Arc::new(catalog), Instant::now() + CATALOG_KEPT);
+        Ok(())
     }
 
-    /// Executes what a replica reads for itself, and can change nothing.
-    pub(crate) async fn privately(
-        &self,
-        by: ReplicaId,
-        operation: &Operation,
-    ) -> io::Result<Outcome> {
-        self.counters.private.fetch_add(1, Ordering::Relaxed);
-        let (pool, mut taken) = self.take_private(by, &operation.settings).await?;
-        let upstream = &mut taken.upstream;
-        upstream.put_certain(PRIVATE_BEGIN)?;
-        let stage = upstream.put_operation(operation)?;
-        upstream.put_plain("ROLLBACK")?;
-        upstream.send_certain().await?;
-        let outcome = upstream.outcome_of(operation, stage).await?;
-        upstream.outcome(Stage::Parse).await?;
-        pool.put(taken);
-        Ok(outcome)
+    /// What PostgreSQL replied when it last ran this `BEGIN`.
+    pub(crate) fn known_begin(&self, batch: &Batch) -> Option<Arc<Outcome>> {
+        locked(&self.begins).get(batch.title()).cloned()
     }
 
-    /// What a statement takes and gives.
-    pub(crate) async fn describe(
-        &self,
-        by: ReplicaId,
-        settings: &Arc<Settings>,
-        (sql, types): (&str, &[u32]),
-    ) -> io::Result<Described> {
-        let (pool, mut taken) = self.take_private(by, settings).await?;
-        let described = taken.upstream.describe(sql, types).await?;
-        pool.put(taken);
-        Ok(described)
-    }
-
-    /// The value that a setting gets, and all that the server tells of settings then; or its error.
-    pub(crate) async fn set(
-        &self,
-        by: ReplicaId,
-        settings: &Arc<Settings>,
-        (name, value): (&str, Option<&str>),
-    ) -> io::Result<Outcome> {
-        let (pool, mut taken) = self.take_private(by, settings).await?;
-        taken.upstream.put_set_config(name, value)?;
-        taken.upstream.send().await?;
-        let outcome = taken.upstream.outcome(Stage::Parse).await?;
-        taken.upstream.forget_settings();
-        pool.put(taken);
-        Ok(outcome)
-    }
-
-    /// A replica's own connection to the database, with these settings.
-    pub(crate) async fn take_private(
-        &self,
-        by: ReplicaId,
-        settings: &Arc<Settings>,
-    ) -> io::Result<(&Pool, Taken)> {
-        let stranger = || io::Error::other("no such replica");
-        let pool = self.private.get(by.position()).ok_or_else(stranger)?;
-        let mut taken = pool.take(settings).await?;
-        taken.upstream.put_settings(settings)?;
-        taken.upstream.send_certain().await?;
-        Ok((pool, taken))
+    pub(crate) fn learn_begin(&self, outcome: &Arc<Outcome>) {
+        let (mut begins, title) = (locked(&self.begins), outcome.batch.title());
+        let is_plain =
+            matches!(&outcome.parts[..], [part] if frames(part).map(|it| it.tag()).eq(*b"CZ"));
+        if is_plain && begins.len() < BEGINS_MAX && outcome.batch.size() < SQL_SHOWN_MAX {
+            begins.insert(title.to_owned(), Arc::clone(outcome));
+        }
     }
 
     /// Puts on record that a replica asked for something else than the others, or that no f + 1

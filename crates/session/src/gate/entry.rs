@@ -1,30 +1,32 @@
 //! How a replica connects: what it wants, and who it is.
 
 use super::{
+    cancel::Cancel,
     core::Core,
-    operation::Settings,
-    scope::Trouble,
     scram::{MECHANISM, Verifier},
-    settings::Defaults,
+    settings::{APPLICATION, Defaults, Settings, Values},
+    signed::SIGNED,
     sql,
-    upstream::{CancelKey, error},
-    wire::{Frames, Malformed, Parts, put, put_ready, put_text},
+    upstream::{CancelKey, Refusal},
+    vote::Trouble,
+    wire::{Frames, Malformed, Parts, error, put, put_ready, put_text},
 };
+use crate::tls::{Socket, Tls, accept};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use quorate_types::ReplicaId;
 use std::{io, sync::Arc};
 use tokio::{
-    io::AsyncWriteExt as _,
-    net::{
-        TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
+    io::{AsyncWriteExt as _, ReadHalf, WriteHalf},
+    net::TcpStream,
 };
+
+type Reader = ReadHalf<Box<dyn Socket>>;
+type Writer = WriteHalf<Box<dyn Socket>>;
 
 /// Requests that come in place of a version.
 const CANCEL: i32 = 80_877_102;
-const SSL: i32 = 80_877_103;
-const GSS: i32 = 80_877_104;
+pub(super) const SSL: i32 = 80_877_103;
+pub(super) const GSS: i32 = 80_877_104;
 
 /// How an application's name can name its session.
 const SESSION_NAME: &str = "quorate.session=";
@@ -32,11 +34,12 @@ const SESSION_NAME: &str = "quorate.session=";
 /// A replica that showed who it is.
 pub(super) struct Entered {
     pub(super) replica: ReplicaId,
-    pub(super) frames: Frames<OwnedReadHalf>,
-    pub(super) socket: OwnedWriteHalf,
+    pub(super) frames: Frames<Reader>,
+    pub(super) socket: Writer,
     pub(super) defaults: Arc<Defaults>,
-    pub(super) session: Option<String>,
-    pub(super) cancel_key: CancelKey,
+    pub(super) settings: Arc<Settings>,
+    pub(super) request: Option<String>,
+    pub(super) cancel: Cancel,
 }
 
 /// Why a replica is not let in.
@@ -45,7 +48,7 @@ pub(super) struct Refused(Bytes);
 
 impl Refused {
     fn new(code: &str, message: &str, hint: &str) -> Self {
-        Self(error("FATAL", code, message, Some(hint)))
+        Self(error("FATAL", code, message, hint))
     }
 }
 
@@ -57,7 +60,10 @@ impl From<Malformed> for Refused {
 
 impl From<io::Error> for Refused {
     fn from(error: io::Error) -> Self {
-        Self::new("08006", &error.to_string(), "is the database up?")
+        match error.get_ref().and_then(|it| it.downcast_ref::<Refusal>()) {
+            Some(Refusal(frame)) => Self(frame.bytes().clone()),
+            None => Self::new("08006", &error.to_string(), "is the database up?"),
+        }
     }
 }
 
@@ -66,70 +72,105 @@ impl From<io::Error> for Refused {
 struct Start {
     user: String,
     database: Option<String>,
-    settings: Settings,
+    settings: Values,
     session: Option<String>,
+    /// The options of the protocol that it asks for, of which the gate knows none.
+    unknown: Vec<String>,
 }
 
-/// Lets a replica in, or tells it why not; `None` where there is nobody to go on with.
+/// Answers requests for TLS, and gives the first other message and whether it came with TLS.
+async fn secure(
+    tls: Option<&Tls>,
+    socket: TcpStream,
+) -> io::Result<(Frames<Reader>, Writer, Bytes, bool)> {
+    let ended = || io::Error::from(io::ErrorKind::UnexpectedEof);
+    let mut plain = socket;
+    // A driver may ask for GSSAPI first.
+    for _ in 0..3 {
+        let mut frames = Frames::new(plain);
+        let first = frames.first().await?.ok_or_else(ended)?;
+        plain = frames.into_socket().ok_or(Malformed)?;
+        let kind = Parts(first.clone()).long()?;
+        let tls = tls.filter(|_| kind == SSL);
+        if matches!(kind, SSL | GSS) {
+            plain.write_all(if tls.is_some() { b"S" } else { b"N" }).await?;
+            if tls.is_none() {
+                continue;
+            }
+        }
+        let (read, socket) = tokio::io::split(accept(tls, plain).await?);
+        let mut frames = Frames::new(read);
+        let first = if tls.is_some() { frames.first().await?.ok_or_else(ended)? } else { first };
+        return Ok((frames, socket, first, tls.is_some()));
+    }
+    Err(Malformed.into())
+}
+
+/// Lets an instance in, or tells it why not; `None` where there is nobody to go on with.
 pub(super) async fn enter(
     core: &Core,
-    verifiers: &[Verifier],
+    (verifiers, tls): (&[Verifier], Option<&Tls>),
     socket: TcpStream,
 ) -> io::Result<Option<Entered>> {
-    socket.set_nodelay(true)?;
-    let (read, mut socket) = socket.into_split();
-    let mut frames = Frames::new(read);
-    let (version, start) = loop {
-        let Some(first) = frames.first().await? else { return Ok(None) };
-        let mut parts = Parts(first);
-        match parts.long() {
-            // Encryption comes with a tunnel.
-            Ok(SSL | GSS) => socket.write_all(b"N").await?,
-            Ok(CANCEL) => {
-                if let (Ok(number), Ok(secret)) = (parts.long(), parts.long()) {
-                    core.cancel(CancelKey { number, secret }).await;
-                }
-                return Ok(None);
-            }
-            Err(Malformed) => return Ok(None),
-            Ok(version) => break (version, start(&mut parts)),
-        }
-    };
+    let (mut frames, mut socket, first, is_secure) = secure(tls, socket).await?;
+    let mut parts = Parts(first);
+    let version = parts.long()?;
+    if version == CANCEL {
+        core.cancels.cancel(CancelKey { number: parts.long()?, secret: parts.long()? });
+        return Ok(None);
+    }
     let mut out = BytesMut::new();
     let entered = async {
-        let start = start?;
+        if tls.is_some() && !is_secure {
+            let hint = "add sslmode=verify-full to the URL";
+            return Err(Refused::new("28000", "this gate takes only connections with TLS", hint));
+        }
+        let start = start(&mut parts)?;
         if version >> 16 != 3 {
             let hint = "use a driver that is younger than 2003";
             return Err(Refused::new("0A000", "only version 3 of the protocol is spoken", hint));
         }
-        if version & 0xffff > 0 {
+        if version & 0xffff > 0 || !start.unknown.is_empty() {
             put(&mut out, b'v', |out| {
                 out.put_i32(3 << 16);
-                out.put_i32(0);
+                out.put_i32(start.unknown.len().try_into().unwrap_or(0));
+                start.unknown.iter().for_each(|name| put_text(out, name));
             });
         }
         let replica = authenticate(core, verifiers, &start, (&mut frames, &mut socket), &mut out);
         let replica = replica.await?;
-        let defaults = admit(core, replica, start.settings).await?;
-        let key = core.cancels.key().map_err(|error| io::Error::other(error.to_string()))?;
-        greet(core, replica, &defaults.settings, key, &mut out).await?;
-        Ok((replica, defaults, start.session, key))
+        let defaults = admit(core, replica, start.settings.clone()).await?;
+        let settings = Arc::new(Settings { startup: start.settings, ..Settings::default() });
+        let cancel = core.cancels.add().map_err(|error| io::Error::other(error.to_string()))?;
+        greet(core, replica, &settings, cancel.key, &mut out).await?;
+        Ok((replica, defaults, settings, start.session, cancel))
     };
-    match entered.await {
-        Ok((replica, defaults, session, cancel_key)) => {
-            socket.write_all(&out).await?;
-            frames.trust();
-            Ok(Some(Entered { replica, frames, socket, defaults, session, cancel_key }))
-        }
-        Err(Refused(error)) => {
-            socket.write_all(&error).await?;
-            Ok(None)
-        }
+    let entered = entered.await;
+    if let Err(Refused(error)) = &entered {
+        out.extend_from_slice(error);
     }
+    socket.write_all(&out).await?;
+    socket.flush().await?;
+    frames.trust();
+    Ok(entered.ok().map(|(replica, defaults, settings, request, cancel)| Entered {
+        replica,
+        frames,
+        socket,
+        defaults,
+        settings,
+        request,
+        cancel,
+    }))
+}
+
+/// The request that the first message of a connection names, or an empty name.
+pub(super) fn named_request(first: &Bytes) -> String {
+    let start = start(&mut Parts(first.slice(first.len().min(4)..)));
+    start.ok().and_then(|it| it.session).unwrap_or_default()
 }
 
 /// Refuses a replica whose settings would lose it every vote.
-async fn admit(core: &Core, by: ReplicaId, settings: Settings) -> Result<Arc<Defaults>, Refused> {
+async fn admit(core: &Core, by: ReplicaId, settings: Values) -> Result<Arc<Defaults>, Refused> {
     match core.connected.admit(core.committee, by, settings).await {
         Ok(defaults) => Ok(defaults),
         Err(reason) => {
@@ -162,9 +203,17 @@ fn start(parts: &mut Parts) -> Result<Start, Refused> {
     }
 }
 
-/// `-c name=value`, as many as there are.
+/// `-c name=value`, as many as there are. A backslash keeps the next character in its word.
 fn options(text: &str, start: &mut Start) -> Result<(), Refused> {
-    let mut words = text.split_ascii_whitespace();
+    let (mut words, mut characters) = (vec![String::new()], text.chars());
+    while let Some(character) = characters.next() {
+        match (character, words.last_mut()) {
+            ('\\', Some(word)) => word.extend(characters.next()),
+            (_, Some(word)) if !character.is_ascii_whitespace() => word.push(character),
+            _ => words.push(String::new()),
+        }
+    }
+    let mut words = words.iter().map(String::as_str).filter(|it| !it.is_empty());
     while let Some(word) = words.next() {
         let setting = match word.strip_prefix("--").or_else(|| word.strip_prefix("-c")) {
             Some("") => words.next(),
@@ -174,12 +223,21 @@ fn options(text: &str, start: &mut Start) -> Result<(), Refused> {
             let hint = "options are `-c name=value`";
             return Err(Refused::new("22023", &format!("the option `{word}` is unknown"), hint));
         };
-        set(name, value.to_owned(), start)?;
+        let name = name.replace('-', "_").to_ascii_lowercase();
+        if matches!(name.as_str(), "user" | "database" | "options" | "replication") {
+            let message = format!("unrecognized configuration parameter \"{name}\"");
+            return Err(Refused::new("42704", &message, ""));
+        }
+        set(&name, value.to_owned(), start)?;
     }
     Ok(())
 }
 
 fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
+    if name.starts_with("_pq_.") {
+        start.unknown.push(name.to_owned());
+        return Ok(());
+    }
     let name = name.to_ascii_lowercase();
     match name.as_str() {
         "client_encoding" => {
@@ -188,15 +246,14 @@ fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
                 return Err(Refused::new("22023", &message, "set client_encoding to UTF8"));
             }
         }
-        // A replica's own name for itself.
-        "application_name" => {
+        APPLICATION if value.starts_with(SESSION_NAME) => {
             start.session = start
                 .session
                 .take()
                 .or_else(|| value.strip_prefix(SESSION_NAME).map(str::to_owned));
         }
         sql::SESSION => start.session = Some(value).filter(|it| !it.is_empty()),
-        _ if name.starts_with("_pq_.") => {}
+        "user" | "database" | "options" | "replication" => return Err(Malformed.into()),
         _ => {
             start.settings.insert(name, value);
         }
@@ -214,7 +271,7 @@ async fn authenticate(
     core: &Core,
     verifiers: &[Verifier],
     start: &Start,
-    (frames, socket): (&mut Frames<OwnedReadHalf>, &mut OwnedWriteHalf),
+    (frames, socket): (&mut Frames<Reader>, &mut Writer),
     out: &mut BytesMut,
 ) -> Result<ReplicaId, Refused> {
     let denied = || {
@@ -247,20 +304,21 @@ async fn authenticate(
         out.put_slice(proof.as_bytes());
     });
     put(out, b'R', |out| out.put_i32(0));
-    if let Some(name) = start.database.as_deref().filter(|it| *it != core.database.name()) {
+    if let Some(name) = start.database.as_deref().filter(|it| *it != core.pool.database().name()) {
         let message = format!("database \"{name}\" is not behind this gate");
-        let hint = format!("it has `{}`", core.database.name());
+        let hint = format!("it has `{}`", core.pool.database().name());
         return Err(Refused::new("3D000", &message, &hint));
     }
     Ok(ReplicaId(number))
 }
 
 async fn answer(
-    frames: &mut Frames<OwnedReadHalf>,
-    socket: &mut OwnedWriteHalf,
+    frames: &mut Frames<Reader>,
+    socket: &mut Writer,
     out: &mut BytesMut,
 ) -> Result<Bytes, Refused> {
     socket.write_all(out).await?;
+    socket.flush().await?;
     out.clear();
     match frames.next().await? {
         Some(frame) if frame.tag() == b'p' => Ok(frame.body()),
@@ -276,11 +334,14 @@ async fn greet(
     key: CancelKey,
     out: &mut BytesMut,
 ) -> Result<(), Refused> {
-    let (pool, taken) = core.take_private(replica, settings).await?;
+    let taken = core.private(replica, false).take(settings).await?;
     for (name, value) in &taken.upstream.parameters {
         put_parameter(out, name, value);
     }
-    pool.put(taken);
+    taken.release().await;
+    if !core.verifying.is_empty() {
+        put_parameter(out, SIGNED, "on");
+    }
     put(out, b'K', |out| {
         out.put_i32(key.number);
         out.put_i32(key.secret);
@@ -290,7 +351,7 @@ async fn greet(
 }
 
 /// Adds the message that tells of a setting.
-pub(super) fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
+fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
     put(out, b'S', |out| {
         put_text(out, name);
         put_text(out, value);
@@ -314,7 +375,7 @@ mod tests {
         assert_eq!((start.user.as_str(), start.session.as_deref()), ("r1", Some("s1")));
         let settings = [("search_path", "shop"), ("timezone", "UTC")];
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(start.settings, Settings::from(settings));
+        assert_eq!(start.settings, Values::from(settings));
         for wrong in
             ["client_encoding\0LATIN1\0\0", "replication\0true\0\0", "options\0-x\0\0", "a"]
         {

@@ -4,14 +4,12 @@
 //! the other. So the gate needs to know no type, and the operation does not run again.
 
 use super::{
-    connection::Connection,
-    operation::{Effect, Operation, Outcome, Stage},
-    statement::Done,
-    upstream::error_message,
-    wire::{Malformed, Parts, Value, put},
+    connection::{Connection, Ended},
+    operation::{Action, Batch, Sql},
+    wire::{Frame, Malformed, Parts, Value, error_message, frames, put},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
-use std::{io, sync::Arc};
+use std::{future::pending, io, sync::Arc};
 
 /// How much is converted at once, unless one row has more. A query may have 1,664 columns.
 const VALUES_MAX: usize = 1_000;
@@ -30,43 +28,40 @@ pub(super) struct Change {
 }
 
 impl Connection {
-    /// An outcome with its columns in these formats.
-    pub(super) async fn in_formats(&self, outcome: Arc<Outcome>, formats: &[i16]) -> Done {
-        let Some(columns) = outcome.columns.as_ref().filter(|_| outcome.stage == Stage::Done)
-        else {
-            return Ok(outcome);
-        };
-        let Ok((columns, changes)) = described_as(columns, formats) else {
-            return self.refuse("08P01", "the result formats do not fit the columns", "");
-        };
-        if changes.is_empty() {
-            return Ok(outcome);
-        }
-        match self.convert(&outcome.rows, &changes).await {
-            Ok(rows) => self.done(Outcome { columns: Some(columns), rows, ..(*outcome).clone() }),
-            Err(reason) => {
-                let message =
-                    format!("the statement ran, but its result has another format: {reason}");
-                self.refuse("0A000", &message, "ask for this result as text at all replicas")
-            }
-        }
+    /// A reply with these columns of its rows in the other format.
+    pub(super) async fn convert(&self, reply: &Bytes, changes: &[Change]) -> Result<Bytes, Ended> {
+        self.convert_rows(reply, changes).await.map_err(|reason| {
+            let message = format!("the statement ran, but its result has another format: {reason}");
+            Ended::fatal("0A000", &message, "ask for this result as text at all instances")
+        })
     }
 
-    async fn convert(&self, rows: &Bytes, changes: &[Change]) -> io::Result<Bytes> {
-        let (mut rest, mut out) = (Parts(rows.clone()), BytesMut::new());
+    async fn convert_rows(&self, reply: &Bytes, changes: &[Change]) -> io::Result<Bytes> {
+        let (mut rest, mut out) = (frames(reply).peekable(), BytesMut::new());
         let rows_max = (VALUES_MAX / changes.len()).max(1);
-        while !rest.0.is_empty() {
-            let (before, mut batch) = (rest.0.len(), Vec::new());
-            while !rest.0.is_empty() && batch.len() < rows_max && before - rest.0.len() < BYTES_MAX
+        let mut taken = self.core.private(self.replica, false).take(&self.settings).await?;
+        loop {
+            let (mut bytes, mut rows) = (0, Vec::new());
+            while let Some(row) =
+                rest.next_if(|it| it.tag() == b'D' && rows.len() < rows_max && bytes < BYTES_MAX)
             {
-                batch.push(read_row(&mut rest)?);
+                bytes += row.bytes().len();
+                rows.push(read_row(&row)?);
             }
-            let echo = self.core.privately(self.replica, &self.echo(&batch, changes)).await?;
-            if echo.stage != Stage::Done {
-                return Err(io::Error::other(error_message(&echo.end.slice(5..))));
+            if rows.is_empty() {
+                let Some(other) = rest.next() else { break };
+                out.extend_from_slice(other.bytes());
+                continue;
             }
-            let mut converted = read_row(&mut Parts(echo.rows))?.into_iter();
-            for mut row in batch {
+            let outcome = taken.upstream.run(&echo(&rows, changes), pending()).await?;
+            let mut replies = outcome.parts.iter().flat_map(frames);
+            let mut converted = match replies.find(|it| matches!(it.tag(), b'D' | b'E')) {
+                Some(row) if row.tag() == b'D' => read_row(&row)?.into_iter(),
+                error => {
+                    return Err(io::Error::other(error_message(&error.ok_or(Malformed)?.body())));
+                }
+            };
+            for mut row in rows {
                 for change in changes {
                     *row.get_mut(change.column).ok_or(Malformed)? =
                         converted.next().ok_or(Malformed)?;
@@ -74,24 +69,43 @@ impl Connection {
                 put_row(&mut out, &row);
             }
         }
+        taken.release().await;
         Ok(out.freeze())
     }
+}
 
-    /// `SELECT $1, $2, ..` with the values that change.
-    fn echo(&self, batch: &[Row], changes: &[Change]) -> Operation {
-        let list: Vec<_> = (1..=batch.len() * changes.len()).map(|n| format!("${n}")).collect();
-        let sql = format!("SELECT {}", list.join(","));
-        let mut echo = Operation::plain(&sql, &self.settings, Effect::Read);
-        for row in batch {
-            for change in changes {
-                let bytes = row.get(change.column).cloned().flatten();
-                echo.types.push(change.kind);
-                echo.values.push(Value { format: change.from, bytes });
-                echo.formats.push(change.to);
-            }
+/// `SELECT $1, $2, ..` with the values that change.
+fn echo(rows: &[Row], changes: &[Change]) -> Arc<Batch> {
+    let list: Vec<_> = (1..=rows.len() * changes.len()).map(|n| format!("${n}")).collect();
+    let (mut types, mut values, mut formats) = (Vec::new(), Vec::new(), Vec::new());
+    for row in rows {
+        for change in changes {
+            types.push(change.kind);
+            values.push(Value {
+                format: change.from,
+                bytes: row.get(change.column).cloned().flatten(),
+            });
+            formats.push(change.to);
         }
-        echo
     }
+    let sql = Sql {
+        text: format!("SELECT {}", list.join(",")),
+        core: 0..0,
+        types,
+        script: Arc::default(),
+    };
+    let execute = Action::Execute { portal: String::new(), rows: 0, script: Arc::default() };
+    Arc::new(Batch(vec![
+        Action::Bind { portal: String::new(), sql, values, formats },
+        execute,
+        Action::Sync,
+    ]))
+}
+
+/// The types of the columns in a statement's description.
+pub(super) fn column_types(description: &Bytes) -> Option<Vec<u32>> {
+    let columns = frames(description).find(|it| it.tag() == b'T')?;
+    Some(described_as(columns.bytes(), &[1]).ok()?.1.iter().map(|it| it.kind).collect())
 }
 
 /// The description of columns with these formats, and the columns that have another one now.
@@ -120,9 +134,8 @@ pub(super) fn described_as(
     Ok((out.into(), changes))
 }
 
-fn read_row(messages: &mut Parts) -> Result<Row, Malformed> {
-    messages.bytes(5)?;
-    messages.list(Parts::value)
+fn read_row(row: &Frame) -> Result<Row, Malformed> {
+    Parts(row.body()).list(Parts::value)
 }
 
 fn put_row(out: &mut BytesMut, row: &Row) {
@@ -148,7 +161,7 @@ mod tests {
             let row: Row = row.into_iter().map(|it| it.map(Bytes::from)).collect();
             let mut out = BytesMut::new();
             put_row(&mut out, &row);
-            prop_assert_eq!(read_row(&mut Parts(out.freeze())), Ok(row));
+            prop_assert_eq!(read_row(&frames(&out.freeze()).next().unwrap()), Ok(row));
         }
 
         #[test]

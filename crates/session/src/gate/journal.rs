@@ -2,17 +2,19 @@
 //!
 //! One JSON object a line. Each holds the SHA-256 of the line before it, so nobody can change or
 //! drop a line in the middle unnoticed. Votes are in the file before their operation is executed,
-//! and on disk where it may change something.
+//! and on disk before it commits.
 //! After a crash the log says which commits have no outcome yet, and the database knows them.
 //!
 //! Lines that a full disk does not take wait in memory, and nothing is executed until they are in
 //! the file. So the gate goes on by itself once there is room.
 
+use super::{keys::Keys, signed::check_line};
+use crate::seal::PublicKey;
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     fs::{File, OpenOptions, TryLockError},
     io::{self, BufRead as _, BufReader, Write},
     path::{Path, PathBuf},
@@ -31,6 +33,9 @@ const UNWRITTEN_BYTES_MAX: usize = 256 << 20;
 
 /// How long sessions that ended are remembered from the log.
 const REMEMBERED_MS: u64 = 600_000;
+
+/// How many signatures a check remembers, to find one that is used twice.
+const NONCES_MAX: usize = 1 << 20;
 
 /// The file's name in the gate's folder.
 pub const AUDIT_LOG: &str = "audit.log";
@@ -54,6 +59,14 @@ pub enum JournalError {
         /// Counted from 1.
         line: u64,
     },
+    /// An operation lacks the signatures of f + 1 instances.
+    #[error("{}: f + 1 instances did not sign the operation in line {line}", path.display())]
+    Unsigned {
+        /// Which file.
+        path: PathBuf,
+        /// Counted from 1.
+        line: u64,
+    },
 }
 
 /// What an audit log holds.
@@ -69,6 +82,10 @@ pub struct Summary {
     pub deviations: u64,
     /// The hash of the last line: who keeps it can prove later that nothing before it was changed.
     pub head: String,
+    /// How many operations have signatures that were checked.
+    pub signed: u64,
+    /// The requests that committed a change under an `Idempotency-Key`.
+    pub(crate) keys: Keys,
     /// Changes without an outcome, by session and number.
     pub(crate) unsettled: BTreeMap<(String, u64), Xid>,
     /// The sessions that had something executed lately.
@@ -95,6 +112,16 @@ impl Summary {
     /// [`JournalError`] where it cannot be read, or was changed. A last line that is not whole was
     /// cut off by a crash, and is no error.
     pub fn read(path: &Path) -> Result<Self, JournalError> {
+        Self::check(path, &[])
+    }
+
+    /// The same, and with keys it checks the signatures of every operation from the first signed
+    /// one on. Earlier ones are from before the gate had keys.
+    ///
+    /// # Errors
+    /// [`JournalError`].
+    pub fn check(path: &Path, keys: &[PublicKey]) -> Result<Self, JournalError> {
+        let mut nonces = HashSet::new();
         let failed = |reason| JournalError::File { path: path.to_owned(), reason };
         let mut reader = BufReader::new(File::open(path).map_err(failed)?);
         let (mut summary, mut line) = (Self::default(), Vec::new());
@@ -107,6 +134,18 @@ impl Summary {
             let value: Map<String, Value> = serde_json::from_slice(text).unwrap_or_default();
             if value.get("previous") != Some(&json!(summary.head)) {
                 return Err(JournalError::Changed { path: path.to_owned(), line: summary.lines });
+            }
+            let is_operation = value.get("do") == Some(&json!("operation")) && !keys.is_empty();
+            if is_operation && (summary.signed > 0 || value.contains_key("signatures")) {
+                if nonces.len() > NONCES_MAX {
+                    nonces.clear();
+                }
+                let used = check_line(&value, keys);
+                if !used.is_some_and(|used| used.into_iter().all(|it| nonces.insert(it))) {
+                    let (path, line) = (path.to_owned(), summary.lines);
+                    return Err(JournalError::Unsigned { path, line });
+                }
+                summary.signed += 1;
             }
             summary.head = hash(text);
             summary.end += length as u64;
@@ -131,11 +170,12 @@ impl Summary {
                 let wal = line.get("wal").and_then(Value::as_u64);
                 self.unsettled.insert(place, Xid { number, server, wal });
             }
-            "committed" => {
-                self.committed += 1;
+            "committed" | "forgotten" | "finished" | "unknown" => {
+                self.committed += u64::from(text("do") == "committed");
+                let _ = self.keys.claim(&session);
                 self.unsettled.remove(&place);
             }
-            "aborted" | "forgotten" => {
+            "aborted" => {
                 self.unsettled.remove(&place);
             }
             "deviation" => self.deviations += 1,

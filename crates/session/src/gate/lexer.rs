@@ -1,7 +1,7 @@
-//! Words, names and texts of SQL, with their places.
+//! The tokens of SQL, cut as PostgreSQL's own scanner cuts them.
 //!
-//! Nobody's safety rests on this. What one replica alone asks for runs in a read-only transaction,
-//! whatever is read here; all else runs as f + 1 replicas wrote it.
+//! Where versions of PostgreSQL or its settings cut a text differently, the token is
+//! [`Kind::Unsure`]. Such a text never runs without a vote, and no name in it is replaced.
 
 /// What a token is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -10,70 +10,67 @@ pub(super) enum Kind {
     Word,
     /// A name in double quotes.
     Name,
-    /// A text in quotes of any kind.
+    /// A string in quotes of any kind.
     Text,
-    /// A number.
     Number,
     /// `$1`.
     Parameter,
-    /// A comment.
     Comment,
     /// Any other character.
     Mark(u8),
+    /// Something that PostgreSQL may read in another way.
+    Unsure,
 }
 
-/// A piece of SQL.
+/// A piece of SQL, with its start and its end in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Token {
     pub(super) kind: Kind,
-    /// Where it begins, in bytes.
     pub(super) from: usize,
-    /// Where it ends.
     pub(super) to: usize,
 }
 
-/// The tokens of a text, comments included, white space not.
+/// The tokens of a text, with comments and without white space.
 pub(super) fn tokens(text: &str) -> Vec<Token> {
     let bytes = text.as_bytes();
-    let (mut tokens, mut at) = (Vec::with_capacity(text.len() / 5 + 2), 0);
+    let (mut tokens, mut at) = (Vec::new(), 0);
     while let Some(&first) = bytes.get(at) {
         if first.is_ascii_whitespace() {
             at += 1;
             continue;
         }
-        let (kind, length) = token(&bytes[at..]);
-        let to = (at + length).min(bytes.len());
-        tokens.push(Token { kind, from: at, to });
-        at = to;
+        let rest = &bytes[at..];
+        let (kind, length) = token(first, rest).unwrap_or((Kind::Unsure, rest.len()));
+        tokens.push(Token { kind, from: at, to: at + length });
+        at += length;
+        if kind == Kind::Unsure {
+            break;
+        }
     }
     tokens
 }
 
-/// The first token of some bytes that do not begin with white space, and its length.
-fn token(rest: &[u8]) -> (Kind, usize) {
+/// The first token and its length. `None` makes the rest of the text unsure.
+fn token(first: u8, rest: &[u8]) -> Option<(Kind, usize)> {
     let next = rest.get(1).copied().unwrap_or(0);
-    match rest[0] {
-        b'-' if next == b'-' => (Kind::Comment, until(rest, |byte| byte == b'\n')),
-        b'/' if next == b'*' => (Kind::Comment, comment(rest)),
-        b'\'' => (Kind::Text, quoted(rest, 0, b'\'', false)),
-        b'e' | b'E' if next == b'\'' => (Kind::Text, quoted(rest, 1, b'\'', true)),
-        b'b' | b'B' | b'x' | b'X' | b'n' | b'N' if next == b'\'' => {
-            (Kind::Text, quoted(rest, 1, b'\'', false))
-        }
-        b'"' => (Kind::Name, quoted(rest, 0, b'"', false)),
-        b'$' if next.is_ascii_digit() => {
-            (Kind::Parameter, 1 + until(&rest[1..], |byte| !byte.is_ascii_digit()))
-        }
-        b'$' => dollars(rest).map_or((Kind::Mark(b'$'), 1), |length| (Kind::Text, length)),
-        first if first.is_ascii_digit() => {
-            (Kind::Number, until(rest, |byte| !byte.is_ascii_alphanumeric() && byte != b'.'))
-        }
-        first if is_in_word(first) => (Kind::Word, until(rest, |byte| !is_in_word(byte))),
-        first => (Kind::Mark(first), 1),
-    }
+    Some(match first {
+        b'-' if next == b'-' => (Kind::Comment, line(rest)),
+        b'/' if next == b'*' => (Kind::Comment, comment(rest)?),
+        b'\'' => (Kind::Text, string(rest, 1, false)?),
+        b'e' | b'E' if next == b'\'' => (Kind::Text, string(rest, 2, true)?),
+        b'u' | b'U' if next == b'&' => return None,
+        b'"' => (Kind::Name, name(rest)?),
+        b'$' if next.is_ascii_digit() => (Kind::Parameter, 1 + number(&rest[1..])?),
+        b'$' => (Kind::Text, dollars(rest)?),
+        b'0'..=b'9' => (Kind::Number, number(rest)?),
+        _ if is_in_word(first) => (Kind::Word, until(rest, |byte| !is_in_word(byte))),
+        // Only newer versions take a vertical tab for white space.
+        _ if first.is_ascii_control() => return None,
+        _ => (Kind::Mark(first), 1),
+    })
 }
 
-fn is_in_word(byte: u8) -> bool {
+pub(super) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || !byte.is_ascii()
 }
 
@@ -81,53 +78,80 @@ fn until(bytes: &[u8], ends: impl Fn(u8) -> bool) -> usize {
     bytes.iter().position(|&byte| ends(byte)).unwrap_or(bytes.len())
 }
 
-/// Comments hold comments.
-fn comment(rest: &[u8]) -> usize {
-    let (mut depth, mut at) = (0_usize, 0);
-    while let Some(pair) = rest.get(at..at + 2) {
-        match pair {
-            b"/*" => depth += 1,
-            b"*/" => depth -= 1,
-            _ => {
-                at += 1;
-                continue;
-            }
-        }
-        at += 2;
-        if depth == 0 {
-            return at;
-        }
-    }
-    rest.len()
+fn line(rest: &[u8]) -> usize {
+    until(rest, |byte| matches!(byte, b'\n' | b'\r'))
 }
 
-/// A quote within is written twice, or behind a backslash where that is one.
-fn quoted(rest: &[u8], start: usize, quote: u8, has_backslashes: bool) -> usize {
-    let mut at = start + 1;
-    while let Some(&byte) = rest.get(at) {
-        if has_backslashes && byte == b'\\' {
-            at += 2;
-        } else if byte != quote {
-            at += 1;
-        } else if rest.get(at + 1) == Some(&quote) {
-            at += 2;
-        } else {
-            return at + 1;
+/// Letters directly after a number are a word, an error or more digits, depending on the version.
+fn number(rest: &[u8]) -> Option<usize> {
+    let mut at = until(rest, |byte| !byte.is_ascii_digit() && byte != b'.');
+    if matches!(rest.get(at), Some(b'e' | b'E')) {
+        at += 1 + usize::from(matches!(rest.get(at + 1), Some(b'+' | b'-')));
+        at += Some(until(&rest[at..], |byte| !byte.is_ascii_digit())).filter(|&it| it > 0)?;
+    }
+    (!rest.get(at).copied().is_some_and(is_in_word)).then_some(at)
+}
+
+/// Comments nest.
+fn comment(rest: &[u8]) -> Option<usize> {
+    let (mut depth, mut at) = (1_usize, 2);
+    while depth > 0 {
+        match rest.get(at..at + 2)? {
+            b"/*" => (depth, at) = (depth + 1, at + 2),
+            b"*/" => (depth, at) = (depth - 1, at + 2),
+            _ => at += 1,
         }
     }
-    rest.len()
+    Some(at)
+}
+
+fn name(rest: &[u8]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        match (*rest.get(at)?, rest.get(at + 1)) {
+            (b'"', Some(b'"')) => at += 2,
+            (b'"', _) => return Some(at + 1),
+            _ => at += 1,
+        }
+    }
+}
+
+/// A string whose first character is at `at`.
+fn string(rest: &[u8], mut at: usize, has_escapes: bool) -> Option<usize> {
+    loop {
+        match (*rest.get(at)?, rest.get(at + 1)) {
+            // `standard_conforming_strings` decides whether this quote ends the string.
+            (b'\\', Some(b'\'')) if !has_escapes => return None,
+            (b'\\', _) | (b'\'', Some(b'\'')) => at += 2,
+            (b'\'', _) => match continuation(&rest[at + 1..]) {
+                Some(length) => at += 1 + length,
+                None => return Some(at + 1),
+            },
+            _ => at += 1,
+        }
+    }
+}
+
+/// A string goes on after white space with a line break and another quote.
+fn continuation(rest: &[u8]) -> Option<usize> {
+    let (mut at, mut has_break) = (0, false);
+    loop {
+        match *rest.get(at)? {
+            b'\'' if has_break => return Some(at + 1),
+            b'-' if rest.get(at + 1) == Some(&b'-') => at += line(&rest[at..]),
+            b'\n' | b'\r' => (at, has_break) = (at + 1, true),
+            byte if byte.is_ascii_whitespace() => at += 1,
+            _ => return None,
+        }
+    }
 }
 
 /// `$tag$ .. $tag$`.
 fn dollars(rest: &[u8]) -> Option<usize> {
-    let length = 2 + rest[1..].iter().position(|&byte| byte == b'$')?;
-    let (tag, inner) = rest.split_at(length);
-    let is_tag = tag[1..length - 1].iter().all(|&byte| is_in_word(byte));
-    if !is_tag {
-        return None;
-    }
-    let end = inner.windows(tag.len()).position(|window| window == tag);
-    Some(end.map_or(rest.len(), |end| length + end + tag.len()))
+    let length = 2 + until(&rest[1..], |byte| byte == b'$' || !is_in_word(byte));
+    let (tag, inner) = rest.split_at_checked(length).filter(|it| it.0.ends_with(b"$"))?;
+    let inner = std::str::from_utf8(inner).ok()?;
+    Some(2 * length + inner.find(std::str::from_utf8(tag).ok()?)?)
 }
 
 #[cfg(test)]
@@ -135,26 +159,27 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn texts(text: &str) -> Vec<&str> {
-        tokens(text).iter().map(|token| &text[token.from..token.to]).collect()
-    }
-
     #[test]
     fn quotes_comments_and_dollars_hide_what_is_within() {
-        let text = "a'b;''c'\"d;\"\"e\" /* /* ; */ x */ $t$ ; $$ $t$ E'\\';' $1 -- ;\n.5";
-        let expected = [
-            "a",
+        let pieces = [
             "'b;''c'",
             "\"d;\"\"e\"",
             "/* /* ; */ x */",
             "$t$ ; $$ $t$",
-            "E'\\';'",
-            "$1",
+            "E'a' --\n'\\';'",
+            "1.5e-3",
             "-- ;",
-            ".",
-            "5",
         ];
-        assert_eq!(texts(text), expected);
+        let text = pieces.join(" ") + "\rx";
+        let found: Vec<_> = tokens(&text).iter().map(|it| &text[it.from..it.to]).collect();
+        assert_eq!(found, [&pieces[..], &["x"]].concat());
+    }
+
+    #[test]
+    fn what_settings_or_versions_read_differently_is_unsure() {
+        for text in ["'a\\' b'", "1into", "U&\"a\"", "/* a", "'a", "$a$ b", "a\x0bb", "$1a"] {
+            assert_eq!(tokens(text).last().unwrap().kind, Kind::Unsure, "{text}");
+        }
     }
 
     proptest! {
@@ -162,7 +187,7 @@ mod tests {
 
         #[test]
         fn tokens_are_pieces_of_the_text_and_only_blanks_lie_between(
-            text in "[a$'\"/*\\- ;é1\n]{0,40}",
+            text in "[aeE$'\"/*\\- ;é1\n\r\\\\]{0,40}",
         ) {
             let mut end = 0;
             for token in tokens(&text) {

@@ -1,22 +1,20 @@
-//! `LISTEN`: a replica's connection that listens has a connection to the database for itself.
+//! `LISTEN`: a driver's connection that listens has a connection to the database for that alone.
 //!
-//! Listening changes nothing, so there is no vote. `NOTIFY` is an operation like any other.
+//! PostgreSQL runs `LISTEN` and `UNLISTEN` like other statements. The gate follows those that were
+//! committed, and listens to the same channels. `NOTIFY` is an operation like any other.
 
-use super::{
-    connection::{Connection, Transaction},
-    pool::Taken,
-    statement::Done,
-};
+use super::{core::Core, pool::Taken, settings::Settings, sql::Effect};
 use bytes::Bytes;
-use std::io;
+use quorate_types::ReplicaId;
+use std::{collections::BTreeSet, io};
 use tokio::sync::{mpsc, oneshot};
 
-/// How many notifications wait for a replica. Beyond that it loses its connection: otherwise it
+/// How many notifications wait for an instance. Beyond that it loses its connection: otherwise it
 /// could fill the database's queue, and `NOTIFY` would fail for all.
-pub(super) const NOTIFICATIONS_MAX: usize = 10_000;
+const NOTIFICATIONS_MAX: usize = 10_000;
 
-/// How many changes wait for the end of a transaction.
-const PENDING_MAX: usize = 1_000;
+/// How many channels, and how many changes and savepoints of one transaction, are followed.
+const FOLLOWED_MAX: usize = 10_000;
 
 /// Statements for the database, and whom to tell that they ran.
 type Command = (String, oneshot::Sender<()>);
@@ -24,8 +22,11 @@ type Command = (String, oneshot::Sender<()>);
 /// What a connection listens to.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
-    /// Statements that take effect with the commit.
-    pub(super) pending: Vec<String>,
+    /// What takes effect with the commit, and the savepoints between.
+    pending: Vec<Effect>,
+    wanted: BTreeSet<String>,
+    channels: BTreeSet<String>,
+    has_lost: bool,
     relay: Option<(mpsc::Sender<Command>, mpsc::Receiver<Bytes>)>,
 }
 
@@ -37,68 +38,93 @@ impl Listening {
             None => std::future::pending().await,
         }
     }
-}
 
-impl Connection {
-    /// `LISTEN` or `UNLISTEN`, for a channel or for all.
-    pub(super) async fn listen(&mut self, verb: &str, channel: Option<&str>) -> Done {
-        if self.listening.pending.len() >= PENDING_MAX {
-            return self.refuse("54000", "the transaction listens to too many channels", "");
+    /// Follows a statement that completed.
+    pub(super) fn follow(&mut self, effect: &Effect) {
+        let find = |name: &String| {
+            self.pending.iter().rposition(|it| matches!(it, Effect::Savepoint(it) if it == name))
+        };
+        match effect {
+            Effect::RollbackTo(name) => self.pending.truncate(find(name).map_or(0, |at| at + 1)),
+            Effect::Release(name) => {
+                let later = self.pending.split_off(find(name).unwrap_or(0));
+                self.pending
+                    .extend(later.into_iter().filter(|it| !matches!(it, Effect::Savepoint(_))));
+            }
+            Effect::Listen(_) | Effect::Unlisten(_) if self.pending.len() >= FOLLOWED_MAX => {
+                self.has_lost = true;
+            }
+            _ if self.pending.len() >= FOLLOWED_MAX => {}
+            Effect::Listen(_) | Effect::Unlisten(_) | Effect::Savepoint(_) => {
+                self.pending.push(effect.clone());
+            }
+            Effect::DiscardAll => self.pending.push(Effect::Unlisten(None)),
+            _ => {}
         }
-        // The gate writes the statement, since it runs outside of a read-only transaction.
-        let channel =
-            channel.map_or("*".to_owned(), |it| format!("\"{}\"", it.replace('"', "\"\"")));
-        self.listening.pending.push(format!("{verb} {channel}"));
-        if matches!(self.transaction, Transaction::None)
-            && let Err(reason) = self.commit_listening().await
-        {
-            let hint = "a replica can listen on few connections: use one for all channels";
-            return self.refuse("08006", &format!("the database: {reason}"), hint);
-        }
-        self.tag(verb)
     }
 
-    /// Carries out the changes that waited.
-    pub(super) async fn commit_listening(&mut self) -> io::Result<()> {
-        for sql in std::mem::take(&mut self.listening.pending) {
-            if sql == "UNLISTEN *" {
-                self.listening.relay = None;
-            } else if self.listening.relay.is_none() && sql.starts_with("LISTEN") {
-                let pool = self.core.listeners.get(self.replica.position());
-                let taken = pool.ok_or(io::ErrorKind::NotFound)?.take(&self.settings).await?;
-                let (commands, asked) = mpsc::channel(1);
-                let (heard, notifications) = mpsc::channel(NOTIFICATIONS_MAX);
-                tokio::spawn(relay(taken, asked, heard));
-                self.listening.relay = Some((commands, notifications));
-            }
-            if let Some((commands, _)) = &self.listening.relay {
-                let (done, ran) = oneshot::channel();
-                let _ = commands.send((sql, done)).await;
-                ran.await.map_err(|_| io::Error::other("the connection that listens broke"))?;
+    pub(super) fn end_transaction(&mut self, is_committed: bool) {
+        for effect in std::mem::take(&mut self.pending).into_iter().filter(|_| is_committed) {
+            match effect {
+                Effect::Listen(channel) => drop(self.wanted.insert(channel)),
+                Effect::Unlisten(Some(channel)) => drop(self.wanted.remove(&channel)),
+                Effect::Unlisten(None) => self.wanted.clear(),
+                _ => {}
             }
         }
-        Ok(())
+    }
+
+    /// Listens to the channels that were committed.
+    pub(super) async fn apply(&mut self, core: &Core, by: ReplicaId) -> io::Result<()> {
+        if self.has_lost || self.wanted.len() > FOLLOWED_MAX {
+            return Err(io::Error::other("it has too many channels"));
+        }
+        if self.wanted == self.channels {
+            return Ok(());
+        }
+        let sql = |verb: &str, it: &String| format!("{verb} \"{}\";", it.replace('"', "\"\""));
+        let added = self.wanted.difference(&self.channels).map(|it| sql("LISTEN", it));
+        let removed = self.channels.difference(&self.wanted).map(|it| sql("UNLISTEN", it));
+        let sql: String = added.chain(removed).collect();
+        self.channels.clone_from(&self.wanted);
+        if self.wanted.is_empty() {
+            self.relay = None;
+        } else if self.relay.is_none() {
+            let pool = core.listeners.get(by.position()).ok_or(io::ErrorKind::NotFound)?;
+            let taken = pool.take(&Settings::default()).await?;
+            let (commands, asked) = mpsc::channel(1);
+            let (heard, notifications) = mpsc::channel(NOTIFICATIONS_MAX);
+            tokio::spawn(relay(taken, asked, heard));
+            self.relay = Some((commands, notifications));
+        }
+        let Some((commands, _)) = &self.relay else { return Ok(()) };
+        let (done, ran) = oneshot::channel();
+        let _ = commands.send((sql, done)).await;
+        ran.await.map_err(|_| io::Error::other("the connection that listens broke"))
     }
 }
 
-/// Reads from the database whatever the replica does, until either is gone.
+/// Reads from the database whatever the instance does, until either is gone.
 async fn relay(
     mut taken: Taken,
     mut commands: mpsc::Receiver<Command>,
     heard: mpsc::Sender<Bytes>,
 ) -> Option<()> {
-    let upstream = &mut taken.upstream;
+    let (upstream, mut waiting) = (&mut taken.upstream, None);
     loop {
         tokio::select! {
             command = commands.recv() => {
                 let (sql, done) = command?;
-                upstream.text(&sql).await.ok()?;
-                done.send(()).ok()?;
+                postgres_protocol::message::frontend::query(&sql, &mut upstream.out).ok()?;
+                upstream.send().await.ok()?;
+                waiting = Some(done);
             }
-            frame = upstream.next() => drop(frame.ok()?),
-        }
-        for notification in upstream.notifications.drain(..) {
-            heard.try_send(notification).ok()?;
+            frame = upstream.next() => match frame.ok()? {
+                frame if frame.tag() == b'A' => heard.try_send(frame.bytes().clone()).ok()?,
+                frame if frame.tag() == b'Z' => waiting.take()?.send(()).ok()?,
+                frame if frame.tag() == b'E' => return None,
+                _ => {}
+            },
         }
     }
 }

@@ -1,79 +1,95 @@
-//! The gate: a PostgreSQL server towards the replicas, a client towards the database.
+//! The gate: a PostgreSQL server towards the instances, a client towards the database.
 //!
-//! Each replica connects with a password of its own. An operation is executed once f + 1 replicas
-//! asked for the same, and each replica gets the one result.
+//! A program gets the same replies through the gate, and leaves the same tables, as it would when
+//! connected directly. Where the gate cannot keep that promise, the program gets an error.
+//!
+//! PostgreSQL runs every statement as it was sent, and the gate learns the transaction's status and
+//! the settings from it. What may change the database runs once f + 1 instances voted for it, on a
+//! connection that its request owns. Read `route`, `vote`, `slots`, `private` and `commit` first:
+//! each holds the rules of one part.
 //!
 //! | file | holds |
 //! |---|---|
 //! | this | a gate's options, its start and its end |
-//! | `entry` | how a replica connects, and who it is |
-//! | `scram` | how it proves that |
-//! | `settings` | whether it connects as the others do |
-//! | `connection` | its messages, one after the other |
-//! | `statement` | what becomes of one statement |
-//! | `savepoint`, `cursor` | what programs name, and the gate keeps for them |
-//! | `listen` | notifications |
-//! | `sql`, `lexer` | what a statement is: an operation, a setting, or nobody else's business |
+//! | `entry`, `scram`, `settings` | how an instance connects, and who it is |
+//! | `connection` | its messages, in batches |
+//! | `lexer`, `sql`, `catalog` | the forms and names that are harmless |
+//! | `plan`, `reply`, `format` | from its messages to an operation, and from the outcome back |
 //! | `operation` | what is voted on, and what comes of it |
-//! | `scope` | the vote, without I/O |
-//! | `sessions` | the sessions that are remembered |
-//! | `core` | what all connections share; how a replica waits for an outcome |
-//! | `execute` | the one execution |
-//! | `format` | its result in each replica's own formats |
-//! | `cancel` | how it is cancelled |
-//! | `upstream`, `pool` | connections to the database |
-//! | `journal` | the audit log, and what it says after a crash |
+//! | `route` | where a batch runs |
+//! | `vote`, `requests` | the vote, without I/O; the requests that are remembered |
+//! | `execute`, `slots`, `state` | the one execution, on a connection that the request owns |
+//! | `private`, `watch` | work without a vote, and what keeps it out of the way |
+//! | `commit`, `journal`, `keys` | the audit log, and one effect per `Idempotency-Key` |
+//! | `signed`, `relay` | signatures on votes, and who makes them |
+//! | `listen`, `cancel` | notifications, and requests to cancel |
+//! | `core` | what all connections share |
+//! | `database`, `tls`, `upstream`, `pool` | connections to the database |
 //! | `wire` | messages of PostgreSQL's protocol |
 
 mod cancel;
+mod catalog;
+mod commit;
 mod connection;
 mod core;
-mod cursor;
+mod database;
 mod entry;
 mod execute;
 mod format;
 mod journal;
+mod keys;
 mod lexer;
 mod listen;
 mod operation;
+mod plan;
 mod pool;
-mod savepoint;
-mod scope;
+mod private;
+mod relay;
+mod reply;
+mod requests;
+mod route;
 mod scram;
-mod sessions;
 mod settings;
+mod signed;
+mod slots;
 mod sql;
-mod statement;
+mod state;
+mod tls;
 mod upstream;
+mod vote;
+mod watch;
 mod wire;
 
 pub use self::core::Counters;
+pub use database::{Database, DatabaseUrlError};
 pub use journal::{AUDIT_LOG, JournalError, Summary};
-pub use upstream::{Database, DatabaseUrlError};
+pub use relay::Relay;
 
 use self::core::Core;
-use crate::Incident;
+use crate::{Incident, Tls, seal::PublicKey};
 use connection::Connection;
 use journal::Journal;
 use pool::Pool;
-use quorate_types::{Committee, CommitteeError, FaultModel};
+use quorate_types::{Committee, CommitteeError, FaultModel, plain_text};
+use requests::Requests;
 use scram::Verifier;
 use serde_json::json;
-use sessions::Sessions;
+use settings::Values;
+use slots::Slots;
 use std::{
     fs::{self, OpenOptions},
     io::{self, Write as _},
     net::SocketAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 use thiserror::Error;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, broadcast},
-    time::{interval, timeout},
+    time::timeout,
 };
 use upstream::Upstream;
 
@@ -86,7 +102,13 @@ const ENTERING_MAX: usize = 100;
 
 /// How many connections each replica may have, and how many to the database for itself.
 const CONNECTIONS_MAX: usize = 200;
-const PRIVATE_MAX: usize = 4;
+const PRIVATE_MAX: usize = 8;
+
+/// How many connections the gate's questions to the catalog share.
+const SERVICE_MAX: usize = 2;
+
+/// A read waits for a vote for this part of the vote timeout.
+const ALONE_PART: u32 = 40;
 
 /// How many connections of each replica may listen.
 const LISTENERS_MAX: usize = 8;
@@ -101,11 +123,17 @@ pub struct Options {
     pub listen: SocketAddr,
     /// The database.
     pub upstream: Database,
+    /// The same database under a login that can only read, for reads without a vote.
+    pub reader: Option<Database>,
+    /// The certificate with which the gate takes only connections with TLS.
+    pub tls: Option<Tls>,
+    /// Each instance's key, with which the gate takes only signed votes; or none.
+    pub keys: Vec<PublicKey>,
     /// How many replicas there are: 2f + 1.
     pub replicas: u16,
     /// Where the audit log and the replicas' passwords lie.
     pub folder: PathBuf,
-    /// How many connections to the database operations share.
+    /// How many connections to the database requests may own.
     pub connections_max: usize,
     /// How long a replica waits until others ask for the same.
     pub vote_timeout: Duration,
@@ -127,6 +155,12 @@ pub enum GateError {
         /// What it said.
         reason: io::Error,
     },
+    /// The keys are those of more or fewer instances.
+    #[error("there are {0} keys, and not one for each middle tier")]
+    Keys(usize),
+    /// The login for reads is not fit for them.
+    #[error("{0}")]
+    Reader(String),
     /// It is older than version 13.
     #[error("{0} is older than PostgreSQL 13, which the gate needs to know what was committed")]
     TooOld(String),
@@ -158,6 +192,9 @@ impl GateError {
         match self {
             Self::Replicas(_) => "gate-replicas",
             Self::Database { .. } => "gate-database",
+            Self::Keys(_) => "session-keys",
+            Self::Reader(_) => "gate-reader",
+            Self::Journal(JournalError::Unsigned { .. }) => "gate-log-unsigned",
             Self::TooOld(_) => "gate-database-old",
             Self::Listen { .. } => "gate-listen",
             Self::File { .. } => "file",
@@ -173,7 +210,7 @@ pub struct Gate {
     listener: TcpListener,
     verifiers: Arc<Vec<Verifier>>,
     passwords: Vec<String>,
-    idle_timeout: Duration,
+    tls: Option<Tls>,
     address: SocketAddr,
 }
 
@@ -192,53 +229,56 @@ impl Gate {
         let verifiers = passwords.iter().map(|it| Verifier::new(it)).collect::<Result<_, _>>();
         let verifiers =
             verifiers.map_err(|error| file(&path, io::Error::other(error.to_string())))?;
-        check(&options.upstream).await?;
+        if !options.keys.is_empty() && options.keys.len() != committee.n() {
+            return Err(GateError::Keys(options.keys.len()));
+        }
+        let (isolation, reader_settings) =
+            check(&options.upstream, options.reader.as_ref()).await?;
         let (journal, summary) = Journal::open(&options.folder.join(AUDIT_LOG))?;
         let listen = |reason| GateError::Listen { address: options.listen, reason };
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
 
-        let database = Arc::new(options.upstream);
-        let ended = summary.sessions.iter().map(String::as_str);
-        let private = |_| Pool::new(Arc::clone(&database), PRIVATE_MAX);
-        let listeners = |_| Pool::new(Arc::clone(&database), LISTENERS_MAX);
+        let (database, ended) = (&options.upstream, summary.sessions.iter().map(String::as_str));
+        let pools = |database, max| (0..committee.n()).map(|_| Pool::new(database, max)).collect();
         let core = Core {
             committee,
             journal,
-            sessions: Sessions::new(committee, REPLIES_BYTES_MAX, ended),
-            pool: Pool::new(Arc::clone(&database), options.connections_max),
-            private: (0..committee.n()).map(private).collect(),
-            listeners: (0..committee.n()).map(listeners).collect(),
-            open: Default::default(),
+            keys: summary.keys,
+            requests: Requests::new(committee, REPLIES_BYTES_MAX, ended),
+            slots: Slots::new(committee),
+            pool: Pool::new(database, options.connections_max),
+            private: pools(database, PRIVATE_MAX),
+            readers: options.reader.as_ref().map_or(Vec::new(), |it| pools(it, PRIVATE_MAX)),
+            reader_settings,
+            listeners: pools(database, LISTENERS_MAX),
+            service: Pool::new(database, SERVICE_MAX),
+            catalog: Mutex::new((Arc::default(), Instant::now())),
+            begins: Mutex::default(),
+            isolation,
+            verifying: options.keys,
             connected: Default::default(),
-            cancels: Default::default(),
-            schema: Default::default(),
+            cancels: Arc::default(),
             vote_timeout: options.vote_timeout,
+            alone_after: options.vote_timeout / ALONE_PART,
+            idle_timeout: options.idle_timeout,
             counters: Arc::new(Counters::new(committee.n())),
             incidents: broadcast::channel(1000).0,
-            database,
         };
-        let unsettled = summary.unsettled.iter();
-        for ((session, transaction), xid) in unsettled {
-            let settled = core.settle(xid).await.map_err(|reason| GateError::Database {
-                database: core.database.to_string(),
-                reason,
-            })?;
-            let what = match settled {
-                Some(true) => "committed",
-                Some(false) => "aborted",
-                // It is so old that everybody knows.
-                None => "forgotten",
-            };
-            let xid = &xid.number;
+        let failed = |reason| GateError::Database { database: database.to_string(), reason };
+        core.load_catalog().await.map_err(failed)?;
+        for ((session, transaction), xid) in &summary.unsettled {
+            let (what, xid) = (core.settle(xid).await.map_err(failed)?, &xid.number);
             tracing::info!(session, transaction, xid, what, "what a crash left open is settled");
             core.journal.write(json!({
                 "do": what, "session": session, "transaction": transaction, "xid": xid,
             }));
+            if what != "aborted" {
+                let _ = core.keys.claim(session);
+            }
         }
         let (core, verifiers) = (Arc::new(core), Arc::new(verifiers));
-        let idle_timeout = options.idle_timeout;
-        Ok(Self { core, listener, verifiers, passwords, idle_timeout, address })
+        Ok(Self { core, listener, verifiers, passwords, tls: options.tls, address })
     }
 
     /// Where it listens.
@@ -251,8 +291,9 @@ impl Gate {
     #[must_use]
     pub fn url(&self, replica: u16) -> Option<String> {
         let password = self.passwords.get(usize::from(replica))?;
-        let name = self.core.database.name();
-        Some(format!("postgres://r{replica}:{password}@{}/{name}", self.address))
+        let name = self.core.pool.database().name();
+        let tls = if self.tls.is_some() { "?sslmode=verify-full" } else { "" };
+        Some(format!("postgres://r{replica}:{password}@{}/{name}{tls}", self.address))
     }
 
     /// Its figures.
@@ -269,78 +310,97 @@ impl Gate {
 
     /// Serves replicas until it is dropped.
     pub async fn run(self) {
-        let entering = Arc::new(Semaphore::new(ENTERING_MAX));
-        let slots = (0..self.core.committee.n()).map(|_| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        let slots: Arc<Vec<_>> = Arc::new(slots.collect());
-        let mut ticks = interval(Duration::from_secs(1));
-        loop {
-            tokio::select! {
-                accepted = self.listener.accept() => {
-                    let Ok((socket, _)) = accepted else {
-                        // No file handle is free: others have to go first.
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                        continue;
-                    };
-                    let Ok(permit) = Arc::clone(&entering).try_acquire_owned() else { continue };
-                    let (core, verifiers) = (Arc::clone(&self.core), Arc::clone(&self.verifiers));
-                    let slots = Arc::clone(&slots);
-                    tokio::spawn(async move {
-                        serve(core, &verifiers, &slots, socket, permit).await;
-                    });
-                }
-                _ = ticks.tick() => self.tidy().await,
-            }
-        }
+        tokio::join!(
+            self.accept(),
+            watch::tidy(Arc::clone(&self.core)),
+            watch::end_blockers(&self.core.private),
+            watch::end_blockers(&self.core.readers),
+        );
     }
 
-    async fn tidy(&self) {
-        self.core.abort(|_, open| open.touched.elapsed() > self.idle_timeout).await;
-        let open: Vec<Arc<str>> = self.core.open().keys().map(|(it, _)| Arc::clone(it)).collect();
-        self.core.sessions.sweep(|name| open.contains(name));
+    async fn accept(&self) {
+        let entering = Arc::new(Semaphore::new(ENTERING_MAX));
+        let limits = (0..self.core.committee.n()).map(|_| Semaphore::new(CONNECTIONS_MAX));
+        let limits: Arc<Vec<_>> = Arc::new(limits.collect());
+        loop {
+            let Ok((socket, _)) = self.listener.accept().await else {
+                // No file handle is free: others have to go first.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                continue;
+            };
+            let Ok(permit) = Arc::clone(&entering).try_acquire_owned() else { continue };
+            let (core, verifiers) = (Arc::clone(&self.core), Arc::clone(&self.verifiers));
+            let (limits, tls) = (Arc::clone(&limits), self.tls.clone());
+            tokio::spawn(async move {
+                serve(core, (&verifiers, tls.as_ref()), &limits, socket, permit).await;
+            });
+        }
     }
 }
 
 async fn serve(
     core: Arc<Core>,
-    verifiers: &[Verifier],
-    slots: &[Arc<Semaphore>],
+    identity: (&[Verifier], Option<&Tls>),
+    limits: &[Semaphore],
     socket: TcpStream,
     permit: tokio::sync::OwnedSemaphorePermit,
 ) {
-    let entered = timeout(ENTRY_MAX, entry::enter(&core, verifiers, socket)).await;
+    let entered = timeout(ENTRY_MAX, Box::pin(entry::enter(&core, identity, socket))).await;
     drop(permit);
     let Ok(Ok(Some(entered))) = entered else { return };
-    let slot = slots.get(entered.replica.position()).map(|it| it.try_acquire());
-    if let Some(Ok(_slot)) = slot {
+    if let Some(Ok(_permit)) = limits.get(entered.replica.position()).map(Semaphore::try_acquire) {
         Connection::new(core, entered).run().await;
     } else {
-        tracing::warn!(replica = entered.replica.0, "a replica has too many connections");
+        tracing::warn!(replica = entered.replica.0, "an instance has too many connections");
     }
 }
 
-/// Whether the database can be behind a gate.
-async fn check(database: &Database) -> Result<(), GateError> {
+/// The settings that the gate's login has of its own, and the schemas that it searches.
+const OF_LOGIN: &str = "SELECT lower(name), setting FROM pg_settings \
+    WHERE source IN ('user', 'database user') AND context = 'user' UNION ALL SELECT 'search_path', \
+    replace(current_setting('search_path'), '\"$user\"', quote_ident(current_user))";
+
+/// A table that a login can change, or the word that it is a superuser.
+const WRITABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser')::bool UNION ALL \
+    SELECT relname::text FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
+    AND has_table_privilege(oid, 'INSERT, UPDATE, DELETE, TRUNCATE') LIMIT 1";
+
+/// Checks that the database can be behind a gate. Gives its isolation level, and the settings under
+/// which the login for reads sees what the gate's sees.
+async fn check(
+    database: &Database,
+    reader: Option<&Database>,
+) -> Result<(String, Values), GateError> {
     let failed = |reason| GateError::Database { database: database.to_string(), reason };
     let mut upstream = Upstream::connect(database).await.map_err(failed)?;
     let version = upstream.text("SHOW server_version_num").await.map_err(failed)?;
-    let version: u32 = version.and_then(|it| it.parse().ok()).unwrap_or(0);
-    if version < 130_000 {
+    if version.and_then(|it| it.parse().ok()).unwrap_or(0) < 130_000 {
         return Err(GateError::TooOld(database.to_string()));
     }
-    let is_superuser = upstream.text("SHOW is_superuser").await.map_err(failed)?;
-    if is_superuser.as_deref() == Some("on") {
-        tracing::warn!(
-            "the gate is a superuser of the database: one replica alone could read files"
-        );
+    if upstream.parameters.get("is_superuser").is_some_and(|it| it == "on") {
+        tracing::warn!("the gate is a superuser of the database: one instance can read everything");
     }
-    Ok(())
+    let Some(reader) = reader else { return Ok((upstream.isolation, Values::new())) };
+    let rows = upstream.ask(OF_LOGIN, &[]).await.map_err(failed)?.into_iter();
+    let mut settings: Values = rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
+    // Policies would show this login other rows: an error is better.
+    settings.insert("row_security".to_owned(), "off".to_owned());
+    let failed = |reason| GateError::Database { database: reader.to_string(), reason };
+    let mut reading = Upstream::connect(reader).await.map_err(failed)?;
+    if reading.started != upstream.started || reader.name() != database.name() {
+        return Err(GateError::Reader(format!("{reader} is not the database of {database}")));
+    }
+    match reading.text(WRITABLE).await.map_err(failed)? {
+        Some(table) => Err(GateError::Reader(format!("{reader} can change {table}"))),
+        None => Ok((upstream.isolation, settings)),
+    }
 }
 
 /// The passwords of the replicas, made now where there are none.
 fn passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
-    let text = match fs::read_to_string(path) {
+    let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        text => text?,
+        bytes => plain_text(&bytes?).map_err(|error| io::Error::other(format!("it is {error}")))?,
     };
     let mut passwords: Vec<String> = text.lines().map(str::to_owned).collect();
     let known = passwords.len();

@@ -1,154 +1,373 @@
-//! An operation of a session: what replicas vote on.
+//! An operation: what instances vote on, and what comes of it.
+//!
+//! A [`Batch`] holds a driver's messages in a form that does not depend on its caches: a statement
+//! is its text, whether or not the driver had prepared it, and names are the gate's own.
 
-use super::wire::{Value, put_complete};
-use bytes::{Bytes, BytesMut};
+use super::{
+    settings::Settings,
+    sql::{Form, Script},
+    state::State,
+    wire::Value,
+};
+use bytes::Bytes;
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
-
-/// Settings of a connection that differ from the database's own, by their names in lower case.
-pub(crate) type Settings = BTreeMap<String, String>;
+use std::{borrow::Cow, ops::Range, sync::Arc};
 
 /// How much of a value is shown to people.
-const SHOWN_MAX: usize = 80;
+pub(crate) const SHOWN_MAX: usize = 80;
 
-/// What an operation may do to the database.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Effect {
-    /// It reads.
-    Read,
-    /// It may change rows.
-    Write,
-    /// It may change tables, so that prepared statements have to be made again.
-    Schema,
-    /// It keeps what the transaction did.
-    Commit,
-    /// It drops it.
-    Rollback,
-}
+/// What the audit log has in place of a statement for a piece of `COPY` data.
+pub(crate) const COPY_DATA: &str = "COPY data";
 
-/// See the module.
+/// A statement and its values, as the audit log has them.
+pub(crate) type Logged = (String, Vec<Option<String>>);
+
+/// A text as PostgreSQL gets it.
 #[derive(Clone, Debug)]
-pub(crate) struct Operation {
-    /// How the transaction begins, where this is its first operation; `None` for one that stands
-    /// alone, and for later ones.
-    pub(crate) begin: Option<String>,
-    /// The settings under which it is executed.
-    pub(crate) settings: Arc<Settings>,
-    /// The statement, with names of savepoints replaced.
-    pub(crate) sql: String,
-    /// The types of its parameters, as far as the program says them.
+pub(crate) struct Sql {
+    pub(crate) text: String,
+    /// The part that is voted on: the comments around it may differ between instances.
+    pub(crate) core: Range<usize>,
     pub(crate) types: Vec<u32>,
-    /// Their values.
-    pub(crate) values: Vec<Value>,
-    /// In which formats the columns are wanted; no part of the vote.
-    pub(crate) formats: Vec<i16>,
-    /// No part of the vote either, since it follows from the statement.
-    pub(crate) effect: Effect,
+    pub(crate) script: Arc<Script>,
 }
 
-impl Operation {
-    /// One without values, such as the end of a transaction.
-    pub(crate) fn plain(sql: &str, settings: &Arc<Settings>, effect: Effect) -> Self {
-        Self {
-            begin: None,
-            settings: Arc::clone(settings),
-            sql: sql.to_owned(),
-            types: Vec::new(),
-            values: Vec::new(),
-            formats: Vec::new(),
-            effect,
+impl Sql {
+    pub(crate) fn core(&self) -> &str {
+        &self.text[self.core.clone()]
+    }
+}
+
+/// One step of a batch. Each has a fixed number of replies: see [`Action::parts`].
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    Query(Sql),
+    /// Parse and Describe.
+    Prepare(Sql),
+    /// The same, then Bind and Describe of the portal. The formats are no part of the vote.
+    Bind {
+        portal: String,
+        sql: Sql,
+        values: Vec<Value>,
+        formats: Vec<i16>,
+    },
+    Describe(String),
+    Execute {
+        portal: String,
+        rows: i32,
+        script: Arc<Script>,
+    },
+    Close(String),
+    /// Makes a statement for `DEALLOCATE` to remove, in place of one that the gate keeps.
+    Define(String),
+    /// Fails in PostgreSQL, so that an error of the gate has the effect of any other error.
+    Fail,
+    Sync,
+    /// Data for `COPY`; the last piece has the CopyDone or CopyFail message.
+    Copy {
+        data: Bytes,
+        end: Option<Bytes>,
+    },
+}
+
+impl Action {
+    /// The tags that end each of its replies.
+    pub(crate) fn parts(&self) -> &'static [&'static [u8]] {
+        match self {
+            Self::Query(_) => &[b"ZG"],
+            Self::Prepare(_) => &[b"1", b"Tn"],
+            Self::Bind { .. } => &[b"1", b"Tn", b"2", b"Tn"],
+            Self::Describe(_) => &[b"Tn"],
+            Self::Execute { .. } => &[b"CIsG"],
+            Self::Close(_) => &[b"3"],
+            Self::Define(_) => &[b"3", b"1"],
+            Self::Fail => &[b"1"],
+            Self::Sync => &[b"Z"],
+            Self::Copy { end: None, .. } => &[],
+            Self::Copy { .. } => &[b"C"],
         }
     }
 
-    /// Bytes that it takes in memory, nearly.
-    pub(crate) fn size(&self) -> usize {
-        let values = self.values.iter().map(|it| 40 + it.bytes.as_ref().map_or(0, Bytes::len));
-        300 + self.sql.len() + values.sum::<usize>()
+    pub(crate) fn sql(&self) -> Option<&Sql> {
+        match self {
+            Self::Query(sql) | Self::Prepare(sql) | Self::Bind { sql, .. } => Some(sql),
+            _ => None,
+        }
     }
 
-    /// Equal for equal operations alone.
-    pub(crate) fn digest(&self) -> Digest {
-        let mut hash = Sha256::new_with_prefix("quorate-operation/1");
-        let mut add = |part: &[u8]| {
-            hash.update((part.len() as u64).to_be_bytes());
-            hash.update(part);
+    fn hash(&self, add: &mut impl FnMut(&[u8])) {
+        if let Some(sql) = self.sql() {
+            add(sql.core().as_bytes());
+            add(&sql.types.iter().flat_map(|it| it.to_be_bytes()).collect::<Vec<_>>());
+        }
+        let (kind, name): (&[u8], &str) = match self {
+            Self::Query(_) => (b"query", ""),
+            Self::Prepare(_) => (b"prepare", ""),
+            Self::Bind { portal, .. } => (b"bind", portal),
+            Self::Describe(portal) => (b"describe", portal),
+            Self::Execute { portal, .. } => (b"execute", portal),
+            Self::Close(portal) => (b"close", portal),
+            Self::Define(name) => (b"define", name),
+            Self::Fail => (b"fail", ""),
+            Self::Sync => (b"sync", ""),
+            Self::Copy { .. } => (b"copy", ""),
         };
-        add(self.begin.as_deref().unwrap_or_default().as_bytes());
-        add(&(self.settings.len() as u64).to_be_bytes());
-        for (name, value) in &*self.settings {
-            add(name.as_bytes());
-            add(value.as_bytes());
-        }
-        add(self.sql.as_bytes());
-        add(&(self.types.len() as u64).to_be_bytes());
-        for kind in &self.types {
-            add(&kind.to_be_bytes());
-        }
-        for (at, value) in self.values.iter().enumerate() {
-            match one_form(self.kind(at), value) {
-                None => add(b"null"),
-                Some((mark, text)) => add(&[&[mark], &*text].concat()),
+        add(kind);
+        add(name.as_bytes());
+        match self {
+            Self::Bind { sql, values, .. } => {
+                for (at, value) in values.iter().enumerate() {
+                    let (mark, text) = one_form(&sql.types, at, value).unwrap_or_default();
+                    add(&[mark]);
+                    add(&text);
+                }
             }
+            Self::Execute { rows, .. } => add(&rows.to_be_bytes()),
+            Self::Copy { data, end } => {
+                add(data);
+                add(end.as_deref().unwrap_or_default());
+            }
+            _ => {}
+        }
+    }
+
+    /// Keeps only what another voter has too, so that no instance alone chooses anything.
+    fn merge(&mut self, other: &Self) {
+        if let (Self::Bind { formats, .. }, Self::Bind { formats: theirs, .. }) =
+            (&mut *self, other)
+            && formats != theirs
+        {
+            formats.clear();
+        }
+        if let Self::Query(sql) | Self::Prepare(sql) | Self::Bind { sql, .. } = self
+            && other.sql().is_some_and(|it| it.text != sql.text)
+        {
+            sql.text = sql.core().to_owned();
+            sql.core = 0..sql.text.len();
+        }
+    }
+}
+
+/// Messages that run together.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Batch(pub(crate) Vec<Action>);
+
+impl Batch {
+    pub(crate) fn query(text: &str) -> Self {
+        let script = Arc::new(Script::read(text));
+        let (text, core) = (text.to_owned(), script.core.clone());
+        Self(vec![Action::Query(Sql { text, core, types: Vec::new(), script })])
+    }
+
+    /// The texts that it binds or runs, with their values.
+    pub(crate) fn bound(&self) -> impl Iterator<Item = (&Script, &[Value])> {
+        self.0.iter().filter_map(|action| match action {
+            Action::Query(sql) => Some((&*sql.script, &[][..])),
+            Action::Bind { sql, values, .. } => Some((&*sql.script, &values[..])),
+            Action::Execute { script, .. } => Some((&**script, &[][..])),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn any(&self, holds: impl Fn(&Script) -> bool) -> bool {
+        self.bound().any(|(script, _)| holds(script))
+    }
+
+    pub(crate) fn has_form(&self, forms: &[Form]) -> bool {
+        self.any(|script| script.has_form(forms))
+    }
+
+    /// The forms of the statements that it runs, in their order.
+    pub(crate) fn forms(&self) -> Vec<Form> {
+        let scripts = self.0.iter().filter_map(|action| match action {
+            Action::Query(Sql { script, .. }) | Action::Execute { script, .. } => Some(script),
+            _ => None,
+        });
+        scripts.flat_map(|it| &it.statements).map(|it| it.form).collect()
+    }
+
+    /// Whether PostgreSQL ends its reply with ReadyForQuery, unless a `COPY` begins.
+    pub(crate) fn is_synced(&self) -> bool {
+        matches!(self.0.last(), Some(Action::Sync | Action::Query(_)))
+    }
+
+    pub(crate) fn only_prepares(&self) -> bool {
+        matches!(self.0.first(), Some(Action::Prepare(_)))
+            && self.0.iter().all(|it| matches!(it, Action::Prepare(_) | Action::Sync))
+    }
+
+    /// Whether it neither needs a portal of an earlier batch nor leaves a named one.
+    pub(crate) fn is_closed(&self) -> bool {
+        let mut is_bound = false;
+        for action in &self.0 {
+            match action {
+                Action::Bind { portal, .. } if portal.is_empty() && !is_bound => is_bound = true,
+                Action::Execute { portal, .. } if portal.is_empty() && is_bound => is_bound = false,
+                Action::Query(_) | Action::Prepare(_) | Action::Define(_) => {}
+                Action::Fail | Action::Sync => {}
+                _ => return false,
+            }
+        }
+        !is_bound
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        let mut hash = Sha256::new_with_prefix("quorate-operation/2");
+        for action in &self.0 {
+            action.hash(&mut |part| add(&mut hash, part));
+            hash.update(u64::MAX.to_be_bytes());
         }
         Digest(hash.finalize().into())
     }
 
-    fn kind(&self, at: usize) -> u32 {
-        self.types.get(at).copied().unwrap_or(0)
+    /// Whether an equal batch also has the same comments and formats.
+    pub(crate) fn is_identical(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).all(|pair| {
+            let has_formats = match pair {
+                (Action::Bind { formats, .. }, Action::Bind { formats: theirs, .. }) => {
+                    formats == theirs
+                }
+                _ => true,
+            };
+            has_formats && pair.0.sql().map(|it| &it.text) == pair.1.sql().map(|it| &it.text)
+        })
     }
 
-    /// Its values for people and logs: text as it is, all else in hexadecimal.
-    pub(crate) fn shown_values(&self) -> Vec<Option<String>> {
-        let shown = |(at, value)| {
-            let (mark, text) = one_form(self.kind(at), value)?;
-            Some(match std::str::from_utf8(&text) {
-                Ok(text) if mark == b't' => text.to_owned(),
-                _ => text.iter().fold("\\x".to_owned(), |hex, byte| hex + &format!("{byte:02x}")),
-            })
+    pub(crate) fn logged(&self) -> Vec<Logged> {
+        let logged = self.0.iter().filter_map(|action| match action {
+            Action::Query(sql) => Some((sql.text.clone(), Vec::new())),
+            Action::Bind { sql, values, .. } => Some((sql.text.clone(), shown(&sql.types, values))),
+            Action::Copy { data, .. } => Some((COPY_DATA.to_owned(), shown_data(data))),
+            _ => None,
+        });
+        logged.collect()
+    }
+
+    /// Its first statement, for people.
+    pub(crate) fn title(&self) -> &str {
+        self.0.iter().find_map(Action::sql).map_or("a message without a statement", Sql::core)
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        let size = |action: &Action| match action {
+            Action::Bind { values, .. } => {
+                values.iter().map(|it| 40 + it.bytes.as_ref().map_or(0, Bytes::len)).sum()
+            }
+            Action::Copy { data, .. } => data.len(),
+            _ => 0,
         };
-        self.values.iter().enumerate().map(shown).collect()
+        self.0.iter().map(|it| 200 + size(it) + it.sql().map_or(0, |it| 3 * it.text.len())).sum()
     }
 
-    /// What another replica asked for instead, in a few words.
+    /// What another instance asked for instead, in a few words.
+    fn difference(&self, other: &Self) -> String {
+        let (ours, theirs) = (self.logged(), other.logged());
+        for ((sql, values), (other_sql, other_values)) in ours.iter().zip(&theirs) {
+            let (script, other_script) = (Script::read(sql), Script::read(other_sql));
+            let (sql, other_sql) = (&sql[script.core], &other_sql[other_script.core]);
+            if sql != other_sql {
+                let (ours, theirs) = apart(sql, other_sql);
+                return format!("the statement has `{theirs}` where others have `{ours}`");
+            }
+            if let Some(at) = values.iter().zip(other_values).position(|(a, b)| a != b) {
+                let text = |value: &Option<String>| match value {
+                    Some(value) => format!("`{}`", short(value, SHOWN_MAX)),
+                    None => "NULL".to_owned(),
+                };
+                let column = column(sql, at).map(|it| format!(" ({it})")).unwrap_or_default();
+                let (ours, theirs) = (text(&values[at]), text(&other_values[at]));
+                return format!("parameter {}{column} is {theirs}, elsewhere {ours}", at + 1);
+            }
+        }
+        "the statements come in other messages, with other types or on another connection".into()
+    }
+}
+
+fn add(hash: &mut Sha256, part: &[u8]) {
+    hash.update((part.len() as u64).to_be_bytes());
+    hash.update(part);
+}
+
+fn merge(batch: &mut Arc<Batch>, other: &Batch) {
+    if !batch.is_identical(other) {
+        Arc::make_mut(batch)
+            .0
+            .iter_mut()
+            .zip(&other.0)
+            .for_each(|(ours, theirs)| ours.merge(theirs));
+    }
+}
+
+/// A batch, and what it runs on. All but the batch matter only where a transaction begins.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Operation {
+    pub(crate) batch: Arc<Batch>,
+    pub(crate) settings: Arc<Settings>,
+    /// What the transaction did before its first vote, such as `BEGIN` and `SET LOCAL`.
+    pub(crate) prelude: Vec<Arc<Batch>>,
+    /// The transaction's status after the prelude.
+    pub(crate) status: u8,
+    /// The request's database connection that the driver's connection used last.
+    pub(crate) slot: Option<u64>,
+    /// Whether the operation depends on that connection's state, so that the vote covers it.
+    pub(crate) is_pinned: bool,
+    /// Whether it is a read, which an instance with a warm cache may leave out.
+    pub(crate) is_read: bool,
+}
+
+impl Operation {
+    /// Equal for transactions that begin in the same way.
+    pub(crate) fn context(&self) -> Digest {
+        let mut hash = Sha256::new_with_prefix("quorate-context/1");
+        self.settings.voted().for_each(|part| add(&mut hash, part.as_bytes()));
+        hash.update(self.slot.filter(|_| self.is_pinned).unwrap_or(u64::MAX).to_be_bytes());
+        self.prelude.iter().for_each(|batch| hash.update(batch.digest().0));
+        Digest(hash.finalize().into())
+    }
+
+    /// Keeps only what an equal operation of another voter has too.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        merge(&mut self.batch, &other.batch);
+        self.prelude.iter_mut().zip(&other.prelude).for_each(|(ours, theirs)| merge(ours, theirs));
+        if self.settings != other.settings {
+            Arc::make_mut(&mut self.settings).merge(&other.settings);
+        }
+        self.slot = self.slot.filter(|_| self.slot == other.slot);
+        self.is_read &= other.is_read;
+    }
+
+    /// What another instance asked for instead, in a few words.
     pub(crate) fn difference(&self, other: &Self) -> String {
-        if let Some(difference) = settings_difference(&self.settings, &other.settings) {
+        if let Some(difference) = self.settings.difference(&other.settings) {
             return difference;
         }
-        if self.sql != other.sql {
-            let (ours, theirs) = apart(&self.sql, &other.sql);
-            return format!("the statement has `{theirs}` where others have `{ours}`");
-        }
-        let (ours, theirs) = (self.shown_values(), other.shown_values());
-        match ours.iter().zip(&theirs).position(|(a, b)| a != b) {
-            Some(at) => {
-                let text = |value: &Option<String>| {
-                    value
-                        .as_deref()
-                        .map_or("NULL".to_owned(), |it| format!("`{}`", short(it, SHOWN_MAX)))
-                };
-                let column = column(&self.sql, at).map(|it| format!(" ({it})")).unwrap_or_default();
-                let (ours, theirs) = (text(&ours[at]), text(&theirs[at]));
-                format!("parameter {}{column} is {theirs}, elsewhere {ours}", at + 1)
-            }
-            None => "the transaction begins, or parameters are typed, in another way".to_owned(),
+        let mut batches = self.prelude.iter().zip(&other.prelude);
+        match batches.find(|(ours, theirs)| ours.digest() != theirs.digest()) {
+            Some((ours, theirs)) => ours.difference(theirs),
+            None => self.batch.difference(&other.batch),
         }
     }
 }
 
-/// The first setting that a replica has otherwise, in a few words.
-pub(crate) fn settings_difference(agreed: &Settings, own: &Settings) -> Option<String> {
-    let name = own.keys().chain(agreed.keys()).find(|it| own.get(*it) != agreed.get(*it))?;
-    let shown = |settings: &Settings| {
-        settings
-            .get(name)
-            .map_or("the default".to_owned(), |it| format!("`{}`", short(it, SHOWN_MAX)))
+/// Values for people and logs: text as it is, all else in hexadecimal.
+pub(crate) fn shown(types: &[u32], values: &[Value]) -> Vec<Option<String>> {
+    let shown = |(at, value)| {
+        let (mark, text) = one_form(types, at, value)?;
+        Some(match std::str::from_utf8(&text) {
+            Ok(text) if mark == b't' => text.to_owned(),
+            _ => format!("\\x{}", crate::seal::hex(&text)),
+        })
     };
-    Some(format!("the setting {name} is {}, elsewhere {}", shown(own), shown(agreed)))
+    values.iter().enumerate().map(shown).collect()
+}
+
+pub(crate) fn shown_data(data: &Bytes) -> Vec<Option<String>> {
+    shown(&[], &[Value { format: 0, bytes: Some(data.clone()) }])
 }
 
 /// A value in the one form for its type, and whether that is text.
-fn one_form(kind: u32, value: &Value) -> Option<(u8, Cow<'_, [u8]>)> {
+fn one_form<'a>(types: &[u32], at: usize, value: &'a Value) -> Option<(u8, Cow<'a, [u8]>)> {
     let bytes = value.bytes.as_ref()?;
     if value.format == 0 {
         return Some((b't', Cow::Borrowed(bytes)));
@@ -157,7 +376,7 @@ fn one_form(kind: u32, value: &Value) -> Option<(u8, Cow<'_, [u8]>)> {
         let sign = bytes.first().map_or(0, |&first| if first & 0x80 == 0 { 0 } else { -1_i64 });
         bytes.iter().fold(sign, |sum, &byte| sum << 8 | i64::from(byte)).to_string()
     };
-    let text = match (kind, bytes.len()) {
+    let text = match (types.get(at).copied().unwrap_or(0), bytes.len()) {
         (16, 1) => if bytes[0] == 0 { "f" } else { "t" }.to_owned(),
         (20, 8) | (21, 2) | (23, 4) => number(),
         // Texts are the same in both formats.
@@ -167,11 +386,10 @@ fn one_form(kind: u32, value: &Value) -> Option<(u8, Cow<'_, [u8]>)> {
     Some((b't', Cow::Owned(text.into_bytes())))
 }
 
-/// Where two texts differ: a piece of each from there.
+/// Where two texts differ: a piece of each from a little before that.
 fn apart<'a>(a: &'a str, b: &'a str) -> (&'a str, &'a str) {
     let same = a.char_indices().zip(b.chars()).find(|((_, a), b)| a != b);
     let at = same.map_or(a.len().min(b.len()), |((at, _), _)| at);
-    // A little before it shows where that is.
     let from = a[..at].char_indices().rev().nth(15).map_or(0, |(at, _)| at);
     (short(&a[from..], SHOWN_MAX), short(&b[from..], SHOWN_MAX))
 }
@@ -180,7 +398,7 @@ pub(crate) fn short(text: &str, chars_max: usize) -> &str {
     text.char_indices().nth(chars_max).map_or(text, |(at, _)| &text[..at])
 }
 
-/// The column that an `INSERT INTO t (a, b) VALUES ($1, $2)` gives a value to.
+/// The column that an `INSERT INTO t (a, b) VALUES ($1, $2)` gives a value to, for messages.
 fn column(sql: &str, at: usize) -> Option<&str> {
     let (head, values) = sql.split_once('(')?.1.split_once(')')?;
     let parameter = format!("${}", at + 1);
@@ -191,55 +409,43 @@ fn column(sql: &str, at: usize) -> Option<&str> {
     head.split(',').nth(position).map(str::trim)
 }
 
-/// What came of an operation. Each replica gets it in the form in which it asked.
-#[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    /// The message that describes the columns, where there are any.
-    pub(crate) columns: Option<Bytes>,
-    /// The messages with the rows.
-    pub(crate) rows: Bytes,
-    /// The message that ends it: completion, or an error.
-    pub(crate) end: Bytes,
-    /// Notices and changed settings, to be sent first.
-    pub(crate) notices: Bytes,
-    /// How far it came.
-    pub(crate) stage: Stage,
-    /// How the transaction stands after it: `I`, `T` or `E`.
-    pub(crate) status: u8,
+/// Where a connection is in the protocol.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Phase {
+    /// PostgreSQL said ReadyForQuery.
+    #[default]
+    Ready,
+    /// It waits for Sync, and has a transaction open until then.
+    Unsynced,
+    /// It waits for the data of a `COPY` that came in a Query, or in an Execute.
+    Copying { is_simple: bool },
 }
 
-/// Where an error came.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Stage {
-    /// The statement was refused.
-    Parse,
-    /// Its values were.
-    Bind,
-    /// Its execution failed.
-    Execute,
-    /// Nowhere.
-    Done,
+/// What PostgreSQL replied to a batch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outcome {
+    /// The batch as it ran.
+    pub(crate) batch: Arc<Batch>,
+    /// The messages of each reply; empty for those that an error skipped.
+    pub(crate) parts: Vec<Bytes>,
+    /// The first reply with an error.
+    pub(crate) failed: Option<usize>,
+    /// The last status of the transaction that PostgreSQL told: `I`, `T` or `E`.
+    pub(crate) status: u8,
+    pub(crate) phase: Phase,
+    /// The request's database connection on which it ran.
+    pub(crate) slot: Option<u64>,
+    /// The connection's state afterwards, where that may have changed.
+    pub(crate) state: Option<State>,
 }
 
 impl Outcome {
-    /// What a statement without rows gives.
-    pub(crate) fn complete(tag: &str, status: u8) -> Self {
-        let mut end = BytesMut::new();
-        put_complete(&mut end, tag);
-        let (end, stage) = (end.freeze(), Stage::Done);
-        let (rows, notices) = (Bytes::new(), Bytes::new());
-        Self { columns: None, rows, end, notices, stage, status }
+    pub(crate) fn is_idle(&self) -> bool {
+        self.status == b'I' && self.phase == Phase::Ready
     }
 
-    /// A statement that failed.
-    pub(crate) fn failed(error: Bytes, status: u8) -> Self {
-        Self { end: error, stage: Stage::Parse, ..Self::complete("", status) }
-    }
-
-    /// Bytes that it takes in memory, nearly.
     pub(crate) fn size(&self) -> usize {
-        let columns = self.columns.as_ref().map_or(0, Bytes::len);
-        200 + columns + self.rows.len() + self.end.len() + self.notices.len()
+        self.parts.iter().map(|it| 32 + it.len()).sum::<usize>() + 200
     }
 }
 
@@ -247,15 +453,12 @@ impl Outcome {
 mod tests {
     use super::*;
 
-    fn insert(values: &[(i16, &'static [u8])]) -> Operation {
-        let settings = Arc::default();
-        let sql = "INSERT INTO orders (item, price) VALUES ($1, $2)";
+    fn insert(values: &[(i16, &'static [u8])]) -> Batch {
+        let query = Batch::query("INSERT INTO orders (item, price) VALUES ($1, $2)");
+        let sql = Sql { types: vec![25, 23], ..query.0[0].sql().unwrap().clone() };
         let value = |&(format, bytes)| Value { format, bytes: Some(Bytes::from_static(bytes)) };
-        Operation {
-            types: vec![25, 23],
-            values: values.iter().map(value).collect(),
-            ..Operation::plain(sql, &settings, Effect::Write)
-        }
+        let values = values.iter().map(value).collect();
+        Batch(vec![Action::Bind { portal: String::new(), sql, values, formats: Vec::new() }])
     }
 
     #[test]
@@ -267,14 +470,8 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_setting_statement_or_column() {
-        let ours = insert(&[(0, b"tea"), (0, b"3")]);
-        let told = ours.difference(&insert(&[(0, b"tea"), (0, b"4")]));
+    fn a_difference_names_the_column() {
+        let told = insert(&[(0, b"tea"), (0, b"3")]).difference(&insert(&[(0, b"tea"), (0, b"4")]));
         assert_eq!(told, "parameter 2 (price) is `4`, elsewhere `3`");
-        let mut other = ours.clone();
-        other.sql = "INSERT INTO orders (item, cost) VALUES ($1, $2)".to_owned();
-        assert!(ours.difference(&other).contains("cost"), "{}", ours.difference(&other));
-        other.settings = Arc::new(Settings::from([("timezone".to_owned(), "CET".to_owned())]));
-        assert_eq!(ours.difference(&other), "the setting timezone is `CET`, elsewhere the default");
     }
 }

@@ -1,13 +1,11 @@
-//! Connections to the database that are used again.
+//! Connections to the database that are reset and used again.
 
-use super::{
-    operation::Settings,
-    upstream::{Database, Upstream},
-};
+use super::{core::locked, database::Database, settings::Settings, upstream::Upstream};
 use std::{
+    collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -17,52 +15,121 @@ use tokio::{
 /// How long an operation waits for a connection.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// How often it asks others to give one back meanwhile.
+const RECLAIM_PERIOD: Duration = Duration::from_millis(10);
+
+/// A bounded number of connections of one login.
 #[derive(Clone)]
-pub(crate) struct Pool {
-    database: Arc<Database>,
+pub(crate) struct Pool(Arc<Inner>);
+
+struct Inner {
+    database: Database,
     permits: Arc<Semaphore>,
-    idle: Arc<Mutex<Vec<Upstream>>>,
+    free: Mutex<Vec<Upstream>>,
+    /// Since when each connection is in use, by the id of its server process.
+    taken: Mutex<BTreeMap<i32, Instant>>,
 }
 
-/// A connection that belongs to one user until it is put back. One that is dropped is closed.
+/// A connection that belongs to one user until it is released. One that is dropped is closed.
 pub(crate) struct Taken {
     pub(crate) upstream: Upstream,
+    lease: Lease,
+}
+
+struct Lease {
+    pool: Pool,
+    process: i32,
     _permit: OwnedSemaphorePermit,
 }
 
+impl Drop for Lease {
+    fn drop(&mut self) {
+        locked(&self.pool.0.taken).remove(&self.process);
+    }
+}
+
 impl Pool {
-    /// So many connections at most.
-    pub(crate) fn new(database: Arc<Database>, connections_max: usize) -> Self {
-        let permits = Arc::new(Semaphore::new(connections_max));
-        Self { database, permits, idle: Arc::default() }
+    pub(crate) fn new(database: &Database, connections_max: usize) -> Self {
+        let (permits, database) = (Arc::new(Semaphore::new(connections_max)), database.clone());
+        Self(Arc::new(Inner { database, permits, free: Mutex::default(), taken: Mutex::default() }))
     }
 
-    /// A connection, if possible one with these settings.
+    pub(crate) fn database(&self) -> &Database {
+        &self.0.database
+    }
+
+    /// A connection that is like a new one with these settings.
     pub(crate) async fn take(&self, settings: &Settings) -> io::Result<Taken> {
-        let permit = timeout(WAIT_MAX, Arc::clone(&self.permits).acquire_owned()).await;
-        let busy = || io::Error::other("all of the gate's connections to it are in use");
-        let permit = permit.map_err(|_| busy())?.map_err(|_| busy())?;
-        let idle = {
-            let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-            let same = idle.iter().rposition(|it| *it.settings == *settings);
-            same.map(|at| idle.swap_remove(at)).or_else(|| idle.pop())
-        };
-        let upstream = match idle {
-            Some(mut upstream) => match upstream.is_closed() {
-                false => upstream,
-                // The database was started anew: the others are gone, too.
-                true => Upstream::connect(&self.database).await?,
-            },
-            None => Upstream::connect(&self.database).await?,
-        };
-        Ok(Taken { upstream, _permit: permit })
+        self.take_or_reclaim(settings, || None).await
     }
 
-    /// Keeps a connection for the next user.
-    pub(crate) fn put(&self, taken: Taken) {
-        if taken.upstream.status == b'I' {
-            self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(taken.upstream);
+    /// The same. While all are in use, `reclaim` may give up one that is not needed.
+    pub(crate) async fn take_or_reclaim(
+        &self,
+        settings: &Settings,
+        reclaim: impl Fn() -> Option<Taken>,
+    ) -> io::Result<Taken> {
+        let permit = timeout(WAIT_MAX, async {
+            let mut acquiring = std::pin::pin!(Arc::clone(&self.0.permits).acquire_owned());
+            loop {
+                if self.0.permits.available_permits() == 0
+                    && let Some(taken) = reclaim()
+                {
+                    taken.release().await;
+                }
+                if let Ok(permit) = timeout(RECLAIM_PERIOD, &mut acquiring).await {
+                    return permit.ok();
+                }
+            }
+        });
+        let busy = || io::Error::other("all of the gate's connections to it are in use");
+        let permit = permit.await.ok().flatten().ok_or_else(busy)?;
+        let mut upstream = loop {
+            let Some(mut upstream) = self.free(settings) else {
+                break Upstream::connect_with(&self.0.database, &settings.startup).await?;
+            };
+            if upstream.finish_reset().await.is_ok() && !upstream.is_closed() {
+                break upstream;
+            }
+        };
+        upstream.apply(settings).await?;
+        let process = upstream.cancel_key.number;
+        locked(&self.0.taken).insert(process, Instant::now());
+        Ok(Taken { upstream, lease: Lease { pool: self.clone(), process, _permit: permit } })
+    }
+
+    /// No reset changes the startup settings or removes the name of a custom setting.
+    fn free(&self, settings: &Settings) -> Option<Upstream> {
+        let mut free = locked(&self.0.free);
+        let fits = |it: &Upstream| {
+            it.settings.startup == settings.startup
+                && it.settings.defined.is_subset(&settings.defined)
+        };
+        let best = free.iter().enumerate().filter(|it| fits(it.1));
+        if let Some((at, _)) = best.max_by_key(|it| it.1.settings.defined.len()) {
+            return Some(free.remove(at));
+        }
+        if free.len() > self.0.permits.available_permits() {
+            free.remove(0);
+        }
+        None
+    }
+
+    /// The server processes that have been in use for longer than this.
+    pub(crate) fn in_use(&self, longer_than: Duration) -> Vec<i32> {
+        let taken = locked(&self.0.taken);
+        taken.iter().filter(|it| it.1.elapsed() > longer_than).map(|it| *it.0).collect()
+    }
+}
+
+impl Taken {
+    /// Rolls back, resets and keeps the connection for the next user.
+    pub(crate) async fn release(self) {
+        let Self { mut upstream, lease } = self;
+        // A Sync would commit what an unsynced connection did.
+        let is_usable = upstream.phase == super::operation::Phase::Ready && !upstream.is_spent;
+        if is_usable && upstream.reset().await.is_ok() {
+            locked(&lease.pool.0.free).push(upstream);
         }
     }
 }

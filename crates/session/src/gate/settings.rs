@@ -1,15 +1,68 @@
-//! The settings with which replicas connect, and which of them is the odd one out.
+//! The settings of a driver's connection, and which instance connects with odd ones.
 //!
-//! It takes f + 1 replicas to keep another out, so a Byzantine replica gains nothing by coming
-//! first. What passes here is still compared in each vote.
+//! It takes f + 1 instances to keep another out, so a Byzantine one gains nothing by coming first.
+//! What passes here is still compared in each vote.
 
-use super::operation::{Settings, settings_difference};
+use super::operation::{SHOWN_MAX, short};
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 use tokio::time::sleep;
+
+/// The one setting that may differ between instances.
+pub(crate) const APPLICATION: &str = "application_name";
+
+/// Values by the names of their settings, in lower case.
+pub(crate) type Values = BTreeMap<String, String>;
+
+/// How a driver's connection differs from a new one of the gate's login.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Settings {
+    /// What it connected with, to which `RESET` goes back.
+    pub(crate) startup: Values,
+    /// What it has set since, as PostgreSQL reports it.
+    pub(crate) values: Values,
+    /// The custom settings that it has ever set. PostgreSQL never forgets their names.
+    pub(crate) defined: BTreeSet<String>,
+}
+
+impl Settings {
+    /// The names and values that a vote covers.
+    pub(crate) fn voted(&self) -> impl Iterator<Item = &str> {
+        fn pairs(values: &Values) -> impl Iterator<Item = &str> {
+            let voted = values.iter().filter(|it| it.0 != APPLICATION);
+            voted.flat_map(|(name, value)| [name.as_str(), value])
+        }
+        pairs(&self.startup).chain([""]).chain(pairs(&self.values))
+    }
+
+    /// Drops what the vote does not cover and another voter does not share.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.startup.retain(|name, value| other.startup.get(name) == Some(value));
+        self.values.retain(|name, value| other.values.get(name) == Some(value));
+        self.defined.retain(|name| other.defined.contains(name));
+    }
+
+    /// The first setting that another instance has differently, in a few words.
+    pub(crate) fn difference(&self, other: &Self) -> Option<String> {
+        let kept = " (a setting stays with the driver's connection, also for later requests)";
+        let set = || Some(difference(&self.values, &other.values)? + kept);
+        difference(&self.startup, &other.startup).or_else(set)
+    }
+}
+
+fn difference(agreed: &Values, own: &Values) -> Option<String> {
+    let mut names = own.keys().chain(agreed.keys()).filter(|it| *it != APPLICATION);
+    let name = names.find(|it| own.get(*it) != agreed.get(*it))?;
+    let shown = |values: &Values| match values.get(name) {
+        Some(value) => format!("`{}`", short(value, SHOWN_MAX)),
+        None => "the default".to_owned(),
+    };
+    Some(format!("the setting {name} is {}, elsewhere {}", shown(own), shown(agreed)))
+}
 
 /// How often, and how long each time, a replica waits for others to connect as it does.
 const TRIES_MAX: usize = 40;
@@ -19,10 +72,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(super) struct Defaults {
     by: ReplicaId,
-    pub(super) settings: Arc<Settings>,
+    settings: Values,
 }
 
-/// See the module.
+/// The connections that are open.
 #[derive(Debug, Default)]
 pub(super) struct Connected(Mutex<Vec<Weak<Defaults>>>);
 
@@ -32,9 +85,10 @@ impl Connected {
         &self,
         committee: Committee,
         by: ReplicaId,
-        settings: Settings,
+        mut settings: Values,
     ) -> Result<Arc<Defaults>, String> {
-        let own = Arc::new(Defaults { by, settings: Arc::new(settings) });
+        settings.remove(APPLICATION);
+        let own = Arc::new(Defaults { by, settings });
         self.open().push(Arc::downgrade(&own));
         for _ in 0..TRIES_MAX {
             if self.difference(committee, &own).is_none() {
@@ -62,6 +116,6 @@ impl Connected {
         if holders.values().any(|tally| tally.contains(own.by)) {
             return None;
         }
-        settings_difference(holders.keys().next()?, &own.settings)
+        difference(holders.keys().next()?, &own.settings)
     }
 }

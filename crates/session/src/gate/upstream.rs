@@ -1,13 +1,17 @@
 //! A connection to the database.
+//!
+//! The gate's own statements use the extended protocol and a portal of their own, so they leave
+//! the program's unnamed portal alone.
 
 use super::{
-    listen::NOTIFICATIONS_MAX,
-    operation::{Operation, Outcome, Settings, Stage},
-    wire::{Frame, Frames, MESSAGE_BYTES_MAX, Parts, put, put_text},
+    database::Database,
+    operation::{Action, Batch, Outcome, Phase, Sql},
+    settings::{Settings, Values},
+    wire::{Frame, Frames, Parts, RESULT_BYTES_MAX, Value, error_message, put, put_text},
 };
-use bytes::{BufMut as _, Bytes, BytesMut};
+use crate::tls::Socket;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use postgres_protocol::{
-    IsNull,
     authentication::{
         md5_hash,
         sasl::{ChannelBinding, ScramSha256},
@@ -15,151 +19,37 @@ use postgres_protocol::{
     message::frontend,
 };
 use std::{
-    collections::{BTreeMap, HashMap},
-    fmt, io,
-    path::Path,
+    collections::{BTreeMap, BTreeSet},
+    io,
     pin::pin,
     sync::Arc,
-    task::{Context, Waker},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf},
-    net::{TcpStream, UnixStream},
-    time::timeout,
+    io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf},
+    time::{sleep, timeout},
 };
 
 /// How long the database may take to let the gate in.
 const CONNECT_MAX: Duration = Duration::from_secs(15);
 
-/// Asks when the server was started.
-const STARTED: &str =
-    "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())::numeric(20, 3)::text";
+/// How often a statement is cancelled until it ends: a cancel that comes too early is lost.
+const CANCEL_PERIOD: Duration = Duration::from_millis(200);
 
-/// How many statements a connection keeps prepared.
-const STATEMENTS_MAX: usize = 200;
+/// The portal of the gate's own statements.
+const PORTAL: &str = "quorate";
 
-/// The longest result that is kept for the replicas, in bytes.
-const RESULT_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
+const FACTS: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())\
+    ::numeric(20, 3)::text, pg_catalog.current_setting('role'), \
+    pg_catalog.current_setting('default_transaction_isolation')";
 
-/// Where the database is, and who the gate is there.
-#[derive(Clone, Eq, PartialEq)]
-pub struct Database {
-    host: String,
-    port: u16,
-    user: String,
-    password: Option<String>,
-    name: String,
-    /// Settings for the server, as `-c name=value`.
-    options: String,
-}
+/// `RESET ALL` leaves out who the user is.
+pub(crate) const RESET_SETTINGS: &str = "RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE";
 
-/// A database's URL cannot be read.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{url}` is no database: {reason}")]
-pub struct DatabaseUrlError {
-    url: String,
-    reason: &'static str,
-}
-
-impl fmt::Debug for Database {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")
-    }
-}
-
-impl fmt::Display for Database {
-    /// Without the password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "postgres://{}@{}:{}/{}", self.user, self.host, self.port, self.name)
-    }
-}
-
-impl Database {
-    /// Reads `postgres://USER:PASSWORD@HOST:PORT/NAME`. A host that is a folder, written with `%2F`
-    /// or as `?host=/run/postgresql`, holds a Unix socket.
-    ///
-    /// # Errors
-    /// [`DatabaseUrlError`] says what is missing.
-    pub fn parse(url: &str) -> Result<Self, DatabaseUrlError> {
-        let no = |reason| DatabaseUrlError { url: without_password(url), reason };
-        let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
-        let rest = rest.ok_or_else(|| no("it does not begin with postgres://"))?;
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (server, name) = rest.split_once('/').unwrap_or((rest, ""));
-        let (user, address) = server.rsplit_once('@').ok_or_else(|| no("it names no user"))?;
-        let (user, password) = match user.split_once(':') {
-            Some((user, password)) => (user, Some(decoded(password))),
-            None => (user, None),
-        };
-        let (mut host, port) = match address.rsplit_once(':') {
-            Some((host, port)) if !port.ends_with(']') => (decoded(host), port),
-            _ => (decoded(address), "5432"),
-        };
-        let mut port = port.parse().map_err(|_| no("its port is no number"))?;
-        let mut options = String::new();
-        for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-            match key {
-                "options" => options = decoded(value),
-                "host" => host = decoded(value),
-                "port" => port = value.parse().map_err(|_| no("its port is no number"))?,
-                "sslmode" if matches!(value, "disable" | "allow" | "prefer") => {}
-                "sslmode" => return Err(no("the gate speaks no TLS to it yet: use a tunnel")),
-                _ => {}
-            }
-        }
-        if host.is_empty() {
-            "127.0.0.1".clone_into(&mut host);
-        }
-        let user = decoded(user);
-        let name = if name.is_empty() { user.clone() } else { decoded(name) };
-        let host = host.trim_matches(['[', ']']).to_owned();
-        Ok(Self { host, port, user, password, name, options })
-    }
-
-    /// The database's name.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Its TCP port; `None` where it listens at a Unix socket.
-    #[must_use]
-    pub fn tcp_port(&self) -> Option<u16> {
-        (!self.host.starts_with('/')).then_some(self.port)
-    }
-}
-
-fn without_password(url: &str) -> String {
-    match (url.split_once("://"), url.rsplit_once('@')) {
-        (Some((scheme, rest)), Some((_, address))) => {
-            let user = rest.split([':', '@']).next().unwrap_or_default();
-            format!("{scheme}://{user}@{address}")
-        }
-        _ => url.to_owned(),
-    }
-}
-
-fn decoded(text: &str) -> String {
-    let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let Some((&first, after)) = rest.split_first() {
-        let pair = after.get(..2).and_then(|pair| std::str::from_utf8(pair).ok());
-        match pair.and_then(|pair| u8::from_str_radix(pair, 16).ok()) {
-            Some(byte) if first == b'%' => {
-                out.push(byte);
-                rest = &after[2..];
-            }
-            _ => {
-                out.push(first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
+/// The rest of `DISCARD ALL`, but for the plans of triggers and functions, which hold no state.
+const RESET_REST: &str = "CLOSE ALL; DEALLOCATE ALL; UNLISTEN *; DISCARD TEMP; \
+    DISCARD SEQUENCES; SELECT pg_catalog.pg_advisory_unlock_all()";
 
 /// By what a connection's statement can be cancelled.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
@@ -168,96 +58,106 @@ pub(crate) struct CancelKey {
     pub(crate) secret: i32,
 }
 
-/// Has the database cancel what runs on a connection.
+/// Has the database cancel what runs on a connection, and waits until the signal is sent.
 pub(crate) async fn cancel(database: &Database, key: CancelKey) -> io::Result<()> {
     let cancelled = timeout(CONNECT_MAX, async {
-        let mut socket = connect(database).await?;
+        let mut socket = database.connect().await?;
         let mut out = BytesMut::new();
         frontend::cancel_request(key.number, key.secret, &mut out);
-        socket.write_all(&out).await
+        socket.write_all(&out).await?;
+        socket.flush().await?;
+        let _ = socket.read_u8().await;
+        Ok(())
     });
     cancelled.await.map_err(|_| io::Error::other("it does not answer"))?
 }
 
-async fn connect(database: &Database) -> io::Result<Box<dyn Socket>> {
-    if database.host.starts_with('/') {
-        let path = format!(".s.PGSQL.{}", database.port);
-        return Ok(Box::new(UnixStream::connect(Path::new(&database.host).join(path)).await?));
-    }
-    let socket = TcpStream::connect((database.host.as_str(), database.port)).await?;
-    socket.set_nodelay(true)?;
-    Ok(Box::new(socket))
+/// Names as an array of PostgreSQL.
+pub(crate) fn array(names: &BTreeSet<String>) -> String {
+    let quoted = |it: &String| format!("\"{}\"", it.replace('\\', "\\\\").replace('"', "\\\""));
+    format!("{{{}}}", names.iter().map(quoted).collect::<Vec<_>>().join(","))
 }
 
-/// See the module. Where a method fails the connection is of no use any more.
+/// An error with which the database refused a connection, as its message.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", error_message(&.0.body()))]
+pub(crate) struct Refusal(pub(crate) Frame);
+
+/// A connection. After an I/O error it is of no use any more.
 pub(crate) struct Upstream {
+    pub(crate) database: Arc<Database>,
     frames: Frames<ReadHalf<Box<dyn Socket>>>,
     socket: WriteHalf<Box<dyn Socket>>,
-    out: BytesMut,
-    /// What the next statements run under.
+    pub(crate) out: BytesMut,
+    /// The settings that it has when no transaction is open.
     pub(crate) settings: Arc<Settings>,
-    /// Whether a rollback would change them.
-    has_set_in_transaction: bool,
-    /// The names and types of prepared statements, by their texts.
-    statements: HashMap<String, (String, Vec<u32>)>,
-    /// How many it ever prepared, so that each gets a new name.
-    prepared: u64,
-    /// Before which change of tables they were prepared.
-    pub(crate) schema: u64,
     /// What the server tells of itself and of the settings.
     pub(crate) parameters: BTreeMap<String, String>,
-    /// Notifications that came, and that nobody took yet.
-    pub(crate) notifications: Vec<Bytes>,
-    /// How many groups were put whose answers have to be good, and come first.
-    pub(crate) owed: usize,
-    /// By what its statements can be cancelled.
+    /// How many replies to a reset are still to be read.
+    owed: usize,
     pub(crate) cancel_key: CancelKey,
-    /// How the transaction stands.
     pub(crate) status: u8,
+    pub(crate) phase: Phase,
+    /// Whether it skips messages until Sync.
+    pub(crate) has_failed: bool,
+    /// Whether `settings` may list custom settings that it does not have.
+    pub(crate) is_unsure: bool,
+    /// Whether a reset would leave something behind.
+    pub(crate) is_spent: bool,
     /// When the server was started, in Unix seconds.
     pub(crate) started: String,
+    /// The role and the isolation level with which it began.
+    pub(crate) role: String,
+    pub(crate) isolation: String,
 }
 
 impl Upstream {
-    /// Connects.
+    /// Connects without settings.
     pub(crate) async fn connect(database: &Database) -> io::Result<Self> {
+        Self::connect_with(database, &Values::new()).await
+    }
+
+    pub(crate) async fn connect_with(database: &Database, startup: &Values) -> io::Result<Self> {
         let connected = timeout(CONNECT_MAX, async {
-            let mut it = Self::enter(database).await?;
-            it.started = it.text(STARTED).await?.unwrap_or_default();
+            let mut it = Self::enter(database, startup).await?;
+            let row = it.ask(FACTS, &[]).await?.pop().unwrap_or_default();
+            [it.started, it.role, it.isolation] = row.try_into().unwrap_or_default();
             Ok(it)
         });
         connected.await.map_err(|_| io::Error::other("it does not answer"))?
     }
 
-    async fn enter(database: &Database) -> io::Result<Self> {
-        let socket = connect(database).await?;
-        let (read, socket) = tokio::io::split(socket);
+    /// Logs in, and asks nothing.
+    pub(crate) async fn enter(database: &Database, startup: &Values) -> io::Result<Self> {
+        let (read, socket) = tokio::io::split(database.connect().await?);
         let mut frames = Frames::new(read);
-        frames.trust();
+        frames.trust_results();
         let mut it = Self {
+            database: Arc::new(database.clone()),
             frames,
             socket,
             out: BytesMut::new(),
-            settings: Arc::default(),
-            has_set_in_transaction: false,
-            statements: HashMap::new(),
-            prepared: 0,
-            schema: 0,
+            settings: Arc::new(Settings { startup: startup.clone(), ..Settings::default() }),
             parameters: BTreeMap::new(),
-            notifications: Vec::new(),
             owed: 0,
             cancel_key: CancelKey::default(),
             status: b'I',
+            phase: Phase::Ready,
+            has_failed: false,
+            is_unsure: false,
+            is_spent: false,
             started: String::new(),
+            role: String::new(),
+            isolation: String::new(),
         };
-        let start = [
+        let own = [
             ("user", database.user.as_str()),
-            ("database", &database.name),
-            ("application_name", "quorate gate"),
+            ("database", database.name()),
+            ("options", &database.options),
             ("client_encoding", "UTF8"),
         ];
-        let options = Some(("options", database.options.as_str())).filter(|it| !it.1.is_empty());
-        frontend::startup_message(start.into_iter().chain(options), &mut it.out)?;
+        let theirs = startup.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        frontend::startup_message(theirs.chain(own), &mut it.out)?;
         it.send().await?;
         it.authenticate(database).await?;
         loop {
@@ -265,12 +165,10 @@ impl Upstream {
             match frame.tag() {
                 b'K' => {
                     let mut parts = Parts(frame.body());
-                    if let (Ok(number), Ok(secret)) = (parts.long(), parts.long()) {
-                        it.cancel_key = CancelKey { number, secret };
-                    }
+                    it.cancel_key = CancelKey { number: parts.long()?, secret: parts.long()? };
                 }
                 b'Z' => return Ok(it),
-                b'E' => return Err(io::Error::other(error_message(&frame.body()))),
+                b'E' => return Err(io::Error::other(Refusal(frame))),
                 _ => {}
             }
         }
@@ -318,336 +216,308 @@ impl Upstream {
 
     /// The next message. Settings may change and notices may come at any time.
     pub(crate) async fn next(&mut self) -> io::Result<Frame> {
-        let frame = self.frames.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        if frame.tag() == b'A' {
-            if self.notifications.len() >= NOTIFICATIONS_MAX {
-                return Err(io::Error::other("too many notifications wait"));
+        let closed = || io::Error::other("it closed the connection");
+        let frame = self.frames.next().await?.ok_or_else(closed)?;
+        match frame.tag() {
+            b'S' => {
+                let mut parts = Parts(frame.body());
+                self.parameters.insert(parts.text()?, parts.text()?);
             }
-            self.notifications.push(frame.bytes().clone());
-        }
-        if frame.tag() == b'S' {
-            let mut parts = Parts(frame.body());
-            if let (Ok(name), Ok(value)) = (parts.text(), parts.text()) {
-                self.parameters.insert(name, value);
-            }
+            b'Z' => (self.status, self.phase) = (Parts(frame.body()).byte()?, Phase::Ready),
+            _ => {}
         }
         Ok(frame)
     }
 
-    /// Whether the server said something unasked, which is mostly that it ends.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.status == b'I' && self.phase == Phase::Ready
+    }
+
+    /// Whether the server said something unasked, which means that it ends.
     pub(crate) fn is_closed(&mut self) -> bool {
-        // A time-out of zero would sleep until the timer's next tick, a millisecond.
-        pin!(self.frames.next()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
-    }
-
-    /// Sends what was put.
-    pub(crate) async fn send(&mut self) -> io::Result<()> {
-        let sent = self.socket.write_all(&self.out).await;
-        self.out.clear();
-        sent
-    }
-
-    /// Adds a statement without values; its answer is a group of its own.
-    pub(crate) fn put_plain(&mut self, sql: &str) -> io::Result<()> {
-        frontend::query(sql, &mut self.out)
-    }
-
-    /// Adds a statement that has to succeed.
-    pub(crate) fn put_certain(&mut self, sql: &str) -> io::Result<()> {
-        self.owed += 1;
-        self.put_plain(sql)
-    }
-
-    /// Adds what gives the connection these settings.
-    pub(crate) fn put_settings(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
-        if self.settings == *settings {
-            return Ok(());
-        }
-        if self.status == b'I' {
-            // `RESET ALL` leaves out who the user is.
-            self.put_certain("RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL")?;
-            self.settings = Arc::default();
-        } else {
-            self.has_set_in_transaction = true;
-        }
-        let before = Arc::clone(&self.settings);
-        let dropped = before.keys().filter(|name| !settings.contains_key(*name));
-        for name in dropped.chain(settings.keys()) {
-            if before.get(name) != settings.get(name) {
-                self.owed += 1;
-                self.put_set_config(name, settings.get(name).map(String::as_str))?;
-            }
-        }
-        self.settings = Arc::clone(settings);
-        Ok(())
-    }
-
-    /// Has the next user set everything anew: nobody has a setting without a name.
-    pub(crate) fn forget_settings(&mut self) {
-        self.settings = Arc::new(Settings::from([(String::new(), String::new())]));
-    }
-
-    /// Sends what was put, and reads the answers that have to be good.
-    pub(crate) async fn send_certain(&mut self) -> io::Result<()> {
-        self.send().await?;
-        for _ in 0..std::mem::take(&mut self.owed) {
-            self.read_text().await?;
-        }
-        Ok(())
-    }
-
-    /// Adds a change of one setting, whatever its name and its value hold.
-    pub(crate) fn put_set_config(&mut self, name: &str, value: Option<&str>) -> io::Result<()> {
-        frontend::parse(
-            "",
-            "SELECT pg_catalog.set_config($1, $2, false)",
-            [25, 25],
-            &mut self.out,
-        )?;
-        let values = [Some(name), value];
-        self.put_bind("", &values.map(|it| (0, it.map(str::as_bytes))), &[])?;
-        self.put_execute()
-    }
-
-    fn put_execute(&mut self) -> io::Result<()> {
-        frontend::describe(b'P', "", &mut self.out)?;
-        frontend::execute("", 0, &mut self.out)?;
-        frontend::sync(&mut self.out);
-        Ok(())
-    }
-
-    fn put_bind(
-        &mut self,
-        statement: &str,
-        values: &[(i16, Option<&[u8]>)],
-        formats: &[i16],
-    ) -> io::Result<()> {
-        let write = |(_, value): &(i16, Option<&[u8]>), out: &mut BytesMut| {
-            Ok(match value {
-                Some(value) => {
-                    out.put_slice(value);
-                    IsNull::No
-                }
-                None => IsNull::Yes,
-            })
-        };
-        let kinds = values.iter().map(|(format, _)| *format);
-        let formats = formats.iter().copied();
-        let bound = frontend::bind("", statement, kinds, values, write, formats, &mut self.out);
-        bound.map_err(|_| io::Error::other("a value is too long"))
-    }
-
-    /// Adds an operation; its answer is one group, which begins at this stage.
-    pub(crate) fn put_operation(&mut self, operation: &Operation) -> io::Result<Stage> {
-        let (name, stage) = self.prepared(operation)?;
-        let values = operation.values.iter();
-        let values: Vec<_> = values.map(|it| (it.format, it.bytes.as_deref())).collect();
-        self.put_bind(&name, &values, &operation.formats)?;
-        self.put_execute()?;
-        Ok(stage)
-    }
-
-    /// The name of its prepared statement. Texts without values are mostly asked for once.
-    fn prepared(&mut self, operation: &Operation) -> io::Result<(String, Stage)> {
-        let Operation { sql, types, values, .. } = operation;
-        let known = self.statements.get(sql);
-        let mut name = String::new();
-        match known {
-            Some((name, known)) if known == types => return Ok((name.clone(), Stage::Bind)),
-            None if !values.is_empty() => {
-                if self.statements.len() == STATEMENTS_MAX {
-                    self.forget_statements()?;
-                }
-                self.prepared += 1;
-                name = format!("q{}", self.prepared);
-                self.statements.insert(sql.clone(), (name.clone(), types.clone()));
-            }
-            _ => {}
-        }
-        frontend::parse(&name, sql, types.iter().copied(), &mut self.out)?;
-        Ok((name, Stage::Parse))
-    }
-
-    /// Closes all prepared statements, without an answer of its own.
-    pub(crate) fn forget_statements(&mut self) -> io::Result<()> {
-        for (name, _) in std::mem::take(&mut self.statements).into_values() {
-            frontend::close(b'S', &name, &mut self.out)?;
-        }
-        Ok(())
-    }
-
-    /// Reads the answer to an operation.
-    pub(crate) async fn outcome_of(
-        &mut self,
-        operation: &Operation,
-        from: Stage,
-    ) -> io::Result<Outcome> {
-        let outcome = self.outcome(from).await?;
-        // It was not prepared, or a migration may have changed its tables since.
-        if matches!(outcome.stage, Stage::Parse | Stage::Bind)
-            && let Some((name, _)) = self.statements.remove(&operation.sql)
-        {
-            frontend::close(b'S', &name, &mut self.out)?;
-        }
-        Ok(outcome)
-    }
-
-    /// Reads the answer to one group.
-    pub(crate) async fn outcome(&mut self, from: Stage) -> io::Result<Outcome> {
-        let (mut rows, mut notices) = (BytesMut::new(), BytesMut::new());
-        let (mut columns, mut end, mut stage) = (None, Bytes::new(), from);
-        let mut is_too_long = false;
         loop {
-            let frame = match self.next().await {
-                // It said why it went.
-                Err(_) if !end.is_empty() => {
-                    return Err(io::Error::other(error_message(&end.slice(5..))));
-                }
-                frame => frame?,
-            };
-            match frame.tag() {
-                b'1' => stage = Stage::Bind,
-                b'2' => stage = Stage::Execute,
-                b'T' => columns = Some(frame.bytes().clone()),
-                b'D' if rows.len() + frame.bytes().len() > RESULT_BYTES_MAX => is_too_long = true,
-                b'D' => rows.extend_from_slice(frame.bytes()),
-                b'C' | b'I' => (end, stage) = (frame.bytes().clone(), Stage::Done),
-                b'E' if stage == Stage::Done => {
-                    (end, stage) = (frame.bytes().clone(), Stage::Execute)
-                }
-                b'E' => end = frame.bytes().clone(),
-                b'N' | b'S' => notices.extend_from_slice(frame.bytes()),
-                b'G' => {
-                    frontend::copy_fail("COPY is not possible through the gate", &mut self.out)?;
-                    self.send().await?;
-                }
-                b'Z' => {
-                    self.status = frame.body().first().copied().unwrap_or(b'I');
-                    if self.status == b'I' && std::mem::take(&mut self.has_set_in_transaction) {
-                        self.forget_settings();
-                    }
-                    break;
-                }
-                _ => {}
+            match pin!(self.frames.next()).poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Pending => return false,
+                Poll::Ready(Ok(Some(frame))) if frame.tag() == b'A' => {}
+                Poll::Ready(_) => return true,
             }
         }
-        if is_too_long {
-            let reason =
-                format!("the result is longer than {RESULT_BYTES_MAX} bytes: ask for less");
-            (end, stage) = (error("ERROR", "54000", &reason, None), Stage::Execute);
-            rows.clear();
+    }
+
+    /// Sends what was put. It reads meanwhile, since the server may wait for that.
+    pub(crate) async fn send(&mut self) -> io::Result<()> {
+        while !self.out.is_empty() {
+            tokio::select! {
+                biased;
+                written = self.socket.write(&self.out) => match written? {
+                    0 => return Err(io::ErrorKind::WriteZero.into()),
+                    written => self.out.advance(written),
+                },
+                filled = self.frames.fill() => filled?,
+            }
         }
-        let (rows, notices) = (rows.freeze(), notices.freeze());
-        Ok(Outcome { columns, rows, end, notices, stage, status: self.status })
+        self.socket.flush().await
+    }
+
+    /// Hangs up, which ends its transaction.
+    pub(crate) fn close(&mut self) {
+        self.is_spent = true;
+        let (read, socket) = tokio::io::split(Box::new(tokio::io::empty()) as Box<dyn Socket>);
+        (self.frames, self.socket) = (Frames::new(read), socket);
+    }
+
+    /// Begins to make it like a new connection; [`Self::finish_reset`] reads the replies.
+    pub(crate) async fn reset(&mut self) -> io::Result<()> {
+        let rollback = (self.status != b'I').then_some("ROLLBACK");
+        for sql in rollback.into_iter().chain([RESET_SETTINGS, RESET_REST]) {
+            frontend::query(sql, &mut self.out)?;
+            self.owed += 1;
+        }
+        if !self.settings.values.is_empty() {
+            Arc::make_mut(&mut self.settings).values.clear();
+        }
+        self.send().await
+    }
+
+    pub(crate) async fn finish_reset(&mut self) -> io::Result<()> {
+        for _ in 0..std::mem::take(&mut self.owed) {
+            self.rows().await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a statement of the gate's own.
+    pub(crate) fn put_own(&mut self, sql: &str, values: &[Option<&str>]) -> io::Result<()> {
+        let value =
+            |it: &Option<&str>| Value { format: 0, bytes: it.map(|it| it.to_owned().into()) };
+        frontend::close(b'P', PORTAL, &mut self.out)?;
+        frontend::parse("", sql, [], &mut self.out)?;
+        put_bind(&mut self.out, (PORTAL, ""), &values.iter().map(value).collect::<Vec<_>>(), &[]);
+        frontend::execute(PORTAL, 0, &mut self.out)?;
+        frontend::close(b'P', PORTAL, &mut self.out)
+    }
+
+    /// Runs statements of the gate's own, and gives the rows of all.
+    pub(crate) async fn ask_all(&mut self, statements: &[&str]) -> io::Result<Vec<Vec<String>>> {
+        statements.iter().try_for_each(|sql| self.put_own(sql, &[]))?;
+        self.sync().await
+    }
+
+    pub(crate) async fn ask(
+        &mut self,
+        sql: &str,
+        values: &[Option<&str>],
+    ) -> io::Result<Vec<Vec<String>>> {
+        self.put_own(sql, values)?;
+        self.sync().await
+    }
+
+    /// Runs what was put, and gives its rows.
+    pub(crate) async fn sync(&mut self) -> io::Result<Vec<Vec<String>>> {
+        frontend::sync(&mut self.out);
+        self.send().await?;
+        self.rows().await
     }
 
     /// Runs a statement that gives one text, or none.
     pub(crate) async fn text(&mut self, sql: &str) -> io::Result<Option<String>> {
-        self.put_plain(sql)?;
+        frontend::query(sql, &mut self.out)?;
         self.send().await?;
-        self.read_text().await
+        Ok(self.rows().await?.into_iter().flatten().next())
     }
 
-    /// Reads the answer to such a statement.
-    pub(crate) async fn read_text(&mut self) -> io::Result<Option<String>> {
-        let outcome = self.outcome(Stage::Parse).await?;
-        if outcome.end.first() == Some(&b'E') {
-            return Err(io::Error::other(error_message(&outcome.end.slice(5..))));
-        }
-        Ok(first_text(&outcome.rows))
-    }
-
-    /// What a statement takes and gives: messages for a replica that only asks.
-    pub(crate) async fn describe(&mut self, sql: &str, types: &[u32]) -> io::Result<Described> {
-        frontend::parse("", sql, types.iter().copied(), &mut self.out)?;
-        frontend::describe(b'S', "", &mut self.out)?;
-        frontend::sync(&mut self.out);
-        self.send().await?;
-        let mut described = Described::default();
+    /// Reads rows until ReadyForQuery; NULL is an empty text. An error of the database has the
+    /// kind `InvalidInput`, and leaves the connection usable.
+    pub(crate) async fn rows(&mut self) -> io::Result<Vec<Vec<String>>> {
+        let (mut rows, mut failed) = (Vec::new(), None);
         loop {
-            let frame = self.next().await?;
-            match frame.tag() {
-                b't' => described.parameters = frame.bytes().clone(),
-                b'T' | b'n' => described.columns = frame.bytes().clone(),
-                b'E' => described.error = Some(frame.bytes().clone()),
-                b'Z' => return Ok(described),
+            let frame = match self.next().await {
+                Err(error) => return Err(failed.map_or(error, io::Error::other)),
+                Ok(frame) => frame,
+            };
+            match (frame.tag(), &failed) {
+                (b'D', _) => rows.push(texts(&frame)?),
+                (b'E', _) => failed = Some(error_message(&frame.body())),
+                (b'Z', None) => return Ok(rows),
+                (b'Z', Some(it)) => {
+                    return Err(io::Error::new(io::ErrorKind::InvalidInput, it.clone()));
+                }
                 _ => {}
+            }
+        }
+    }
+
+    /// Adds a batch.
+    pub(crate) fn put_batch(&mut self, batch: &Batch) -> io::Result<()> {
+        let out = &mut self.out;
+        let prepare = |sql: &Sql, out: &mut BytesMut| {
+            frontend::parse("", &sql.text, sql.types.iter().copied(), out)?;
+            frontend::describe(b'S', "", out)
+        };
+        for action in &batch.0 {
+            match action {
+                Action::Query(sql) => frontend::query(&sql.text, out)?,
+                Action::Prepare(sql) => prepare(sql, out)?,
+                Action::Bind { portal, sql, values, formats } => {
+                    prepare(sql, out)?;
+                    put_bind(out, (portal, ""), values, formats);
+                    frontend::describe(b'P', portal, out)?;
+                }
+                Action::Describe(portal) => frontend::describe(b'P', portal, out)?,
+                Action::Execute { portal, rows, .. } => frontend::execute(portal, *rows, out)?,
+                Action::Close(portal) => frontend::close(b'P', portal, out)?,
+                Action::Define(name) => {
+                    frontend::close(b'S', name, out)?;
+                    frontend::parse(name, "", [], out)?;
+                }
+                Action::Fail => frontend::parse("", "refused by the gate", [], out)?,
+                Action::Sync => frontend::sync(out),
+                Action::Copy { data, end } => {
+                    if !data.is_empty() {
+                        put(out, b'd', |out| out.extend_from_slice(data));
+                    }
+                    out.extend_from_slice(end.as_deref().unwrap_or_default());
+                }
+            }
+        }
+        if !batch.is_synced() {
+            put(out, b'H', |_| {});
+        }
+        Ok(())
+    }
+
+    /// Runs a batch, and cancels it once `interrupt` is ready.
+    pub(crate) async fn run(
+        &mut self,
+        batch: &Arc<Batch>,
+        interrupt: impl Future<Output = ()>,
+    ) -> io::Result<Outcome> {
+        self.put_batch(batch)?;
+        self.complete(batch, interrupt).await
+    }
+
+    /// Runs a batch that ends with Sync. A result that is too long is dropped, so that the
+    /// connection stays usable.
+    pub(crate) async fn run_bounded(
+        &mut self,
+        batch: &Arc<Batch>,
+        interrupt: impl Future<Output = ()>,
+    ) -> io::Result<Option<Outcome>> {
+        match self.run(batch, interrupt).await {
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                cancel(&self.database, self.cancel_key).await?;
+                while self.frames.skip().await? != b'Z' {}
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+
+    /// Sends what was put, and reads the replies to this batch.
+    pub(crate) async fn complete(
+        &mut self,
+        batch: &Arc<Batch>,
+        interrupt: impl Future<Output = ()>,
+    ) -> io::Result<Outcome> {
+        let (database, key) = (Arc::clone(&self.database), self.cancel_key);
+        let mut reading = pin!(async {
+            self.send().await?;
+            self.outcome(batch).await
+        });
+        tokio::select! {
+            biased;
+            outcome = &mut reading => return outcome,
+            () = interrupt => {}
+        }
+        loop {
+            // No cancel is under way when this returns, so none can hit a later statement.
+            cancel(&database, key).await?;
+            tokio::select! {
+                outcome = &mut reading => return outcome,
+                () = sleep(CANCEL_PERIOD) => {}
+            }
+        }
+    }
+
+    async fn outcome(&mut self, batch: &Arc<Batch>) -> io::Result<Outcome> {
+        let mut outcome = Outcome { batch: Arc::clone(batch), ..Outcome::default() };
+        let mut room = RESULT_BYTES_MAX;
+        let ends =
+            batch.0.iter().flat_map(|action| action.parts().iter().map(move |it| (action, it)));
+        for (action, &ends) in ends.collect::<Vec<_>>() {
+            let is_simple = self.phase == Phase::Copying { is_simple: true };
+            let ends = if is_simple { b"ZG" } else { ends };
+            if outcome.failed.is_some() && ends != b"Z" {
+                if matches!(action, Action::Query(_)) {
+                    return Err(io::Error::other("it skipped a query"));
+                }
+                outcome.parts.push(Bytes::new());
+                continue;
+            }
+            self.phase = Phase::Unsynced;
+            let (part, has_failed) = self.part(ends, &mut room).await?;
+            outcome.failed = outcome.failed.or(has_failed.then_some(outcome.parts.len()));
+            outcome.parts.push(part);
+        }
+        self.has_failed = outcome.failed.is_some() && self.phase == Phase::Unsynced;
+        (outcome.status, outcome.phase) = (self.status, self.phase);
+        Ok(outcome)
+    }
+
+    /// Reads one reply, and tells whether it has an error.
+    async fn part(&mut self, ends: &[u8], room: &mut usize) -> io::Result<(Bytes, bool)> {
+        let (mut part, mut failed) = (BytesMut::new(), None);
+        let ends_with_ready = ends.contains(&b'Z');
+        loop {
+            let frame = match self.next().await {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return Err(io::Error::new(io::ErrorKind::FileTooLarge, error));
+                }
+                Err(error) => return Err(failed.map_or(error, io::Error::other)),
+                // Another connection listens for the program.
+                Ok(frame) if frame.tag() == b'A' => continue,
+                Ok(frame) => frame,
+            };
+            *room = room.checked_sub(frame.bytes().len()).ok_or_else(|| {
+                let reason = format!("the result is longer than {RESULT_BYTES_MAX} bytes");
+                io::Error::new(io::ErrorKind::FileTooLarge, reason)
+            })?;
+            part.extend_from_slice(frame.bytes());
+            match frame.tag() {
+                b'E' if frame.body().windows(7).any(|it| it == b"VFATAL\0") => {
+                    return Err(io::Error::other(error_message(&frame.body())));
+                }
+                b'E' if !ends_with_ready => return Ok((part.freeze(), true)),
+                b'E' => failed = Some(error_message(&frame.body())),
+                b'G' => self.phase = Phase::Copying { is_simple: ends_with_ready },
+                _ => {}
+            }
+            if ends.contains(&frame.tag()) {
+                return Ok((part.freeze(), failed.is_some()));
             }
         }
     }
 }
 
-/// See [`Upstream::describe`].
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Described {
-    pub(crate) parameters: Bytes,
-    pub(crate) columns: Bytes,
-    pub(crate) error: Option<Bytes>,
+/// The values of a row as texts.
+pub(crate) fn texts(row: &Frame) -> io::Result<Vec<String>> {
+    let values = Parts(row.body()).list(Parts::value)?.into_iter();
+    Ok(values.map(|it| String::from_utf8_lossy(&it.unwrap_or_default()).into_owned()).collect())
 }
 
-/// The first column of the first row.
-pub(crate) fn first_text(rows: &Bytes) -> Option<String> {
-    let mut parts = Parts(rows.slice(rows.len().min(7)..));
-    let length = usize::try_from(parts.long().ok()?).ok()?;
-    String::from_utf8(parts.bytes(length).ok()?.into()).ok()
-}
-
-/// A field of an error.
-pub(crate) fn error_field(body: &Bytes, field: u8) -> Option<String> {
-    let mut parts = Parts(body.clone());
-    loop {
-        let kind = parts.byte().ok().filter(|&kind| kind != 0)?;
-        let text = parts.text().ok()?;
-        if kind == field {
-            return Some(text);
+pub(crate) fn put_bind(out: &mut BytesMut, names: (&str, &str), values: &[Value], formats: &[i16]) {
+    let count = |length: usize| u16::try_from(length).unwrap_or(u16::MAX);
+    put(out, b'B', |out| {
+        put_text(out, names.0);
+        put_text(out, names.1);
+        out.put_u16(count(values.len()));
+        values.iter().for_each(|it| out.put_i16(it.format));
+        out.put_u16(count(values.len()));
+        for Value { bytes, .. } in values {
+            out.put_i32(bytes.as_ref().and_then(|it| it.len().try_into().ok()).unwrap_or(-1));
+            out.put_slice(bytes.as_deref().unwrap_or_default());
         }
-    }
-}
-
-/// What an error says.
-pub(crate) fn error_message(body: &Bytes) -> String {
-    error_field(body, b'M').unwrap_or_else(|| "it failed without a word".to_owned())
-}
-
-/// A message with an error of the gate's own.
-pub(crate) fn error(severity: &str, code: &str, message: &str, hint: Option<&str>) -> Bytes {
-    let mut out = BytesMut::new();
-    put(&mut out, b'E', |out| {
-        let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', message)];
-        for (field, text) in fields.into_iter().chain(hint.map(|hint| (b'H', hint))) {
-            out.put_u8(field);
-            put_text(out, text);
-        }
-        out.put_u8(0);
+        out.put_u16(count(formats.len()));
+        formats.iter().for_each(|it| out.put_i16(*it));
     });
-    out.freeze()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_database_is_read_from_its_url_and_shown_without_its_password() {
-        let it = Database::parse("postgres://me:a%40b@db:6000/shop?sslmode=disable").unwrap();
-        assert_eq!((it.password.as_deref(), it.port), (Some("a@b"), 6000));
-        assert_eq!(it.to_string(), "postgres://me@db:6000/shop");
-        let it = Database::parse("postgresql://me@/shop?host=/run/pg").unwrap();
-        assert_eq!((it.host.as_str(), it.port), ("/run/pg", 5432));
-        assert_eq!(Database::parse("postgres://me@%2Ftmp").unwrap().name, "me");
-        for wrong in
-            ["shop", "postgres://db/shop", "postgres://me@db:x/", "postgres://a@b?sslmode=require"]
-        {
-            assert!(Database::parse(wrong).is_err(), "{wrong}");
-        }
-        let error = Database::parse("mysql://me:secret@db/shop").unwrap_err().to_string();
-        assert!(!error.contains("secret"), "{error}");
-    }
-
-    #[test]
-    fn an_error_of_our_own_can_be_read() {
-        let made = error("ERROR", "0A000", "no", Some("yes"));
-        assert_eq!(error_field(&made.slice(5..), b'H').as_deref(), Some("yes"));
-        assert_eq!(error_message(&made.slice(5..)), "no");
-    }
 }

@@ -10,6 +10,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 /// The longest message that is read, in bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
+/// The longest result that is kept for the instances, in bytes.
+pub(crate) const RESULT_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
+
+/// The tag of the message with an instance's signature, which PostgreSQL does not have.
+pub(crate) const SIGNATURE: u8 = b'~';
+
 /// The longest message before a replica has shown who it is.
 const START_BYTES_MAX: usize = 10_000;
 
@@ -51,6 +57,49 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     /// The peer showed who it is: it may send long messages.
     pub(crate) fn trust(&mut self) {
         self.bytes_max = MESSAGE_BYTES_MAX;
+    }
+
+    /// A relay passes on whatever its two ends take.
+    pub(crate) fn trust_results(&mut self) {
+        self.bytes_max = RESULT_BYTES_MAX;
+    }
+
+    /// Gives the socket back, unless the peer sent more than was read: TLS must not follow that.
+    pub(crate) fn into_socket(self) -> Option<R> {
+        self.buffer.is_empty().then_some(self.socket)
+    }
+
+    /// Reads ahead while the peer waits to write.
+    pub(crate) async fn fill(&mut self) -> io::Result<()> {
+        if self.buffer.len() > RESULT_BYTES_MAX {
+            return Err(io::Error::other("the result is too long"));
+        }
+        self.buffer.reserve(8 << 10);
+        match self.socket.read_buf(&mut self.buffer).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Drops the next message, however long it is, and gives its tag.
+    pub(crate) async fn skip(&mut self) -> io::Result<u8> {
+        while self.buffer.len() < 5 {
+            self.fill().await?;
+        }
+        let tag = self.buffer.get_u8();
+        let mut rest = (self.buffer.get_u32() as usize).saturating_sub(4);
+        while rest > self.buffer.len() {
+            rest -= self.buffer.len();
+            self.buffer.clear();
+            self.fill().await?;
+        }
+        self.buffer.advance(rest);
+        Ok(tag)
+    }
+
+    /// Whether the next message is there already.
+    pub(crate) fn has_next(&self) -> bool {
+        matches!(whole(&self.buffer, 1, self.bytes_max), Ok(Some(_)))
     }
 
     /// The first message of a connection, which has no tag.
@@ -108,6 +157,11 @@ impl Parts {
         self.0.try_get_u8().map_err(|_| Malformed)
     }
 
+    /// `S` for a statement, `P` for a portal.
+    fn kind(&mut self) -> Result<u8, Malformed> {
+        Some(self.byte()?).filter(|it| matches!(it, b'S' | b'P')).ok_or(Malformed)
+    }
+
     /// A number of two bytes.
     pub(crate) fn short(&mut self) -> Result<u16, Malformed> {
         self.0.try_get_u16().map_err(|_| Malformed)
@@ -163,7 +217,7 @@ pub(crate) enum Asked {
     /// What a statement (`S`) or a portal (`P`) takes and gives.
     Describe { kind: u8, name: String },
     /// Rows of a portal, so many at most; 0 for all.
-    Execute { portal: String, rows: usize },
+    Execute { portal: String, rows: i32 },
     /// A statement or a portal is not used any more.
     Close { kind: u8, name: String },
     /// Send what is ready.
@@ -172,7 +226,13 @@ pub(crate) enum Asked {
     Sync,
     /// The end of the connection.
     Terminate,
-    /// Data of a COPY that was refused, or a call by number: passed over, or refused.
+    /// Data for a `COPY`.
+    CopyData(Bytes),
+    /// CopyDone or CopyFail, whole.
+    CopyEnd(Bytes),
+    /// The instance's signature of what follows.
+    Signature(Bytes),
+    /// A call by number, or a message that makes no sense.
     Other(u8),
 }
 
@@ -197,15 +257,15 @@ impl Asked {
                 types: parts.list(|it| Ok(it.long()?.cast_unsigned()))?,
             },
             b'B' => bind(&mut parts)?,
-            b'D' => Self::Describe { kind: parts.byte()?, name: parts.text()? },
-            b'E' => Self::Execute {
-                portal: parts.text()?,
-                rows: usize::try_from(parts.long()?).unwrap_or(0),
-            },
-            b'C' => Self::Close { kind: parts.byte()?, name: parts.text()? },
+            b'D' => Self::Describe { kind: parts.kind()?, name: parts.text()? },
+            b'E' => Self::Execute { portal: parts.text()?, rows: parts.long()?.max(0) },
+            b'C' => Self::Close { kind: parts.kind()?, name: parts.text()? },
             b'H' => Self::Flush,
             b'S' => Self::Sync,
             b'X' => Self::Terminate,
+            b'd' => Self::CopyData(frame.body()),
+            b'c' | b'f' => Self::CopyEnd(frame.bytes().clone()),
+            SIGNATURE => Self::Signature(frame.body()),
             other => Self::Other(other),
         })
     }
@@ -257,15 +317,44 @@ pub(crate) fn put_complete(out: &mut BytesMut, tag: &str) {
     put(out, b'C', |out| put_text(out, tag));
 }
 
-/// The rows in some of these messages.
-pub(crate) fn rows(messages: &Bytes, from: usize, rows_max: usize) -> (Bytes, usize) {
-    let mut at = from;
-    for _ in 0..rows_max {
-        let Some(length) = messages.get(at + 1..at + 5) else { break };
-        at += 1 + length.iter().fold(0, |sum, &byte| sum << 8 | usize::from(byte));
-    }
-    let at = at.min(messages.len());
-    (messages.slice(from.min(at)..at), at)
+/// The messages in a reply.
+pub(crate) fn frames(messages: &Bytes) -> impl Iterator<Item = Frame> + use<> {
+    let mut rest = messages.clone();
+    std::iter::from_fn(move || {
+        let length = whole(&rest, 1, usize::MAX / 2).ok()??;
+        Some(Frame(rest.split_to(length)))
+    })
+}
+
+/// The fields of an error or a notice.
+pub(crate) fn error_fields(body: &Bytes) -> Vec<(u8, String)> {
+    let fields = body.split(|&byte| byte == 0).filter_map(<[u8]>::split_first);
+    fields.map(|(kind, text)| (*kind, String::from_utf8_lossy(text).into_owned())).collect()
+}
+
+/// What an error says.
+pub(crate) fn error_message(body: &Bytes) -> String {
+    let message = error_fields(body).into_iter().find(|it| it.0 == b'M');
+    message.map_or_else(|| "it failed without a message".to_owned(), |it| it.1)
+}
+
+/// Adds an error or a notice.
+pub(crate) fn put_fields(out: &mut BytesMut, tag: u8, fields: &[(u8, impl AsRef<str>)]) {
+    put(out, tag, |out| {
+        for (field, text) in fields {
+            out.put_u8(*field);
+            put_text(out, text.as_ref());
+        }
+        out.put_u8(0);
+    });
+}
+
+/// A message with an error of the gate's own.
+pub(crate) fn error(severity: &str, code: &str, message: &str, hint: &str) -> Bytes {
+    let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', message), (b'H', hint)];
+    let mut out = BytesMut::new();
+    put_fields(&mut out, b'E', &fields[..fields.len() - usize::from(hint.is_empty())]);
+    out.freeze()
 }
 
 #[cfg(test)]
@@ -292,19 +381,6 @@ mod tests {
         assert_eq!(Asked::read(&frame(b'B', body)), Ok(expected));
     }
 
-    #[test]
-    fn rows_are_cut_between_messages() {
-        let mut out = BytesMut::new();
-        for text in ["a", "bc", ""] {
-            put(&mut out, b'D', |out| out.extend_from_slice(text.as_bytes()));
-        }
-        let all = out.freeze();
-        let (first, at) = rows(&all, 0, 2);
-        assert_eq!((first.len(), at), (13, 13));
-        assert_eq!(rows(&all, at, 9), (all.slice(13..), all.len()));
-        assert!(rows(&all, all.len(), 1).0.is_empty());
-    }
-
     proptest! {
         #![proptest_config(crate::seeded(500))]
 
@@ -312,7 +388,8 @@ mod tests {
         fn whatever_comes_is_read_or_refused(tag in any::<u8>(), body in vec(any::<u8>(), 0..80)) {
             let _ = Asked::read(&frame(tag, &body));
             let _ = whole(&body, usize::from(tag & 1), 50);
-            let _ = rows(&body.into(), usize::from(tag), 3);
+            let _ = error_fields(&body.clone().into());
+            let _ = frames(&body.into()).count();
         }
     }
 }

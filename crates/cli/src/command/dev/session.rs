@@ -96,6 +96,9 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
         // Programs may not connect to ports that the system hands out: other instances have those.
         listen: SocketAddr::from(([127, 0, 0, 1], port + 1)),
         upstream: database,
+        reader: None,
+        tls: None,
+        keys: Vec::new(),
         replicas: n,
         folder: folder.join("gate"),
         connections_max: 20,

@@ -104,6 +104,16 @@ pub(super) const ALL: &[(&str, &str)] = &[
          or dropped a line. Keep the file, and find out who can write to it.",
     ),
     (
+        "gate-log-unsigned",
+        "An operation in the gate's audit log lacks valid signatures of f + 1 middle tiers. The gate \
+         ran without `--keys`, the keys are those of others, or somebody wrote the line.",
+    ),
+    (
+        "gate-reader",
+        "`--read-upstream` has to name the same database as `--upstream`, under a login that is no \
+         superuser and can change no table.",
+    ),
+    (
         "dev-session",
         "The option belongs to a cluster that orders requests. With `--session` instances share \
          state only through a database, and nothing is ordered.",

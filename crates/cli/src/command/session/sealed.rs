@@ -1,6 +1,6 @@
 //! Keys between the client side and middle tiers, a middle tier's door, and what was saved.
 
-use super::{BODY_BYTES_MAX, Closed, Ended, Event, Instance, say};
+use super::{BODY_BYTES_MAX, Certificate, Closed, Ended, Event, Instance, say};
 use crate::{
     command::{
         curl::parse_instance,
@@ -16,8 +16,9 @@ use quorate_crypto::{CommonSecret, Share};
 use quorate_node::{host::agreed::Agreed, init::ProgramChoice};
 use quorate_session::{
     door::Door,
+    gate::{Database, Relay},
     saved::Saved,
-    seal::{CLIENT_KEYS, ClientKey, KeysError, TierKey, make_keys},
+    seal::{CLIENT_KEYS, ClientKey, GATE_KEYS, KeysError, PublicKey, TierKey, make_keys},
 };
 use serde_json::json;
 use std::{
@@ -32,6 +33,13 @@ use tokio::sync::{mpsc, watch};
 /// A middle tier's own key, and the time at which programs begin, in its folder.
 const TIER_KEY: &str = "tier.key";
 const MADE: &str = "made";
+
+/// Where a relay looks for a free port. A program's sandbox closes those that the system hands out.
+const RELAY_HOST: [u8; 4] = [127, 0, 0, 2];
+const RELAY_PORTS: std::ops::Range<u16> = 6500..6600;
+
+/// Where a sidecar listens, and its certificate.
+type Listen<'a> = (SocketAddr, &'a Certificate);
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -54,8 +62,12 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
     /// The database URL that the gate printed for this middle tier
-    #[arg(long, value_name = "URL", requires = "run")]
+    #[arg(long, value_name = "URL", requires = "key")]
     database: Option<String>,
+    /// Where the program reaches the gate, through a relay that adds TLS and signs its votes
+    /// [default: a free port of 127.0.0.2]
+    #[arg(long, value_name = "IP:PORT", requires = "database")]
+    database_listen: Option<SocketAddr>,
     /// The folder of the middle tier's own keys
     #[arg(long, value_name = "DIR")]
     key: Option<PathBuf>,
@@ -73,6 +85,11 @@ pub(crate) fn client_keys(path: &Path) -> Result<Vec<ClientKey>, Failure> {
     ClientKey::read(path).map_err(|error| failure(&error))
 }
 
+/// The middle tiers' public keys.
+pub(crate) fn public_keys(path: &Path) -> Result<Vec<PublicKey>, Failure> {
+    PublicKey::read(path).map_err(|error| failure(&error))
+}
+
 impl Arguments {
     /// Whether one of these is to be done.
     pub(super) fn is_asked(&self) -> bool {
@@ -85,7 +102,7 @@ impl Arguments {
     /// Does it.
     pub(super) fn run(
         &self,
-        listen: SocketAddr,
+        listen: Listen<'_>,
         keys: Option<&Path>,
         console: &Console,
     ) -> Result<Exit, Failure> {
@@ -104,7 +121,8 @@ impl Arguments {
             })?;
             console.line(format_args!(
                 "{0}/r0 and so on: a folder for each middle tier\n\
-                 {0}/{CLIENT_KEYS}: for the client side",
+                 {0}/{CLIENT_KEYS}: for the client side\n\
+                 {0}/{GATE_KEYS}: for the gate and for auditors",
                 folder.display()
             ));
             return Ok(Exit::Done);
@@ -115,18 +133,22 @@ impl Arguments {
         }
     }
 
-    fn serve(&self, listen: SocketAddr, console: &Console) -> Result<Exit, Failure> {
+    fn serve(&self, listen: Listen<'_>, console: &Console) -> Result<Exit, Failure> {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
         let key = TierKey::read(&keys.join(TIER_KEY)).map_err(|error| failure(&error))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
+        let url = runtime.block_on(self.relay(&key))?;
         let Some(run) = &self.run else {
+            if let Some(url) = url.filter(|_| !console.is_json()) {
+                console.line(format_args!("database {url}"));
+            }
             let program = parse_instance(self.door.as_deref().unwrap_or_default())?.endpoint;
             let (_events, coming) = mpsc::channel(1);
             return runtime.block_on(stand(listen, program, key, coming, console));
         };
         let home = fresh_folder("quorate-session")?;
-        let instance = self.instance(run, keys, &home)?;
+        let instance = self.instance(run, &url.unwrap_or_default(), keys, &home)?;
         let ended = runtime.block_on(async {
             let ((events, mut coming), (end, ended)) = (mpsc::channel(16), watch::channel(false));
             let running = tokio::spawn(instance.keep(events, ended));
@@ -143,8 +165,43 @@ impl Arguments {
         ended
     }
 
+    /// Starts the program's way to the gate, and gives its URL.
+    async fn relay(&self, key: &TierKey) -> Result<Option<String>, Failure> {
+        let Some(url) = &self.database else { return Ok(None) };
+        let wrong = |reason: String| {
+            Failure::usage("session-database", reason).hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
+        };
+        let gate = Database::parse(url).map_err(|error| wrong(error.to_string()))?;
+        if gate.login().1.is_empty() {
+            return Err(wrong("the URL has no password".to_owned()));
+        }
+        let free = RELAY_PORTS.map(|port| SocketAddr::from((RELAY_HOST, port)));
+        for listen in self.database_listen.map_or_else(|| free.collect(), |it| vec![it]) {
+            let opened = Relay::open(listen, gate.clone(), key.clone()).await;
+            match opened.and_then(|relay| Ok((relay.url()?, relay))) {
+                Ok((url, relay)) => {
+                    tokio::spawn(relay.run());
+                    return Ok(Some(url));
+                }
+                Err(error) if error.kind() == ErrorKind::Other => {
+                    return Err(wrong(error.to_string()));
+                }
+                Err(_) => {}
+            }
+        }
+        let failure =
+            Failure::failed("session-listen", "the relay to the gate has no free address");
+        Err(failure.hint("name another --database-listen"))
+    }
+
     /// The program, with time and randomness that it has in common with the other middle tiers.
-    fn instance(&self, run: &str, keys: &Path, home: &Path) -> Result<Instance, Failure> {
+    fn instance(
+        &self,
+        run: &str,
+        url: &str,
+        keys: &Path,
+        home: &Path,
+    ) -> Result<Instance, Failure> {
         let made = keys.join(MADE);
         let text = fs::read_to_string(&made).map_err(|error| Failure::file(&made, &error))?;
         let start_ms = text.trim().parse().unwrap_or(0);
@@ -155,7 +212,7 @@ impl Arguments {
             ProgramChoice { run: run.to_owned(), files: Some(files), ..ProgramChoice::default() };
         Instance::new(
             &choice,
-            self.database.as_deref().unwrap_or_default(),
+            url,
             (home.join("program"), &home.join("modules")),
             Agreed::at_the_beginning(keys.clone(), start_ms),
             Closed { paths: vec![keys], ports: Vec::new() },
@@ -182,22 +239,24 @@ fn make_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
 
 /// Stands before a program until it is told to stop.
 async fn stand(
-    listen: SocketAddr,
+    (listen, certificate): Listen<'_>,
     program: Endpoint,
     key: TierKey,
     mut coming: mpsc::Receiver<Event>,
     console: &Console,
 ) -> Result<Exit, Failure> {
     let stop = end_signal()?;
+    let tls = certificate.load()?;
+    let scheme = if tls.is_some() { "https" } else { "http" };
     let opened = Door::open(listen, program.clone(), key, BODY_BYTES_MAX).await;
-    let door = opened.map_err(|error| {
+    let door = opened.map(|door| door.with_tls(tls)).map_err(|error| {
         Failure::failed("session-listen", format!("{listen}: {error}"))
             .hint("name another --listen")
     })?;
     if console.is_json() {
         console.json(&json!({ "event": "ready", "listen": door.address() }));
     } else {
-        console.line(format_args!("ready: http://{} before {program}", door.address()));
+        console.line(format_args!("ready: {scheme}://{} before {program}", door.address()));
     }
     let mover = door.mover();
     let (mut serving, mut stop) = (std::pin::pin!(door.run()), std::pin::pin!(stop));

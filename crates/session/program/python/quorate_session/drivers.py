@@ -21,7 +21,8 @@ def install() -> None:
     when_imported("psycopg2", _change_psycopg2)
     asyncpg = {"Connection.execute": _bound, "Connection._do_execute": _bound}
     asyncpg["Connection.prepare"] = _bound
-    asyncpg["Connection.reset"] = _reset
+    asyncpg["Connection._copy_in"] = asyncpg["Connection._copy_out"] = _bound
+    asyncpg["_detect_server_capabilities"] = _without_jit
     wrap_when_imported("asyncpg.connection", asyncpg)
 
 
@@ -139,12 +140,12 @@ def _bound(real: Function) -> Function:
     return call
 
 
-def _reset(real: Function) -> Function:
-    """A pool sends `RESET ALL` when it takes a connection back, and the gate forgets the name."""
+def _without_jit(real: Function) -> Function:
+    """asyncpg would turn JIT off and on around a type lookup, which only one instance may need."""
 
     @functools.wraps(real)
-    async def reset(self: Any, *args: Any, **named: Any) -> None:
-        await real(self, *args, **named)
-        _names.pop(self, None)
+    def detect(*args: Any, **named: Any) -> Any:
+        found = real(*args, **named)
+        return found._replace(jit=False) if hasattr(found, "jit") else found
 
-    return reset
+    return detect

@@ -44,7 +44,7 @@ async fn try_driver(driver: &str) {
     let Some(commands) = commands else { return };
     let running: Vec<_> = commands.into_iter().map(|mut it| it.spawn().unwrap()).collect();
     for (id, child) in running.into_iter().enumerate() {
-        let done = timeout(PATIENCE, child.wait_with_output()).await;
+        let done = timeout(TIMEOUT, child.wait_with_output()).await;
         let done = done.unwrap_or_else(|_| panic!("{driver}, r{id}: no end")).unwrap();
         let errors = String::from_utf8_lossy(&done.stderr);
         let seen: serde_json::Value = serde_json::from_slice(&done.stdout)

@@ -54,11 +54,11 @@ async fn run(kept: Option<Upstream>, n: usize, behaviour: Behaviour) -> Option<U
     let mut upstream = kept?;
     for sql in transfer(n, behaviour) {
         match behaviour {
-            Behaviour::Floods => upstream.put_certain(&sql).ok()?,
+            Behaviour::Floods => upstream.put_plain(&sql).ok()?,
             _ => drop(upstream.text(&sql).await.ok()?),
         }
     }
-    upstream.send_certain().await.ok()?;
+    upstream.send().await.ok()?;
     (behaviour != Behaviour::Dies).then_some(upstream)
 }
 
@@ -135,6 +135,9 @@ async fn a_gate_in_a_process() {
     let options = Options {
         listen: told[1].parse().unwrap(),
         upstream: Database::parse(told[0]).unwrap(),
+        reader: None,
+        tls: None,
+        keys: Vec::new(),
         replicas: 3,
         folder: told[2].into(),
         connections_max: 20,
@@ -217,7 +220,7 @@ async fn rule_8_a_gate_that_is_killed_between_commit_and_its_answer_settles_it()
     assert_eq!(Process::log(&stage).unsettled.len(), 1);
     let _gate = Process::start(&stage, port.address()).await;
     let log = Process::log(&stage);
-    assert_eq!((log.operations, log.committed, log.unsettled.len()), (2, 1, 0));
+    assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
     // One that lags and a Byzantine one cannot have it done again.
     for answer in all(&mut [connect(1).await, connect(2).await], INSERT).await {
         assert!(answer.unwrap_err().contains("the session ended"));
@@ -240,6 +243,6 @@ async fn a_commit_whose_server_process_is_killed_is_not_taken_for_another() {
         it.text("SELECT pg_current_xact_id()").await.is_ok()
     })
     .await;
-    assert_eq!(stage.core.settle(&xid).await.unwrap(), Some(false));
+    assert_eq!(stage.core.settle(&xid).await.unwrap(), "aborted");
     assert_eq!((stage.log().committed, stage.log().unsettled.len()), (0, 0));
 }

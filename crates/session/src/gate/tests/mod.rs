@@ -1,8 +1,10 @@
 //! The gate before a real database. Each numbered rule of its design has a test.
 
+mod differential;
 mod drivers;
 mod faults;
 mod postgres;
+mod requests;
 mod rules;
 mod transactions;
 
@@ -12,7 +14,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 /// A time that no test reaches, however busy the machine is.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A gate before a database, both for one test.
 pub(crate) struct Stage {
@@ -34,11 +36,14 @@ fn options(postgres: &Postgres, folder: &TempDir) -> Options {
     Options {
         listen: "127.0.0.1:0".parse().unwrap(),
         upstream: postgres.database(),
+        reader: None,
+        tls: None,
+        keys: Vec::new(),
         replicas: 3,
         folder: folder.path().to_owned(),
         connections_max: 20,
-        vote_timeout: PATIENCE,
-        idle_timeout: PATIENCE,
+        vote_timeout: TIMEOUT,
+        idle_timeout: TIMEOUT,
     }
 }
 
@@ -48,10 +53,19 @@ impl Stage {
         Self::with(|_| {}).await
     }
 
+    /// With its audit log in memory, where the system has a folder for that.
+    async fn in_memory() -> Option<Self> {
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        Self::at(folder.unwrap(), |_| {}).await
+    }
+
     /// With other options.
     async fn with(change: impl FnOnce(&mut Options)) -> Option<Self> {
+        Self::at(tempfile::tempdir().unwrap(), change).await
+    }
+
+    async fn at(folder: TempDir, change: impl FnOnce(&mut Options)) -> Option<Self> {
         let postgres = tokio::task::spawn_blocking(Postgres::start).await.unwrap()?;
-        let folder = tempfile::tempdir().unwrap();
         let mut options = options(&postgres, &folder);
         change(&mut options);
         let gate = Gate::open(options).await.unwrap();
@@ -104,6 +118,16 @@ impl Stage {
     }
 }
 
+impl Upstream {
+    fn put_plain(&mut self, sql: &str) -> io::Result<()> {
+        postgres_protocol::message::frontend::query(sql, &mut self.out)
+    }
+
+    async fn read_text(&mut self) -> io::Result<Option<String>> {
+        Ok(self.rows().await?.into_iter().flatten().next())
+    }
+}
+
 /// Has all of them do the same, at the same time.
 async fn all(replicas: &mut [Upstream], sql: &str) -> Vec<Result<Option<String>, String>> {
     let mut answers = Vec::new();
@@ -125,7 +149,7 @@ fn good(text: &str) -> Vec<Result<Option<String>, String>> {
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let began = std::time::Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        assert!(began.elapsed() < TIMEOUT, "never: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

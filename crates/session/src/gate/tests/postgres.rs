@@ -1,6 +1,6 @@
 //! A PostgreSQL server for tests, in a folder of its own.
 
-use super::{Database, PATIENCE};
+use super::{Database, TIMEOUT};
 use std::{
     env, fs, io,
     os::unix::{fs::chown, process::CommandExt as _},
@@ -70,7 +70,7 @@ impl Postgres {
     }
 
     fn wait(&mut self) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let port = self.port.to_string();
         while !command("pg_isready", None)
             .args(["-q", "-h", "127.0.0.1", "-p", &port])

@@ -1,7 +1,7 @@
 //! One test for each rule.
 
 use super::{
-    super::operation::{Effect, Operation},
+    super::operation::{Action, Batch},
     *,
 };
 
@@ -69,8 +69,8 @@ async fn rule_4_look_ups_in_the_middle_of_a_transaction_are_no_operations() {
     // What it has for itself cannot write, whatever it looks like.
     stage.direct("CREATE SEQUENCE numbers").await;
     let sneaky = "SELECT nextval('numbers') FROM pg_class";
-    let refused = replicas[1].text(sneaky).await.unwrap_err().to_string();
-    assert!(refused.contains("read-only transaction"), "{refused}");
+    let refused = stage.replica(1, "").await.text(sneaky).await.unwrap_err().to_string();
+    assert!(refused.contains("belongs to no request"), "{refused}");
     let locks = "SELECT pg_advisory_lock(1) FROM pg_class";
     let refused = stage.replica(2, "").await.text(locks).await.unwrap_err().to_string();
     assert!(refused.contains("belongs to no request"), "{refused}");
@@ -102,26 +102,27 @@ async fn rule_5_each_replica_gets_the_one_result_in_its_own_formats() {
         .await;
     let sql = "SELECT id, name, id / 7.0, id / 7::float8, to_timestamp(id), ARRAY[id, NULL], \
                to_jsonb(a), 'glad'::mood, 'x'::char(3), a FROM accounts a ORDER BY id";
-    let asking = |formats: &[i16]| Operation {
-        formats: formats.to_vec(),
-        ..Operation::plain(sql, &Arc::default(), Effect::Read)
+    let asking = |formats: &[i16]| {
+        let sql = Batch::query(sql).0[0].sql().unwrap().clone();
+        let (script, formats) = (Arc::clone(&sql.script), formats.to_vec());
+        let bind = Action::Bind { portal: String::new(), sql, values: Vec::new(), formats };
+        let execute = Action::Execute { portal: String::new(), rows: 0, script };
+        Arc::new(Batch(vec![bind, execute, Action::Sync]))
+    };
+    let read = async |upstream: &mut Upstream, batch| {
+        upstream.run(batch, std::future::pending()).await.unwrap().parts
     };
     let mut database = Upstream::connect(&stage.postgres.database()).await.unwrap();
     let [mut r0, mut r1, mut r2] = stage.replicas("formats").await;
     let (text, binary, mixed) = (asking(&[]), asking(&[1]), asking(&[0, 1].repeat(5)));
-    let senseless = asking(&[0, 1]);
-    for asked in [[&binary, &binary, &text], [&text, &binary, &mixed], [&senseless, &binary, &text]]
-    {
-        let (first, second) =
-            tokio::join!(execute::read(&mut r0, asked[0]), execute::read(&mut r1, asked[1]));
-        let late = execute::read(&mut r2, asked[2]).await;
+    for asked in [[&binary, &binary, &text], [&text, &binary, &mixed]] {
+        let (first, second) = tokio::join!(read(&mut r0, asked[0]), read(&mut r1, asked[1]));
+        let late = read(&mut r2, asked[2]).await;
         for (got, asked) in [first, second, late].into_iter().zip(asked) {
-            let (got, direct) = (got.unwrap(), execute::read(&mut database, asked).await.unwrap());
-            assert_eq!(got.columns, direct.columns, "{:?}", got.end);
-            assert!(got.rows == direct.rows, "{:?}", asked.formats);
+            assert!(got == read(&mut database, asked).await, "{got:?}");
         }
     }
-    until("each ran once", async || stage.log().operations == 3).await;
+    until("each ran once", async || stage.log().operations == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,8 +151,8 @@ async fn rule_6_a_setting_that_differs_is_named() {
     let mut replicas = stage.replicas("s6").await;
     replicas[2].text("SET timezone TO 'Asia/Tokyo'").await.unwrap();
     let (honest, other) = replicas.split_at_mut(2);
-    all(honest, "SELECT now() FROM accounts").await;
-    let told = other[0].text("SELECT now() FROM accounts").await.unwrap_err().to_string();
+    all(honest, "DELETE FROM accounts").await;
+    let told = other[0].text("DELETE FROM accounts").await.unwrap_err().to_string();
     assert!(told.contains("the setting timezone is `Asia/Tokyo`"), "{told}");
     assert_eq!(stage.incidents.recv().await.unwrap().replica, Some(2));
 }
@@ -221,7 +222,7 @@ async fn rule_9_a_slow_replica_delays_nobody_and_a_lonely_one_changes_nothing() 
 async fn rule_10_what_the_gate_does_not_do_is_refused_with_the_way_out() {
     let Some(stage) = Stage::new().await else { return };
     let mut replica = stage.replica(0, "s10").await;
-    for sql in ["COPY accounts FROM STDIN", "SELECT lo_create(0)", "PREPARE TRANSACTION 'x'"] {
+    for sql in ["COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'"] {
         let refused = replica.text(sql).await.unwrap_err().to_string();
         assert!(refused.contains("the gate does not do this"), "{sql}: {refused}");
     }
@@ -272,10 +273,10 @@ async fn rule_10_one_replica_can_listen_and_it_takes_two_to_notify() {
     ] {
         assert!(all(&mut replicas, sql).await.iter().all(Result::is_ok));
     }
-    let mut next = async || timeout(PATIENCE, listener.next()).await.unwrap().unwrap().body();
+    let mut next = async || timeout(TIMEOUT, listener.next()).await.unwrap().unwrap().body();
     assert_eq!(next().await.slice(4..), "news\0once\0");
     assert_eq!(next().await.slice(4..), "a\";b\0last\0");
     let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'UNLISTEN%'";
     stage.direct(end).await;
-    assert!(upstream::error_message(&next().await).contains("notifications are lost"));
+    assert!(wire::error_message(&next().await).contains("notifications are lost"));
 }

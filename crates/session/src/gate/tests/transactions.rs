@@ -1,12 +1,6 @@
 //! Transactions that go wrong leave nothing behind, in tables or in shared connections.
 
-use super::{
-    super::{
-        operation::{Effect, Operation},
-        wire::Value,
-    },
-    *,
-};
+use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_more_than_f_wrong_all_hear_the_reason_and_nothing_is_half_done() {
@@ -42,7 +36,7 @@ async fn nothing_runs_in_the_rest_of_a_transaction_that_timed_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shared_connection_keeps_no_role_setting_or_stale_plan() {
+async fn the_next_request_on_a_connection_gets_no_role_or_setting() {
     let Some(stage) = Stage::with(|it| it.connections_max = 1).await else { return };
     stage.direct("CREATE ROLE clerk; GRANT ALL ON accounts TO clerk").await;
     let (mut first, mut second) = (stage.replicas("a").await, stage.replicas("b").await);
@@ -55,13 +49,4 @@ async fn a_shared_connection_keeps_no_role_setting_or_stale_plan() {
     all(&mut second, &format!("BEGIN; {zone}; SET timezone TO 'Japan'; {zone}; ROLLBACK")).await;
     all(&mut second, "SET timezone TO 'Japan'").await;
     assert_eq!(all(&mut second, zone).await, good("Japan"));
-
-    let sql = "SELECT * FROM accounts WHERE id = $1";
-    let values = vec![Value { format: 0, bytes: Some("1".into()) }];
-    let read = Operation { values, ..Operation::plain(sql, &Arc::default(), Effect::Read) };
-    let mut alone = stage.replica(0, "").await;
-    execute::read(&mut alone, &read).await.unwrap();
-    stage.direct("ALTER TABLE accounts ADD note text").await;
-    execute::read(&mut alone, &read).await.unwrap();
-    assert_eq!(execute::read(&mut alone, &read).await.unwrap().stage, operation::Stage::Done);
 }

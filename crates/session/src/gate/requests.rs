@@ -1,22 +1,24 @@
-//! The sessions that the gate remembers, within bounds.
+//! The requests that the gate remembers, within bounds.
 //!
-//! Replies wait for slow replicas for a while. A session that is forgotten after something was
-//! executed is not begun again: one that lags and one that lies could else have it executed twice.
+//! Outcomes wait for slow instances for a while. A request that is forgotten after something was
+//! executed is not begun again: a lagging instance and a Byzantine one could have it executed twice.
 
 use super::{
+    core::locked,
     journal::now_ms,
-    scope::{Scope, Trouble},
+    vote::{Ballot, Trouble},
 };
 use quorate_types::{Committee, ReplicaId};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{HashMap, HashSet, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
+use tokio::sync::Notify;
 
 /// How long replies wait for a replica that lags.
 const REPLIES_KEPT: Duration = Duration::from_secs(60);
@@ -39,39 +41,49 @@ const SESSION_BYTES: usize = 16 << 10;
 /// The longest name of a session.
 const NAME_BYTES_MAX: usize = 200;
 
-/// See [`Scope`].
+/// One request, and its vote.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct Request {
     pub(crate) name: Arc<str>,
-    scope: Mutex<Scope>,
+    ballot: Mutex<Ballot>,
+    touched: Mutex<Instant>,
+    /// Wakes those who wait for a change of the ballot.
+    pub(crate) changed: Notify,
 }
 
-impl Session {
-    pub(crate) fn scope(&self) -> MutexGuard<'_, Scope> {
-        self.scope.lock().unwrap_or_else(PoisonError::into_inner)
+impl Request {
+    pub(crate) fn ballot(&self) -> MutexGuard<'_, Ballot> {
+        locked(&self.ballot)
+    }
+
+    /// The ballot, for a change that keeps the request alive.
+    pub(crate) fn touch(&self) -> MutexGuard<'_, Ballot> {
+        *locked(&self.touched) = Instant::now();
+        self.ballot()
     }
 }
 
-/// See the module.
+/// All requests that are in progress or ended lately.
 #[derive(Debug)]
-pub(crate) struct Sessions {
+pub(crate) struct Requests {
     committee: Committee,
     bytes_max: usize,
-    /// What each replica added since the last sweep.
+    /// What each instance added since the last sweep.
     added: Vec<AtomicUsize>,
+    swept: Notify,
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    live: HashMap<Arc<str>, Arc<Session>>,
+    live: HashMap<Arc<str>, Arc<Request>>,
     /// From the one that began first.
     order: VecDeque<Arc<str>>,
     ended: HashSet<u128>,
     ended_order: VecDeque<(Instant, u128)>,
 }
 
-impl Sessions {
+impl Requests {
     /// With the names of those that the audit log says ended lately.
     pub(crate) fn new<'a>(
         committee: Committee,
@@ -81,25 +93,28 @@ impl Sessions {
         let mut inner = Inner::default();
         ended.for_each(|name| inner.end(name));
         let added = (0..committee.n()).map(|_| AtomicUsize::new(0)).collect();
-        Self { committee, bytes_max, added, inner: Mutex::new(inner) }
+        Self { committee, bytes_max, added, swept: Notify::new(), inner: Mutex::new(inner) }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.inner)
     }
 
-    /// Whether a replica may add so many bytes now.
-    pub(crate) fn add(&self, by: ReplicaId, bytes: usize) -> Result<(), Trouble> {
-        let before = self.added.get(by.position()).map(|it| it.fetch_add(bytes, Ordering::Relaxed));
-        match before {
-            // One that is alone may be as large as messages get.
-            Some(before) if before == 0 || before + bytes <= ADDED_MAX => Ok(()),
-            _ => Err(Trouble::Full("this replica asks for too much: wait a second")),
+    /// Waits until an instance may add so many bytes.
+    pub(crate) async fn admit(&self, by: ReplicaId, bytes: usize) {
+        let Some(added) = self.added.get(by.position()) else { return };
+        loop {
+            let swept = self.swept.notified();
+            // One batch alone may be as large as batches get.
+            if added.fetch_add(bytes, Ordering::Relaxed) < ADDED_MAX {
+                return;
+            }
+            swept.await;
         }
     }
 
     /// The session of this name, new or not.
-    pub(crate) fn enter(&self, name: &str, by: ReplicaId) -> Result<Arc<Session>, Trouble> {
+    pub(crate) fn enter(&self, name: &str, by: ReplicaId) -> Result<Arc<Request>, Trouble> {
         let mut inner = self.inner();
         if let Some(session) = inner.live.get(name) {
             return Ok(Arc::clone(session));
@@ -115,31 +130,39 @@ impl Sessions {
         if inner.live.len() >= SESSIONS_MAX || inner.ended.len() >= ENDED_MAX {
             return Err(Trouble::Full("the gate remembers too many sessions: wait a minute"));
         }
-        self.add(by, SESSION_BYTES)?;
+        self.added.get(by.position()).map(|it| it.fetch_add(SESSION_BYTES, Ordering::Relaxed));
         let name: Arc<str> = name.into();
-        let scope = Mutex::new(Scope::new(self.committee));
-        let session = Arc::new(Session { name: Arc::clone(&name), scope });
+        let (ballot, touched) = (Mutex::new(Ballot::new(self.committee)), Instant::now().into());
+        let session =
+            Arc::new(Request { name: Arc::clone(&name), ballot, touched, changed: Notify::new() });
         inner.live.insert(Arc::clone(&name), Arc::clone(&session));
         inner.order.push_back(name);
         Ok(session)
     }
 
     /// Forgets what is too old, and the oldest where there is too much.
-    pub(crate) fn sweep(&self, is_open: impl Fn(&Arc<str>) -> bool) {
+    pub(crate) fn sweep(&self) {
         self.added.iter().for_each(|added| added.store(0, Ordering::Relaxed));
+        self.swept.notify_waiters();
         let mut inner = self.inner();
-        let mut bytes: usize = inner.live.values().map(|it| it.scope().size()).sum();
+        let mut bytes: usize = inner.live.values().map(|it| it.ballot().size).sum();
         for _ in 0..inner.order.len() {
             let Some(name) = inner.order.pop_front() else { break };
             let Some(session) = inner.live.get(&name).cloned() else { continue };
             let (age, size, is_executed) = {
-                let scope = session.scope();
-                (scope.touched.elapsed(), scope.size(), scope.is_executed())
+                let age = locked(&session.touched).elapsed();
+                let ballot = session.ballot();
+                (age, ballot.size, ballot.is_executed())
             };
             let kept = if is_executed { REPLIES_KEPT } else { LONELY_KEPT };
-            // Beside the map and this loop, somebody waits for a statement that takes long.
+            // Beside the map and this loop, somebody is in one of its transactions, or waits.
             let is_used = Arc::strong_count(&session) > 2;
-            if ((age < kept || is_used) && bytes <= self.bytes_max) || is_open(&name) {
+            if is_used && bytes > self.bytes_max {
+                let mut ballot = session.ballot();
+                ballot.shed();
+                bytes = (bytes + ballot.size).saturating_sub(size);
+            }
+            if is_used || age < kept && bytes <= self.bytes_max {
                 inner.order.push_back(name);
                 continue;
             }
@@ -176,35 +199,39 @@ fn short(name: &str) -> u128 {
 /// The time in a name of 32 hexadecimal digits, which the client side makes: its first 12.
 fn time_of(name: &str) -> Option<u64> {
     let is_made = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let time = is_made.then(|| u64::from_str_radix(name.get(..12)?, 16).ok()).flatten()?;
+    let time = is_made.then(|| crate::chain::time_of(name)).flatten()?;
     // The id of a trace that others began holds any number.
     (time <= now_ms() + NAME_AGE_MS_MAX).then_some(time)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::operation::Effect, super::operation::Operation, *};
+    use super::{super::vote::Vote, *};
     use quorate_types::FaultModel;
 
     const R0: ReplicaId = ReplicaId(0);
 
-    fn sessions(bytes_max: usize) -> Sessions {
+    fn sessions(bytes_max: usize) -> Requests {
         let committee = Committee::new(3, FaultModel::Hybrid).unwrap();
-        Sessions::new(committee, bytes_max, ["before"].into_iter())
+        Requests::new(committee, bytes_max, ["before"].into_iter())
     }
 
     #[test]
     fn a_session_in_which_something_was_executed_does_not_begin_again() {
         let sessions = sessions(0);
-        let operation = Arc::new(Operation::plain("a", &Arc::default(), Effect::Write));
         for name in ["busy", "idle"] {
             let session = sessions.enter(name, R0).unwrap();
             if name == "busy" {
-                session.scope().begin(ReplicaId(0), Arc::clone(&operation));
-                session.scope().begin(ReplicaId(1), Arc::clone(&operation));
+                for by in [R0, ReplicaId(1)] {
+                    let operation = Arc::default();
+                    let vote = Vote { by, at: None, operation, counts: true, signatures: None };
+                    session.ballot().ask(vote, false).unwrap();
+                }
+                session.ballot().size = 1;
+                session.ballot().advance();
             }
         }
-        sessions.sweep(|_| false);
+        sessions.sweep();
         assert!(sessions.enter("busy", R0).is_err() && sessions.enter("idle", R0).is_ok());
         assert!(sessions.enter("before", R0).is_err());
     }
@@ -216,13 +243,14 @@ mod tests {
         assert!(sessions(9).enter(&name(now_ms() - 2 * NAME_AGE_MS_MAX), R0).is_err());
     }
 
-    #[test]
-    fn a_replica_that_floods_is_stopped_and_the_others_go_on() {
+    #[tokio::test]
+    async fn an_instance_that_floods_waits_and_the_others_go_on() {
         let sessions = sessions(1 << 30);
-        let flood = (0..10_000).filter(|n| sessions.enter(&format!("flood-{n}"), R0).is_ok());
-        assert_eq!(flood.count(), ADDED_MAX / SESSION_BYTES);
-        assert!(sessions.enter("other", ReplicaId(1)).is_ok());
-        sessions.sweep(|_| false);
-        assert!(sessions.enter("later", R0).is_ok());
+        sessions.admit(R0, ADDED_MAX).await;
+        let mut waiting = std::pin::pin!(sessions.admit(R0, 1));
+        assert!(tokio::time::timeout(Duration::ZERO, &mut waiting).await.is_err());
+        sessions.admit(ReplicaId(1), 1).await;
+        sessions.sweep();
+        waiting.await;
     }
 }

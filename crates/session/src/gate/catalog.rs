@@ -1,0 +1,153 @@
+//! Which names are harmless, according to PostgreSQL's catalog.
+//!
+//! A function is harmless if it is built in or part of an extension, and is not volatile. A
+//! function that somebody wrote in SQL or PL/pgSQL never is: it may call anything, whatever it
+//! declares. Views, policies, domains, operators and casts are as harmless as all that they call.
+//!
+//! A copy of the answer for all names sorts voted statements into reads and changes. A statement
+//! that is about to run without a vote is judged by a fresh answer for its own names.
+
+use super::{
+    sql::Script,
+    upstream::{Upstream, array},
+};
+use std::{
+    collections::{BTreeSet, HashSet},
+    io,
+};
+
+/// Volatile functions that change nothing.
+const HARMLESS: &str = "{random,random_normal,gen_random_uuid,uuidv4,uuidv7,clock_timestamp,\
+    timeofday,pg_sleep,pg_is_in_recovery,pg_relation_size,pg_table_size,pg_indexes_size,\
+    pg_total_relation_size,pg_database_size,system,bernoulli}";
+
+/// Stable functions that take a transaction id, or read relations that a value names.
+const NOT_HARMLESS: &str = "{txid_current,pg_current_xact_id,table_to_xml,schema_to_xml,\
+    database_to_xml,table_to_xml_and_xmlschema,schema_to_xml_and_xmlschema,\
+    database_to_xml_and_xmlschema}";
+
+/// Keywords that a parenthesis may follow.
+const KEYWORDS: &str = "all and any array as between by case cast coalesce decimal distinct else \
+    except exists filter from greatest group having ilike in intersect join lateral least like \
+    limit materialized not nullif offset on or over row select some then trim union using values \
+    when where";
+
+/// Functions that change nothing but the state of their connection.
+const OF_SESSION: [&str; 2] = ["set_config", "pg_advisory_unlock_all"];
+
+/// Operators that keywords such as `IN`, `LIKE` and `ORDER BY` stand for.
+const IMPLIED: [&str; 11] = ["=", "<>", "<", ">", "<=", ">=", "~~", "!~~", "~~*", "!~~*", "~"];
+
+/// Catalogs that drivers read for their caches.
+const LOOKED_UP: &str = "pg_type pg_class pg_attribute pg_namespace pg_range pg_enum pg_extension \
+    pg_index pg_constraint pg_proc pg_collation pg_settings pg_database information_schema";
+
+/// Functions that drivers call when they connect.
+const CONSTANT: &str = "version current_schema current_schemas current_database current_setting \
+    pg_is_in_recovery to_regtype format_type cast set_config pg_advisory_unlock_all";
+
+/// Words whose value depends on the moment or on the connection.
+const UNSTABLE: &str = "now current_timestamp current_date current_time localtime localtimestamp \
+    clock_timestamp statement_timestamp transaction_timestamp timeofday random gen_random_uuid \
+    uuidv4 uuidv7 pg_sleep pg_locks pg_cursors pg_backend_pid age timestamp timestamptz date time";
+
+/// How harmless the names in a text are, from best to worst.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Risk {
+    Harmless,
+    /// It calls nothing worse than `set_config`.
+    Session,
+    /// It calls a name that the catalog did not have.
+    Unknown,
+    /// It calls a built-in function that may change something.
+    BuiltIn,
+    /// It may run code that somebody added to the database.
+    Added,
+}
+
+/// An answer of the catalog.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    harmless: HashSet<String>,
+    built_in: HashSet<String>,
+    added: HashSet<String>,
+    /// Functions that are not harmless and that `a.f` can call.
+    fields: HashSet<String>,
+    /// Relations and types that are not harmless.
+    objects: HashSet<String>,
+    operators: Vec<String>,
+    has_risky_cast: bool,
+    tables: HashSet<String>,
+    /// The settings that functions change.
+    pub(crate) settings: BTreeSet<String>,
+}
+
+fn is_in(list: &str, word: &str) -> bool {
+    list.split(' ').any(|it| it == word)
+}
+
+impl Catalog {
+    /// Asks about these names, or about all.
+    pub(crate) async fn load(
+        upstream: &mut Upstream,
+        names: Option<BTreeSet<String>>,
+    ) -> io::Result<Self> {
+        let names = names.map(|it| array(&it));
+        let values = [names.as_deref(), Some(HARMLESS), Some(NOT_HARMLESS)];
+        let mut catalog = Self::default();
+        for row in upstream.ask(include_str!("catalog.sql"), &values).await? {
+            let Ok([kind, name]) = <[String; 2]>::try_from(row) else { continue };
+            match kind.as_str() {
+                "h" => drop(catalog.harmless.insert(name)),
+                "f" => drop(catalog.built_in.insert(name)),
+                "u" => drop(catalog.added.insert(name)),
+                "a" => drop(catalog.fields.insert(name)),
+                "r" => drop(catalog.objects.insert(name)),
+                "t" => drop(catalog.tables.insert(name)),
+                "s" => drop(catalog.settings.insert(name)),
+                "o" => catalog.operators.push(name),
+                _ => catalog.has_risky_cast = true,
+            }
+        }
+        Ok(catalog)
+    }
+
+    pub(crate) fn risk(&self, script: &Script) -> Risk {
+        let reads = script.reads_tables();
+        let is_used = |operator: &String| {
+            script.operators.contains(operator) || reads && IMPLIED.contains(&operator.as_str())
+        };
+        let is_risky_cast = self.has_risky_cast && script.words.len() > 1;
+        if is_risky_cast
+            || self.operators.iter().any(is_used)
+            || script.words.iter().any(|it| self.objects.contains(it))
+        {
+            return Risk::Added;
+        }
+        let fields = script.fields.iter().filter(|it| self.fields.contains(*it));
+        let risks = script.calls.iter().chain(fields).map(|name| match name.as_str() {
+            "" => Risk::Added,
+            name if self.added.contains(name) => Risk::Added,
+            name if OF_SESSION.contains(&name) && !script.sets_unknown => Risk::Session,
+            name if self.built_in.contains(name) => Risk::BuiltIn,
+            name if self.harmless.contains(name) || self.tables.contains(name) => Risk::Harmless,
+            name if is_in(KEYWORDS, name) => Risk::Harmless,
+            _ => Risk::Unknown,
+        });
+        risks.max().unwrap_or(Risk::Harmless)
+    }
+
+    /// Whether a query gives every instance the same result, whenever it asks: a ping, or what a
+    /// driver looks up for its own cache.
+    pub(crate) fn is_lookup(&self, script: &Script) -> bool {
+        let is_unstable = |it: &String| is_in(UNSTABLE, it) || it.starts_with("pg_stat");
+        if script.words.iter().any(is_unstable) {
+            return false;
+        }
+        if !script.reads_tables() {
+            return script.calls.iter().all(|it| is_in(CONSTANT, it));
+        }
+        script.words.iter().any(|it| is_in(LOOKED_UP, it))
+            && !script.words.iter().any(|it| self.tables.contains(it))
+    }
+}

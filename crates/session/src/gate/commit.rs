@@ -1,0 +1,349 @@
+//! What the audit log says of a transaction, before and after each of its operations.
+//!
+//! 1. The votes for an operation are in the file before it runs.
+//! 2. They are on disk before anything that a rollback would not undo: a commit, and a call of a
+//!    function that is not harmless.
+//! 3. The transaction's id is on disk before its commit, so that PostgreSQL can say what became of
+//!    a commit whose reply was lost. A message that holds a whole transaction and does not begin
+//!    with a plain change leaves no moment to ask for the id; its outcome is then `unknown`.
+//! 4. Of all requests with one `Idempotency-Key`, only the first that commits a change may do so.
+
+use super::{
+    catalog::Risk,
+    core::Core,
+    execute::lost,
+    journal::Xid,
+    operation::{Action, Batch, Operation, Outcome, Phase},
+    signed::log_signatures,
+    slots::Slot,
+    sql::Form,
+    upstream::{Upstream, texts},
+    vote::{Position, Trouble, Vote},
+    wire::{error_message, frames, put, put_complete, put_ready},
+};
+use bytes::BytesMut;
+use serde_json::{Value, json};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::time::sleep;
+
+/// Asks for the transaction's id, if it changed anything, and how far the write-ahead log is.
+const ASK_XID: &str = "SELECT xid::text, pg_catalog.pg_current_wal_flush_lsn() - '0/0' \
+    FROM pg_catalog.pg_current_xact_id_if_assigned() AS xid WHERE xid IS NOT NULL";
+
+/// The same, for a transaction that gets its id now.
+const TAKE_XID: &str = "SELECT pg_catalog.pg_current_xact_id()::text, \
+    pg_catalog.pg_current_wal_flush_lsn() - '0/0'";
+
+/// How long the gate asks a database that went away what became of a commit.
+const SETTLE_MAX: Duration = Duration::from_secs(60);
+
+/// What the log has yet to close for a slot's transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    request: Arc<str>,
+    transaction: usize,
+    /// Whether something may have changed that has no id in the log.
+    has_changed: bool,
+    /// The line `changes` that has no outcome yet; its number is empty if the id is not known.
+    open: Option<Xid>,
+    /// Whether this transaction was the first of its request to claim the key.
+    has_claimed: bool,
+}
+
+impl Audit {
+    pub(crate) fn begin(&mut self, request: &Arc<str>, transaction: usize) {
+        *self = Self { request: Arc::clone(request), transaction, ..Self::default() };
+    }
+
+    fn line(&self, what: &str, mut line: Value) -> Value {
+        line["do"] = what.into();
+        line["session"] = (*self.request).into();
+        line["transaction"] = self.transaction.into();
+        line
+    }
+}
+
+/// What has to happen around one batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    may_commit: bool,
+    /// Whether to ask for the transaction's id right behind the batch.
+    asks: bool,
+}
+
+fn unlogged(reason: String) -> Trouble {
+    Trouble::Aborted(format!("the gate's audit log cannot be written: {reason}"))
+}
+
+impl Core {
+    pub(super) fn check_log(&self) -> Result<(), Trouble> {
+        self.journal.check().map_err(unlogged)
+    }
+
+    pub(super) fn log_operation(
+        &self,
+        audit: &Audit,
+        position: Position,
+        operation: &Operation,
+        votes: &[Vote],
+    ) {
+        let logged = operation.batch.logged();
+        let prelude = operation.prelude.iter().filter(|_| position.step == 0);
+        let begin: Vec<_> = prelude.flat_map(|it| it.logged()).map(|it| it.0).collect();
+        let (sql, values) = logged.first().cloned().unwrap_or_default();
+        let mut voters: Vec<u16> = votes.iter().map(|it| it.by.0).collect();
+        voters.sort_unstable();
+        let mut line = json!({
+            "operation": position.step, "sql": sql, "values": values, "voters": voters,
+            "begin": Some(begin.join("; ")).filter(|it| !it.is_empty()),
+        });
+        if logged.len() > 1 {
+            let more = logged[1..].iter().map(|it| json!({ "sql": it.0, "values": it.1 }));
+            line["more"] = more.collect();
+        }
+        if let Some(signatures) = log_signatures(&audit.request, &logged, votes) {
+            line["signatures"] = signatures;
+        }
+        self.journal.write(audit.line("operation", line));
+    }
+
+    /// Applies the rules before a batch runs.
+    pub(super) async fn before(
+        &self,
+        slot: &mut Slot,
+        batch: &Batch,
+        risk: Risk,
+    ) -> Result<Plan, Trouble> {
+        use Form::{Begin, Commit, Copy, Cursor, Other, Query, Rollback, Unsure, Write};
+        let (upstream, forms) = (&slot.taken.upstream, batch.forms());
+        let calls =
+            risk >= Risk::Unknown && batch.has_form(&[Query, Cursor]) || risk > Risk::Unknown;
+        let changes = calls || batch.has_form(&[Write, Copy, Other, Unsure]);
+        // Until Sync, an earlier batch may have ended the block that the status tells of.
+        let is_in_block = upstream.status != b'I' && upstream.phase != Phase::Unsynced
+            || forms.first() == Some(&Begin);
+        let ends_copy = batch.0.iter().any(|it| matches!(it, Action::Copy { end: Some(_), .. }));
+        let is_last = batch.is_synced() || ends_copy || forms.contains(&Other);
+        let may_commit = !is_in_block && is_last
+            || forms.iter().any(|it| matches!(it, Commit | Unsure))
+            || forms.contains(&Rollback) && forms.len() > 1
+            || ends_copy && upstream.phase == Phase::Copying { is_simple: true };
+        slot.has_changed |= changes;
+        slot.audit.has_changed |= changes;
+        if slot.audit.has_changed && self.keys.is_taken(&slot.audit.request) {
+            return Err(Trouble::Repeated);
+        }
+        if may_commit && slot.audit.has_changed && slot.audit.open.is_none() {
+            self.take_xid(slot, batch, changes).await?;
+        }
+        let commits = may_commit && slot.audit.open.is_some();
+        if commits {
+            slot.audit.has_claimed |= self.keys.claim(&slot.audit.request)?;
+        }
+        match commits || calls {
+            true => self.journal.sync().await.map_err(unlogged)?,
+            false => self.check_log()?,
+        }
+        let is_plain = forms.iter().all(|it| matches!(it, Write | Query)) && batch.is_synced();
+        Ok(Plan {
+            may_commit,
+            asks: changes && is_plain && !may_commit && slot.audit.open.is_none(),
+        })
+    }
+
+    /// Asks for the id inside the transaction that the batch is about to use. That takes the
+    /// snapshot, so the batch has to begin with a statement that would take it anyway.
+    async fn take_xid(&self, slot: &mut Slot, batch: &Batch, changes: bool) -> Result<(), Trouble> {
+        use Form::{Begin, Commit, Copy, Query, Write};
+        let (upstream, forms) = (&mut slot.taken.upstream, batch.forms());
+        let rest = forms.strip_prefix(&[Begin]).unwrap_or(&forms);
+        let rest = rest.strip_suffix(&[Commit]).unwrap_or(rest);
+        let is_plain = rest.iter().all(|it| matches!(it, Write | Query | Copy))
+            && !batch.any(|it| it.sets_modes)
+            && !matches!(upstream.phase, Phase::Copying { .. });
+        let is_failed = upstream.status == b'E' || upstream.has_failed;
+        if is_failed && rest.is_empty() {
+            return Ok(());
+        }
+        let mut row = Some(vec![String::new(); 2]);
+        if is_plain && !is_failed {
+            let asked = ask_unsynced(upstream, if changes { TAKE_XID } else { ASK_XID }).await;
+            row = asked.map_err(|error| lost(&error))?;
+        }
+        self.log_changes(slot, row);
+        Ok(())
+    }
+
+    fn log_changes(&self, slot: &mut Slot, row: Option<Vec<String>>) {
+        let Some(Ok([number, wal])) = row.map(<[String; 2]>::try_from) else { return };
+        let (server, wal) = (slot.taken.upstream.started.clone(), wal.parse().ok());
+        let line = json!({ "xid": number, "server": server, "wal": wal });
+        self.journal.write(slot.audit.line("changes", line));
+        slot.audit.open = Some(Xid { number, server, wal });
+    }
+
+    /// Runs a batch, and logs what became of its transaction.
+    pub(super) async fn run_audited(
+        &self,
+        slot: &mut Slot,
+        batch: &Arc<Batch>,
+        plan: Plan,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Outcome, Trouble> {
+        let upstream = &mut slot.taken.upstream;
+        let was_failed = upstream.has_failed;
+        let ran = async {
+            upstream.put_batch(batch)?;
+            if plan.asks {
+                upstream.put_own(ASK_XID, &[])?;
+                put(&mut upstream.out, b'S', |_| {});
+            }
+            let outcome = upstream.complete(batch, cancelled).await?;
+            let rows = match plan.asks {
+                // It fails where the batch did.
+                true if outcome.failed.is_some() => upstream.rows().await.unwrap_or_default(),
+                true => upstream.rows().await?,
+                false => Vec::new(),
+            };
+            Ok((outcome, rows.into_iter().next()))
+        };
+        let (outcome, row) = match ran.await {
+            Ok(ran) => ran,
+            Err(error) if plan.may_commit => return self.recover(slot, batch, &error).await,
+            Err(error) => return Err(lost(&error)),
+        };
+        self.log_changes(slot, row);
+        let forms = batch.forms();
+        let ends = forms.iter().filter(|it| matches!(it, Form::Commit | Form::Rollback)).count();
+        let is_one =
+            ends == 0 || ends == 1 && matches!(forms.last(), Some(Form::Commit | Form::Rollback));
+        if outcome.is_idle() || ends > 0 && outcome.failed.is_none() {
+            let tags = outcome.parts.iter().flat_map(frames).filter(|it| it.tag() == b'C');
+            let is_rollback = tags.last().is_some_and(|it| it.body().starts_with(b"ROLLBACK"));
+            let is_kept = !is_rollback && !was_failed && outcome.failed.is_none();
+            let what = match is_kept {
+                _ if !is_one || !is_kept && forms.contains(&Form::Unsure) => "finished",
+                true => "committed",
+                false => "aborted",
+            };
+            self.log_end(&mut slot.audit, what);
+            slot.audit.has_changed &= !is_one;
+        }
+        Ok(outcome)
+    }
+
+    fn log_end(&self, audit: &mut Audit, what: &str) {
+        let has_claimed = std::mem::take(&mut audit.has_claimed);
+        if what == "aborted" && has_claimed {
+            self.keys.release(&audit.request);
+        }
+        if let Some(xid) = audit.open.take() {
+            self.journal.write(audit.line(what, json!({ "xid": xid.number })));
+        }
+    }
+
+    pub(super) fn log_aborted(&self, audit: &mut Audit) {
+        self.log_end(audit, "aborted");
+    }
+
+    /// The reply to a batch that may have committed is lost: asks the database what became of it.
+    async fn recover(
+        &self,
+        slot: &mut Slot,
+        batch: &Arc<Batch>,
+        error: &io::Error,
+    ) -> Result<Outcome, Trouble> {
+        let Some(xid) = slot.audit.open.clone() else { return Err(lost(error)) };
+        slot.taken.upstream.close();
+        let Ok(what) = self.settle(&xid).await else {
+            // The line stays open, and the next start of the gate asks again.
+            (slot.audit.open, slot.audit.has_claimed) = (None, false);
+            return Err(lost(error));
+        };
+        self.log_end(&mut slot.audit, what);
+        match (what, batch.0.as_slice(), batch.forms().as_slice()) {
+            ("committed", [Action::Query(_)], [Form::Commit]) => {
+                slot.custom = None;
+                Ok(Outcome::completed(batch, "COMMIT"))
+            }
+            ("aborted", ..) => Err(lost(error)),
+            _ => Err(Trouble::Database(format!("{error}; the transaction's outcome: {what}"))),
+        }
+    }
+
+    /// What became of a transaction whose commit was not answered, in the audit log's words.
+    ///
+    /// A server that crashed gives ids again that it had not written down. So one that it gave
+    /// before its last start counts only if it lies below those that it went on with.
+    /// Where only one of its processes crashed the time of its start stays. Then a later checkpoint
+    /// that needs no redo shows the recovery.
+    pub(crate) async fn settle(&self, xid: &Xid) -> io::Result<&'static str> {
+        let until = Instant::now() + SETTLE_MAX;
+        let Ok(number) = xid.number.parse::<u64>() else { return Ok("unknown") };
+        let wal = xid.wal.unwrap_or(u64::MAX);
+        loop {
+            let status = async {
+                let mut upstream = Upstream::connect(self.pool.database()).await?;
+                let is_restarted = upstream.started != xid.server;
+                let ask = format!(
+                    "SELECT CASE WHEN ({is_restarted} \
+                     OR redo_lsn = checkpoint_lsn AND redo_lsn - '0/0' >= {wal}) \
+                     AND {number} >= split_part(next_xid, ':', 1)::int8 * 4294967296 \
+                     + split_part(next_xid, ':', 2)::int8 THEN 'aborted' \
+                     ELSE pg_catalog.pg_xact_status('{number}'::xid8) END \
+                     FROM pg_catalog.pg_control_checkpoint()"
+                );
+                upstream.text(&ask).await
+            };
+            match status.await.map(Option::unwrap_or_default).as_deref() {
+                Ok("committed") => return Ok("committed"),
+                Ok("aborted") => return Ok("aborted"),
+                Ok("") => return Ok("forgotten"),
+                Err(error) if Instant::now() > until => {
+                    return Err(io::Error::other(error.to_string()));
+                }
+                _ if Instant::now() > until => {
+                    return Err(io::Error::other("a transaction is still in progress there"));
+                }
+                _ => sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+}
+
+impl Outcome {
+    /// The reply to a Query that ends its transaction with this tag.
+    pub(crate) fn completed(batch: &Arc<Batch>, tag: &str) -> Self {
+        let mut part = BytesMut::new();
+        put_complete(&mut part, tag);
+        put_ready(&mut part, b'I');
+        Self {
+            batch: Arc::clone(batch),
+            parts: vec![part.freeze()],
+            status: b'I',
+            ..Self::default()
+        }
+    }
+}
+
+/// Runs a query without Sync, so that what follows runs in the same transaction.
+async fn ask_unsynced(upstream: &mut Upstream, sql: &str) -> io::Result<Option<Vec<String>>> {
+    upstream.put_own(sql, &[])?;
+    put(&mut upstream.out, b'H', |_| {});
+    upstream.send().await?;
+    let (mut row, mut is_complete) = (None, false);
+    loop {
+        let frame = upstream.next().await?;
+        match frame.tag() {
+            b'D' => row = Some(texts(&frame)?),
+            b'C' => is_complete = true,
+            b'3' if is_complete => return Ok(row),
+            b'E' => return Err(io::Error::other(error_message(&frame.body()))),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The URL of a database or of a gate, and how to reach it.
+
+use super::tls::TlsChoice;
+use crate::tls::Socket;
+use rustls::pki_types::ServerName;
+use std::{fmt, io, path::Path};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpStream, UnixStream},
+};
+
+/// The message that asks a server for TLS.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+/// Where the database is, and who the gate is there.
+#[derive(Clone, Eq, PartialEq)]
+pub struct Database {
+    host: String,
+    port: u16,
+    pub(super) user: String,
+    pub(super) password: Option<String>,
+    name: String,
+    /// Settings for the server, as `-c name=value`.
+    pub(super) options: String,
+    tls: TlsChoice,
+}
+
+/// A database's URL cannot be read.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("`{url}` is no database: {reason}")]
+pub struct DatabaseUrlError {
+    url: String,
+    reason: &'static str,
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
+
+impl fmt::Display for Database {
+    /// Without the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "postgres://{}@{}:{}/{}", self.user, self.host, self.port, self.name)
+    }
+}
+
+impl Database {
+    /// Reads `postgres://USER:PASSWORD@HOST:PORT/NAME`. A host that is a folder, written with `%2F`
+    /// or as `?host=/run/postgresql`, holds a Unix socket.
+    ///
+    /// # Errors
+    /// [`DatabaseUrlError`] says what is missing.
+    pub fn parse(url: &str) -> Result<Self, DatabaseUrlError> {
+        let no = |reason| DatabaseUrlError { url: without_password(url), reason };
+        let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
+        let rest = rest.ok_or_else(|| no("it does not begin with postgres://"))?;
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (server, name) = rest.split_once('/').unwrap_or((rest, ""));
+        let (user, address) = server.rsplit_once('@').ok_or_else(|| no("it names no user"))?;
+        let (user, password) = match user.split_once(':') {
+            Some((user, password)) => (user, Some(decoded(password))),
+            None => (user, None),
+        };
+        let (mut host, port) = match address.rsplit_once(':') {
+            Some((host, port)) if !port.ends_with(']') => (decoded(host), port),
+            _ => (decoded(address), "5432"),
+        };
+        let mut port = port.parse().map_err(|_| no("its port is no number"))?;
+        let (mut options, mut tls) = (String::new(), TlsChoice::default());
+        for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
+            match key {
+                "options" => options = decoded(value),
+                "host" => host = decoded(value),
+                "port" => port = value.parse().map_err(|_| no("its port is no number"))?,
+                _ => tls.set(key, decoded(value)).map_err(no)?,
+            }
+        }
+        if host.is_empty() {
+            "127.0.0.1".clone_into(&mut host);
+        }
+        let user = decoded(user);
+        let name = if name.is_empty() { user.clone() } else { decoded(name) };
+        let host = host.trim_matches(['[', ']']).to_owned();
+        Ok(Self { host, port, user, password, name, options, tls })
+    }
+
+    /// The login's name and password, as the URL has them.
+    #[must_use]
+    pub fn login(&self) -> (&str, &str) {
+        (&self.user, self.password.as_deref().unwrap_or_default())
+    }
+
+    /// Reads the certificates that the URL names, so that a wrong one shows at once.
+    pub(crate) fn check_tls(&self) -> io::Result<()> {
+        self.tls.connector(false).map(drop)
+    }
+
+    /// Opens a connection, with TLS where the URL asks for it.
+    pub(crate) async fn connect(&self) -> io::Result<Box<dyn Socket>> {
+        if self.host.starts_with('/') {
+            let path = Path::new(&self.host).join(format!(".s.PGSQL.{}", self.port));
+            return Ok(Box::new(UnixStream::connect(path).await?));
+        }
+        let mut socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        socket.set_nodelay(true)?;
+        let is_local = socket.peer_addr()?.ip().is_loopback();
+        let Some(connector) = self.tls.connector(is_local)? else { return Ok(Box::new(socket)) };
+        socket.write_all(&SSL_REQUEST).await?;
+        match socket.read_u8().await? {
+            b'S' => {}
+            b'N' if !self.tls.is_required() => return Ok(Box::new(socket)),
+            _ => return Err(io::Error::other("it offers no TLS, which the URL's sslmode needs")),
+        }
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        let secured = connector.connect(name, socket).await;
+        let failed = |error| io::Error::other(format!("TLS failed: {error}"));
+        Ok(Box::new(secured.map_err(failed)?))
+    }
+
+    /// The database's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Its TCP port; `None` where it listens at a Unix socket.
+    #[must_use]
+    pub fn tcp_port(&self) -> Option<u16> {
+        (!self.host.starts_with('/')).then_some(self.port)
+    }
+}
+
+fn without_password(url: &str) -> String {
+    match (url.split_once("://"), url.rsplit_once('@')) {
+        (Some((scheme, rest)), Some((_, address))) => {
+            let user = rest.split([':', '@']).next().unwrap_or_default();
+            format!("{scheme}://{user}@{address}")
+        }
+        _ => url.to_owned(),
+    }
+}
+
+fn decoded(text: &str) -> String {
+    let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    while let Some((&first, after)) = rest.split_first() {
+        let pair = after.get(..2).and_then(|pair| std::str::from_utf8(pair).ok());
+        match pair.and_then(|pair| u8::from_str_radix(pair, 16).ok()) {
+            Some(byte) if first == b'%' => {
+                out.push(byte);
+                rest = &after[2..];
+            }
+            _ => {
+                out.push(first);
+                rest = after;
+            }
+        }
+    }
+    String::from_utf8_lossy(&out).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_is_read_from_its_url_and_shown_without_its_password() {
+        let it = Database::parse("postgres://me:a%40b@db:6000/shop?sslmode=disable").unwrap();
+        assert_eq!((it.password.as_deref(), it.port), (Some("a@b"), 6000));
+        assert_eq!(it.to_string(), "postgres://me@db:6000/shop");
+        let it = Database::parse("postgresql://me@/shop?host=/run/pg").unwrap();
+        assert_eq!((it.host.as_str(), it.port), ("/run/pg", 5432));
+        assert_eq!(Database::parse("postgres://me@%2Ftmp").unwrap().name, "me");
+        for wrong in
+            ["shop", "postgres://db/shop", "postgres://me@db:x/", "postgres://a@b?sslmode=maybe"]
+        {
+            assert!(Database::parse(wrong).is_err(), "{wrong}");
+        }
+        let error = Database::parse("mysql://me:secret@db/shop").unwrap_err().to_string();
+        assert!(!error.contains("secret"), "{error}");
+    }
+}

@@ -1,0 +1,384 @@
+//! Turns a driver's messages into a [`Batch`], without I/O.
+//!
+//! Prepared statements stay here, since each instance's driver prepares and closes them when its
+//! caches say so. Savepoints, portals, cursors and statements of SQL get the gate's names.
+
+use super::{
+    operation::{Action, Batch, Sql},
+    sql::{Effect, Form, Script, Space, truncated},
+    wire::{Asked, Value, error},
+};
+use bytes::Bytes;
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+/// How many statements, and how many names, a connection may keep.
+const KEPT_MAX: usize = 10_000;
+
+/// How many bytes of statements it may keep.
+const KEPT_BYTES_MAX: usize = 64 << 20;
+
+const CLOSE_COMPLETE: Bytes = Bytes::from_static(b"3\0\0\0\x04");
+
+/// A statement that the driver prepared.
+#[derive(Clone, Debug)]
+pub(super) struct Prepared {
+    pub(super) script: Arc<Script>,
+    pub(super) types: Vec<u32>,
+    /// Its parameters and columns, as PostgreSQL described them then.
+    pub(super) description: Option<Bytes>,
+}
+
+/// A portal that the driver bound.
+#[derive(Clone, Debug)]
+pub(super) struct Portal {
+    pub(super) script: Arc<Script>,
+    /// The formats that this instance wants, and the columns in those that the batch ran with.
+    pub(super) formats: Vec<i16>,
+    pub(super) columns: Option<Bytes>,
+    /// Whether it was bound on a connection that is gone.
+    pub(super) is_lost: bool,
+}
+
+/// One message of the driver, and which reply answers it.
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    /// The replies before this one have to be free of errors.
+    pub(super) part: usize,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Kind {
+    /// The reply as it is.
+    Plain,
+    Query,
+    Parse(String, Prepared),
+    /// A Parse whose errors count, although a refusal follows.
+    Hidden,
+    Bind {
+        portal: String,
+        statement: String,
+        bound: Portal,
+    },
+    Describe(String),
+    Execute(String, Arc<Script>),
+    ClosePortal(String),
+    CloseStatement(String),
+    /// A reply that the gate has from earlier.
+    Known(Bytes),
+    /// An error of the gate in place of that of [`Action::Fail`].
+    Refusal(Bytes),
+}
+
+/// How an instance's text differs from the one with the gate's names, for errors' positions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Edits {
+    /// The characters before the part that is voted on.
+    pub(super) lead: usize,
+    /// Where each of the gate's names ends, and by how much the instance's own is longer.
+    pub(super) shifts: Vec<(usize, isize)>,
+}
+
+/// A batch, and how to answer the driver from its outcome.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) batch: Batch,
+    pub(super) steps: Vec<Step>,
+    /// For each reply: its action, and the edits of that action's text.
+    pub(super) parts: Vec<(usize, Edits)>,
+    /// What the batch changes in the statements and portals, if it gets that far.
+    statements: HashMap<String, Option<Prepared>>,
+    portals: HashMap<String, Option<Arc<Script>>>,
+    /// The statement that the last action prepared or bound, and the first of its replies.
+    last: Option<(String, usize)>,
+    /// The portal that the last action bound.
+    bound: Option<String>,
+    pub(super) is_refused: bool,
+}
+
+/// What a driver has named on its connection.
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    pub(super) statements: HashMap<String, Prepared>,
+    pub(super) portals: HashMap<String, Portal>,
+    /// The gate's name for each of the instance's, and whether it outlives its transaction.
+    pub(super) own: BTreeMap<(Space, String), (String, bool)>,
+}
+
+impl Names {
+    /// The gate's name. It gives the lowest free number, so instances get equal ones.
+    fn substitute(&mut self, space: Space, name: &str, create: Option<bool>) -> Option<String> {
+        let key = (space, truncated(name).to_owned());
+        if let Some((own, lasts)) = self.own.get_mut(&key) {
+            *lasts |= create == Some(true);
+            return Some(own.clone());
+        }
+        let lasts = create.filter(|_| self.own.len() < KEPT_MAX)?;
+        let letter = ["s", "c", "p"][space as usize];
+        let count = self.own.keys().filter(|it| it.0 == space).count();
+        let names = (count..).map(|number| format!("quorate_{letter}{number}"));
+        let own = names.take(KEPT_MAX + 1).find(|own| !self.own.values().any(|it| it.0 == *own))?;
+        self.own.insert(key, (own.clone(), lasts));
+        Some(own)
+    }
+
+    fn portal(&mut self, name: &str, create: Option<bool>) -> String {
+        let own = (!name.is_empty()).then(|| self.substitute(Space::Portal, name, create));
+        own.flatten().unwrap_or_else(|| name.to_owned())
+    }
+
+    pub(super) fn end_transaction(&mut self) {
+        self.portals.clear();
+        self.own.retain(|_, it| it.1);
+    }
+}
+
+impl Plan {
+    pub(super) fn push(&mut self, action: Action, edits: &Edits) -> usize {
+        let first = self.parts.len();
+        self.parts.extend(action.parts().iter().map(|_| (self.batch.0.len(), edits.clone())));
+        self.batch.0.push(action);
+        (self.last, self.bound) = (None, None);
+        first
+    }
+
+    fn step(&mut self, part: usize, kind: Kind) {
+        self.steps.push(Step { part, kind });
+    }
+
+    pub(super) fn push_plain(&mut self, action: Action, kind: Kind) {
+        let part = self.push(action, &Edits::default());
+        self.step(part, kind);
+    }
+
+    pub(super) fn refuse(&mut self, code: &str, message: &str, hint: &str) {
+        if !std::mem::replace(&mut self.is_refused, true) {
+            self.push_plain(Action::Fail, Kind::Refusal(error("ERROR", code, message, hint)));
+        }
+    }
+
+    fn statement(&self, names: &Names, name: &str) -> Option<Prepared> {
+        let name = truncated(name);
+        self.statements.get(name).cloned().unwrap_or_else(|| names.statements.get(name).cloned())
+    }
+
+    fn missing_statement(&mut self, name: &str) {
+        let message = match name {
+            "" => "unnamed prepared statement does not exist".to_owned(),
+            _ => format!("prepared statement \"{name}\" does not exist"),
+        };
+        self.refuse("26000", &message, "");
+    }
+
+    /// The text with the gate's names. `runs` is false for a text that is only described.
+    fn sql(&mut self, names: &mut Names, prepared: &Prepared, runs: bool) -> (Sql, Edits) {
+        let script = &prepared.script;
+        let lead = script.text[..script.core.start].chars().count();
+        let (mut text, mut at, mut edits) = (String::new(), 0, Edits { lead, shifts: Vec::new() });
+        for (number, name) in script.names.iter().enumerate() {
+            let create = (name.is_new && runs).then_some(name.lasts);
+            let mut own = names.substitute(name.space, &name.name, create);
+            let is_removed =
+                |it: &Effect| matches!(it, Effect::Deallocate(Some(it)) if *it == name.name);
+            if own.is_none()
+                && runs
+                && script.statements.iter().any(|it| is_removed(&it.effect))
+                && self.statement(names, &name.name).is_some()
+            {
+                own = Some(format!("quorate_d{number}"));
+                self.push(Action::Define(own.clone().unwrap_or_default()), &Edits::default());
+            }
+            let Some(own) = own else { continue };
+            text.push_str(&script.text[at..name.at.start]);
+            text.push_str(&own);
+            at = name.at.end;
+            let longer = script.text[name.at.clone()].chars().count().cast_signed();
+            edits.shifts.push((text.chars().count(), longer - own.len().cast_signed()));
+        }
+        text.push_str(&script.text[at..]);
+        let core = script.core.start..text.len() - (script.text.len() - script.core.end);
+        (Sql { text, core, types: prepared.types.clone(), script: Arc::clone(script) }, edits)
+    }
+
+    pub(super) fn query(&mut self, names: &mut Names, script: Script) {
+        names.statements.remove("");
+        let refused = script.refused;
+        if let Some(what) = refused {
+            self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"));
+        }
+        if self.is_refused {
+            return self.push_plain(Action::Sync, Kind::Plain);
+        }
+        let prepared = Prepared { script: Arc::new(script), types: Vec::new(), description: None };
+        let (sql, edits) = self.sql(names, &prepared, true);
+        let part = self.push(Action::Query(sql), &edits);
+        self.step(part, Kind::Query);
+    }
+
+    /// The text that a Bind binds.
+    pub(super) fn prepared(&self, names: &Names, name: &str) -> Option<Prepared> {
+        self.statement(names, name)
+    }
+
+    /// Adds a message of the extended protocol, and gives the text if it executes one.
+    pub(super) fn add(&mut self, names: &mut Names, asked: Asked) -> Option<Arc<Script>> {
+        match asked {
+            Asked::Sync => self.push_plain(Action::Sync, Kind::Plain),
+            _ if self.is_refused => {}
+            Asked::Parse { name, sql, types } => self.parse(names, &name, &sql, types),
+            Asked::Bind { portal, statement, values, formats } => {
+                self.bind(names, (&portal, &statement), values, formats);
+            }
+            Asked::Describe { kind: b'S', name } => self.describe(names, &name),
+            Asked::Close { kind: b'S', name } => {
+                let name = truncated(&name).to_owned();
+                self.statements.insert(name.clone(), None);
+                self.last.take_if(|it| it.0 == name);
+                self.step(self.parts.len(), Kind::CloseStatement(name));
+                self.step(self.parts.len(), Kind::Known(CLOSE_COMPLETE));
+            }
+            Asked::Describe { name, .. } if self.bound.as_ref() == Some(&name) => {
+                self.step(self.parts.len() - 1, Kind::Describe(name));
+            }
+            Asked::Describe { name, .. } => {
+                self.portal(names, &name)?;
+                self.push_plain(Action::Describe(names.portal(&name, None)), Kind::Describe(name));
+            }
+            Asked::Execute { portal: name, rows } => {
+                let script = self.portal(names, &name)?;
+                let (portal, ran) = (names.portal(&name, None), Arc::clone(&script));
+                let kind = Kind::Execute(name, Arc::clone(&script));
+                self.push_plain(Action::Execute { portal, rows, script: ran }, kind);
+                return Some(script);
+            }
+            Asked::Close { name, .. } => self.close_portal(names, name),
+            _ => {}
+        }
+        None
+    }
+
+    /// The statement of a portal. One that SQL or a function opened may be anything.
+    fn portal(&mut self, names: &Names, name: &str) -> Option<Arc<Script>> {
+        let kept = names.portals.get(name).filter(|_| !self.portals.contains_key(name));
+        if kept.is_some_and(|it| it.is_lost) {
+            let message = "the portal ran without a vote, and cannot be continued";
+            self.refuse("0A000", message, "give the portal a name, or read all of its rows");
+            return None;
+        }
+        let script = kept.map(|it| Arc::clone(&it.script));
+        let script = script.or_else(|| self.portals.get(name).cloned().flatten());
+        if script.is_none() && name.is_empty() {
+            self.refuse("34000", "portal \"\" does not exist", "");
+            return None;
+        }
+        Some(script.unwrap_or_else(|| Arc::new(Script::read("FETCH"))))
+    }
+
+    fn close_portal(&mut self, names: &mut Names, name: String) {
+        let is_bound = self.portals.insert(name.clone(), None).flatten().is_some();
+        let own = names.portal(&name, None);
+        let is_kept = names.portals.get(&name).is_some_and(|it| !it.is_lost);
+        // The next Bind replaces the unnamed portal, and nothing can reach it until then.
+        let is_complete = name.is_empty()
+            && matches!(self.batch.0.last(), Some(Action::Execute { portal, rows: 0, .. }) if portal.is_empty());
+        self.step(self.parts.len(), Kind::ClosePortal(name.clone()));
+        match !is_complete && (is_bound || is_kept || own != name) {
+            true => self.push_plain(Action::Close(own), Kind::Plain),
+            false => self.step(self.parts.len(), Kind::Known(CLOSE_COMPLETE)),
+        }
+    }
+
+    fn parse(&mut self, names: &mut Names, name: &str, text: &str, types: Vec<u32>) {
+        let script = Arc::new(Script::read(text));
+        if let Some(what) = script.refused {
+            return self.refuse(
+                "0A000",
+                "the gate does not do this",
+                &format!("it refuses {what}"),
+            );
+        }
+        let is_full = names.statements.len() + self.statements.len() >= KEPT_MAX
+            || text.len() > KEPT_BYTES_MAX / KEPT_MAX
+                && names.statements.values().map(|it| it.script.text.len()).sum::<usize>()
+                    > KEPT_BYTES_MAX;
+        if is_full && !name.is_empty() {
+            let message = "the connection has too many prepared statements";
+            return self.refuse("54000", message, "close statements that are no longer used");
+        }
+        let prepared = Prepared { script, types, description: None };
+        let (sql, edits) = self.sql(names, &prepared, false);
+        if name.is_empty() {
+            self.step(self.parts.len(), Kind::CloseStatement(String::new()));
+        }
+        let part = self.push(Action::Prepare(sql), &edits);
+        if !name.is_empty() && self.statement(names, name).is_some() {
+            self.step(part, Kind::Hidden);
+            let message = format!("prepared statement \"{name}\" already exists");
+            return self.refuse("42P05", &message, "");
+        }
+        let name = truncated(name).to_owned();
+        self.statements.insert(name.clone(), Some(prepared.clone()));
+        self.step(part, Kind::Parse(name.clone(), prepared));
+        self.last = Some((name, part));
+    }
+
+    fn describe(&mut self, names: &mut Names, name: &str) {
+        if let Some((_, part)) = self.last.as_ref().filter(|it| it.0 == name) {
+            return self.step(part + 1, Kind::Plain);
+        }
+        let Some(prepared) = self.statement(names, name) else {
+            return self.missing_statement(name);
+        };
+        // PostgreSQL describes a statement without columns even in a failed transaction.
+        let has_no_columns = |it: &Bytes| it.ends_with(b"n\0\0\0\x04");
+        if let Some(known) = prepared.description.clone().filter(has_no_columns) {
+            return self.step(self.parts.len(), Kind::Known(known));
+        }
+        let (sql, edits) = self.sql(names, &prepared, false);
+        let part = self.push(Action::Prepare(sql), &edits);
+        self.step(part + 1, Kind::Plain);
+        self.last = Some((name.to_owned(), part));
+    }
+
+    fn bind(
+        &mut self,
+        names: &mut Names,
+        (name, statement): (&str, &str),
+        values: Vec<Value>,
+        formats: Vec<i16>,
+    ) {
+        let Some(prepared) = self.statement(names, statement) else {
+            return self.missing_statement(statement);
+        };
+        if names.portals.len() + self.portals.len() >= KEPT_MAX {
+            return self.refuse("54000", "the connection has too many portals", "");
+        }
+        let (sql, edits) = self.sql(names, &prepared, true);
+        // One instance parses now and another did so earlier: both make the same action.
+        if self.bound.is_none()
+            && let Some((_, part)) = self.last.take_if(|it| it.0 == statement)
+        {
+            self.batch.0.pop();
+            self.parts.truncate(part);
+        }
+        let (script, portal) = (prepared.script, names.portal(name, Some(false)));
+        self.portals.insert(name.to_owned(), Some(Arc::clone(&script)));
+        let bound = Portal { script, formats: formats.clone(), columns: None, is_lost: false };
+        let part = self.push(Action::Bind { portal, sql, values, formats }, &edits);
+        let (portal, statement) = (name.to_owned(), statement.to_owned());
+        (self.last, self.bound) = (Some((statement.clone(), part)), Some(portal.clone()));
+        self.step(part + 2, Kind::Bind { portal, statement, bound });
+    }
+}
+
+/// Whether the batch has to end after this statement, because its outcome decides what the next
+/// messages mean, or because it belongs to the prelude.
+pub(super) fn ends_batch(script: &Script) -> bool {
+    script.has_form(&[Form::Begin])
+        || script.statements.iter().any(|it| {
+            matches!(it.effect, Effect::Deallocate(_) | Effect::DiscardAll | Effect::Close(_))
+        })
+}

@@ -1,0 +1,418 @@
+//! Work without a vote.
+//!
+//! It runs on connections of the instance's own, under the read-only login if there is one. Three
+//! things keep it from changing the database: its form, the catalog's word on every name in it, and
+//! a read-only transaction. It is never `SERIALIZABLE`, so it cannot abort another transaction, and
+//! the gate ends it when it holds a lock that somebody waits for.
+//!
+//! A read inside a voted transaction has to see that transaction's writes. PostgreSQL's locks tell
+//! whether it touches any. If so, it borrows the transaction's connection, inside a savepoint that
+//! is always rolled back, and is cancelled as soon as a voted operation comes.
+
+use super::{
+    catalog::{Catalog, Risk},
+    connection::Connection,
+    operation::{Action, Batch, Outcome, Phase},
+    pool::Taken,
+    route::Class,
+    sql::{Form, Script},
+    upstream::Upstream,
+    vote::Fate,
+};
+use std::{
+    collections::BTreeSet,
+    future::pending,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::sleep;
+
+/// How long a statement without a vote may run, and how long on a borrowed connection.
+const RUN_MAX: Duration = Duration::from_secs(30);
+const BORROWED_MAX: Duration = Duration::from_secs(2);
+
+const SAVEPOINT: &str = "SAVEPOINT quorate";
+const READ_ONLY: &str = "SET LOCAL transaction_read_only = on";
+const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
+
+/// What makes the next transaction read-only and not serializable.
+const DEFAULTS: [(&str, &str); 2] =
+    [("default_transaction_read_only", "on"), ("default_transaction_isolation", "repeatable read")];
+
+/// Whether process `$1` wrote to a relation that this one read, or changed the schema.
+const OVERLAPS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_locks) \
+    SELECT FROM locks WHERE pid = $1::int AND mode NOT IN ('AccessShareLock', 'RowShareLock') \
+    AND locktype = 'relation' AND (mode <> 'RowExclusiveLock' OR relation IN \
+    (SELECT relation FROM locks WHERE pid = pg_catalog.pg_backend_pid()))";
+
+/// A private connection that a driver's connection holds until its transaction ends.
+pub(super) struct Private {
+    taken: Taken,
+    is_reader: bool,
+    custom: Option<BTreeSet<String>>,
+    /// Whether [`DEFAULTS`] are set.
+    has_defaults: bool,
+    /// Whether it is read-only until the next Sync, and whether by a savepoint.
+    guard: Option<bool>,
+}
+
+/// Whether a batch can neither leave a read-only transaction nor change how its texts are read.
+fn stays_guarded(batch: &Batch, may_begin: bool) -> bool {
+    use Form::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
+    let forms = batch.forms();
+    let rest = forms.strip_prefix(&[Begin]).filter(|_| may_begin).unwrap_or(&forms);
+    let is_end = matches!(rest.last(), Some(Commit | Rollback)) && batch.is_synced();
+    let rest = &rest[..rest.len() - usize::from(is_end)];
+    let lifts = |it: &Script| {
+        let text = it.text.to_ascii_lowercase();
+        let is_control = it.sets || it.has_form(&[Begin, Commit, Rollback]);
+        let words = ["write", "serializable", "chain", "characteristics", "all", "set_config"];
+        text.contains("transaction_read_only")
+            || is_control && (it.has(&words) || text.contains("transaction_"))
+    };
+    let is_allowed = |it: &Script| {
+        it.statements.iter().all(|it| {
+            it.form != Form::Savepoint
+                && !matches!(it.form, Form::Write | Form::Copy | Form::Other | Form::Unsure)
+        })
+    };
+    rest.iter().all(|it| matches!(it, Query | Show | Cursor | Session))
+        && !batch.any(|it| lifts(it) || !is_allowed(it))
+}
+
+/// After a change of `client_encoding`, PostgreSQL would cut a text that is not ASCII differently.
+fn is_read_as_sent(batch: &Batch, upstream: &Upstream) -> bool {
+    let texts = || batch.0.iter().filter_map(Action::sql);
+    texts().all(|it| it.text.is_ascii())
+        || upstream.phase == Phase::Ready && (texts().count() == 1 || !batch.any(|it| it.sets))
+}
+
+impl Private {
+    async fn run(
+        &mut self,
+        batch: &Arc<Batch>,
+        interrupt: impl Future<Output = ()>,
+    ) -> io::Result<Outcome> {
+        let upstream = &mut self.taken.upstream;
+        if batch.any(|it| it.sets) {
+            upstream.note(batch, self.custom.get_or_insert_default());
+        }
+        upstream.run(batch, interrupt).await
+    }
+
+    async fn guard(&mut self, is_serializable: bool) -> io::Result<()> {
+        let upstream = &mut self.taken.upstream;
+        if upstream.is_idle() {
+            for (name, value) in &DEFAULTS[..1 + usize::from(is_serializable)] {
+                upstream.put_own(SET, &[Some(name), Some(value)])?;
+            }
+            (self.has_defaults, self.guard) = (true, Some(false));
+            return upstream.sync().await.map(drop);
+        }
+        let lower = is_serializable.then_some("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
+        self.guard = Some(true);
+        upstream
+            .ask_all(&lower.into_iter().chain([SAVEPOINT, READ_ONLY]).collect::<Vec<_>>())
+            .await
+            .map(drop)
+    }
+
+    /// Ends the guard after a Sync, and learns the settings after a transaction.
+    async fn finish(&mut self, outcome: &mut Outcome, is_kept: bool) -> io::Result<()> {
+        let upstream = &mut self.taken.upstream;
+        if outcome.phase == Phase::Ready
+            && self.guard.take() == Some(true)
+            && outcome.status == b'T'
+        {
+            upstream.ask_all(&["RELEASE quorate"]).await?;
+        }
+        if !outcome.is_idle() || self.custom.is_none() && !is_kept {
+            return Ok(());
+        }
+        if std::mem::take(&mut self.has_defaults) {
+            let settings = Arc::clone(&upstream.settings);
+            for (name, _) in DEFAULTS {
+                upstream
+                    .put_own(SET, &[Some(name), settings.values.get(name).map(String::as_str)])?;
+            }
+            upstream.sync().await?;
+        }
+        if let Some(custom) = self.custom.take() {
+            outcome.state = Some(upstream.state(&custom).await?);
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    pub(super) async fn release_private(&mut self) {
+        if let Some(mut private) = self.private.take() {
+            // The next user must know the custom settings that this one may have defined.
+            let upstream = &mut private.taken.upstream;
+            if let Some(custom) = private.custom.filter(|it| !it.is_empty()) {
+                Arc::make_mut(&mut upstream.settings).defined.extend(custom);
+                upstream.is_unsure = true;
+            }
+            private.taken.release().await;
+        }
+    }
+
+    /// Runs a batch on a new private connection, outside of the driver's transaction.
+    pub(super) async fn run_aside(&mut self, batch: &Arc<Batch>) -> io::Result<Outcome> {
+        let mut taken = self.core.private(self.replica, false).take(&self.settings).await?;
+        let outcome = taken.upstream.run(&synced(batch), pending()).await?;
+        taken.release().await;
+        Ok(unsynced(outcome, batch))
+    }
+
+    /// Holds a private connection in the state of the driver's transaction.
+    async fn hold(&mut self, reads: bool) -> io::Result<Private> {
+        let is_reader = reads && self.core.has_reader();
+        if self
+            .private
+            .as_mut()
+            .is_some_and(|it| is_reader && !it.is_reader || it.taken.upstream.is_closed())
+        {
+            self.release_private().await;
+            if self.transaction.is_opaque || self.transaction.is_isolated && !is_reader {
+                return Err(io::Error::other("the transaction lost its connection"));
+            }
+        }
+        if let Some(private) = self.private.take() {
+            return Ok(private);
+        }
+        let pool = self.core.private(self.replica, is_reader);
+        let taken = pool.take(&self.core.settings_for(&self.settings, is_reader)).await?;
+        let mut private =
+            Private { taken, is_reader, custom: None, has_defaults: false, guard: None };
+        for batch in &self.transaction.history {
+            private.run(batch, pending()).await?;
+        }
+        match private.taken.upstream.status == self.transaction.status {
+            true => Ok(private),
+            false => Err(io::Error::other("the start of the transaction could not be repeated")),
+        }
+    }
+
+    /// Asks the catalog about the names in a batch, as it is now.
+    async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
+        let known = self.core.catalog();
+        let is_plain = |it: &Script| !it.reads_tables() && known.risk(it) <= Risk::Session;
+        if !batch.any(|it| !is_plain(it)) {
+            return Ok(true);
+        }
+        let words = batch.bound().flat_map(|it| it.0.words.iter().cloned()).collect();
+        let mut taken = self.core.service().await?;
+        let catalog = Catalog::load(&mut taken.upstream, Some(words)).await?;
+        taken.release().await;
+        let shows_login = |it: &Script| {
+            self.core.has_reader()
+                && it.reads_tables()
+                && it.has(&["current_user", "session_user", "user", "current_role"])
+        };
+        Ok(!batch.any(|it| {
+            catalog.risk(it) > Risk::Unknown
+                || it.sets_unknown
+                || shows_login(it)
+                || is_lookup && !catalog.is_lookup(it)
+        }))
+    }
+
+    /// Runs a batch in the driver's own transaction; `None` where it needs a vote.
+    pub(super) async fn run_private(
+        &mut self,
+        batch: &Arc<Batch>,
+        class: Class,
+        is_refused: bool,
+    ) -> io::Result<Option<Outcome>> {
+        let is_ready = self.transaction.phase == Phase::Ready;
+        let is_guarded = self.private.as_ref().is_some_and(|it| it.guard.is_some());
+        let prepares = batch.0.iter().any(|it| matches!(it, Action::Prepare(_)));
+        let reads = batch.any(Script::reads_tables);
+        let needs_guard = !is_refused
+            && (reads
+                || prepares && is_ready && self.transaction.status != b'E' && !class.is_session);
+        let is_checked = is_refused || class.is_session && !is_guarded;
+        if !is_checked {
+            let is_allowed = (is_ready || is_guarded || !needs_guard)
+                && (class.is_session && !reads && batch.forms().is_empty()
+                    || stays_guarded(batch, self.transaction.is_idle())
+                    || !reads
+                        && !is_guarded
+                        && !batch.has_form(&[Form::Write, Form::Copy, Form::Other, Form::Unsure]));
+            if !is_allowed || !self.is_harmless(batch, false).await? {
+                return Ok(None);
+            }
+        }
+        let mut private = self.hold(reads && !is_refused).await?;
+        if !is_read_as_sent(batch, &private.taken.upstream) {
+            return Ok(None);
+        }
+        if needs_guard && private.guard.is_none() {
+            private.guard(reads && self.transaction.is_serializable).await?;
+        }
+        self.core.counters.private.fetch_add(1, Ordering::Relaxed);
+        let interrupt = async {
+            tokio::select! { () = sleep(RUN_MAX) => {} () = self.cancel.requested() => {} }
+        };
+        let mut outcome = private.run(batch, interrupt).await?;
+        let has_cursors = self.request.is_none()
+            && self.leftovers.is_empty()
+            && self.names.own.values().any(|it| it.1);
+        private.finish(&mut outcome, has_cursors).await?;
+        if let Some(state) = outcome.state.as_mut().filter(|_| private.is_reader) {
+            Arc::make_mut(&mut state.settings).startup.clone_from(&self.settings.startup);
+        }
+        self.private = Some(private);
+        if outcome.is_idle() && !has_cursors {
+            self.release_private().await;
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Answers a read for this instance alone; `None` where that could give another result.
+    pub(super) async fn read_alone(
+        &mut self,
+        batch: &Arc<Batch>,
+        class: Class,
+    ) -> Option<Arc<Outcome>> {
+        if !stays_guarded(batch, false) || !self.is_harmless(batch, class.is_lookup).await.ok()? {
+            return None;
+        }
+        let transaction = &self.transaction;
+        let fate = transaction.voted.as_ref().map(|it| it.0.ballot().fate(it.1.transaction));
+        let needs_slot = batch.0.iter().filter_map(Action::sql).any(|sql| {
+            let is_listed =
+                class.is_lookup && sql.script.reads_tables() && !sql.script.has(&["pg_type"]);
+            self.leftovers.temporary.iter().any(|it| is_listed || sql.script.words.contains(&it.0))
+                || self.leftovers.has_names && !sql.script.names.is_empty()
+        });
+        let is_pinned =
+            needs_slot || self.leftovers.has_settings || transaction.is_opaque && fate.is_some();
+        let is_lost = fate == Some(Fate::Lost) && transaction.has_changed && !class.is_lookup;
+        let in_snapshot = transaction.is_isolated && !class.is_lookup && fate == Some(Fate::Open);
+        let mut outcome = None;
+        if is_pinned || in_snapshot {
+            outcome = self.read_borrowed(batch, fate).await;
+        }
+        if outcome.is_none() && !is_pinned && !is_lost {
+            outcome = self.read_beside(batch, fate).await.ok().flatten();
+            if fate == Some(Fate::Open) && outcome.as_ref().is_none_or(|it| it.failed.is_some()) {
+                outcome = self.read_borrowed(batch, fate).await.or(outcome);
+            }
+        }
+        self.core.counters.private.fetch_add(1, Ordering::Relaxed);
+        Some(self.in_own_status(unsynced(outcome?, batch), batch))
+    }
+
+    /// Reads on a private connection, unless that misses the transaction's writes.
+    async fn read_beside(
+        &mut self,
+        batch: &Arc<Batch>,
+        fate: Option<Fate>,
+    ) -> io::Result<Option<Outcome>> {
+        let reads = batch.any(Script::reads_tables);
+        let mut private = self.hold(reads).await?;
+        if private.taken.upstream.phase != Phase::Ready {
+            return Ok(None);
+        }
+        let process = self.slot.as_ref().and_then(|it| self.core.slots.process(it.0));
+        let is_checked = reads && self.transaction.has_changed && fate == Some(Fate::Open);
+        if is_checked && private.taken.upstream.is_idle() {
+            private.taken.upstream.ask_all(&["BEGIN"]).await?;
+        }
+        if reads || batch.only_prepares() {
+            private.guard(reads && self.transaction.is_serializable).await?;
+        }
+        if fate == Some(Fate::Open) && private.guard == Some(true) {
+            // The lock may be that of the driver's own transaction.
+            private.taken.upstream.ask_all(&["SET LOCAL lock_timeout = 200"]).await?;
+        }
+        let interrupt = async {
+            tokio::select! { () = sleep(RUN_MAX) => {} () = self.cancel.requested() => {} }
+        };
+        let mut outcome = private.run(&synced(batch), interrupt).await?;
+        let mut is_valid = true;
+        if let Some(process) = process.filter(|_| is_checked && outcome.failed.is_none()) {
+            is_valid = private
+                .taken
+                .upstream
+                .ask(OVERLAPS, &[Some(&process.to_string())])
+                .await?
+                .is_empty();
+        }
+        // The transaction may have ended meanwhile, and its locks with it.
+        let now = self.transaction.voted.as_ref().map(|it| it.0.ballot().fate(it.1.transaction));
+        is_valid &= !is_checked || now == fate && process.is_some();
+        // Later reads of an isolated transaction need the same snapshot.
+        let is_kept = self.transaction.is_isolated && fate.is_none() && outcome.status == b'T';
+        if is_kept {
+            private.finish(&mut outcome, false).await?;
+        }
+        self.private = Some(private);
+        if !is_kept {
+            self.release_private().await;
+        }
+        Ok(is_valid.then_some(outcome))
+    }
+
+    /// Reads on the request's own connection, and undoes whatever that did to it.
+    async fn read_borrowed(&self, batch: &Arc<Batch>, fate: Option<Fate>) -> Option<Outcome> {
+        let (transaction, only_prepares) = (&self.transaction, batch.only_prepares());
+        let is_open = fate == Some(Fate::Open) && transaction.has_voted_query;
+        let has_settings = transaction.history.iter().any(|it| it.forms() != [Form::Begin]);
+        let may_read = !transaction.is_serializable && !self.core.has_reader();
+        if !(is_open || fate.is_none() && !has_settings) || !(only_prepares || may_read) {
+            return None;
+        }
+        let id = self.slot.as_ref()?.0;
+        let mut slot = self.core.slots.borrow(id, self.replica)?;
+        let upstream = &mut slot.taken.upstream;
+        let (before, after): (&[&str], &[&str]) = match (upstream.status, upstream.phase) {
+            (b'T', Phase::Ready) if is_open && (only_prepares || !slot.has_portal) => {
+                (&[SAVEPOINT, READ_ONLY], &["ROLLBACK TO quorate", "RELEASE quorate"])
+            }
+            (b'I', Phase::Ready)
+                if !is_open && upstream.settings.values == self.settings.values =>
+            {
+                (&["BEGIN READ ONLY"], &["ROLLBACK"])
+            }
+            _ => {
+                self.core.slots.park(slot).await;
+                return None;
+            }
+        };
+        let mut is_interrupted = false;
+        let ran = async {
+            upstream.ask_all(before).await?;
+            let interrupt = async {
+                tokio::select! { () = sleep(BORROWED_MAX) => {} () = self.core.slots.wanted(id, self.replica) => {} }
+                is_interrupted = true;
+            };
+            let outcome = upstream.run_bounded(&synced(batch), interrupt).await?;
+            upstream.ask_all(after).await.map(|_| outcome)
+        };
+        let Ok(outcome) = ran.await else {
+            slot.taken.upstream.is_spent = true;
+            self.core.abort(slot).await;
+            return None;
+        };
+        self.core.slots.park(slot).await;
+        outcome
+            .filter(|it| !is_interrupted || it.failed.is_none())
+            .map(|it| Outcome { slot: Some(id), ..it })
+    }
+}
+
+fn synced(batch: &Arc<Batch>) -> Arc<Batch> {
+    match batch.is_synced() {
+        true => Arc::clone(batch),
+        false => Arc::new(Batch(batch.0.iter().cloned().chain([Action::Sync]).collect())),
+    }
+}
+
+fn unsynced(mut outcome: Outcome, batch: &Arc<Batch>) -> Outcome {
+    outcome.parts.truncate(outcome.parts.len() - usize::from(!batch.is_synced()));
+    Outcome { batch: Arc::clone(batch), ..outcome }
+}

@@ -1,0 +1,210 @@
+//! The relay beside an instance: its program's way to the gate.
+//!
+//! The program connects without TLS on its own machine. The relay speaks TLS to the gate where the
+//! URL asks for it, and signs the program's statements where the gate asks for that. So both work
+//! with every driver, and the program never has the instance's key.
+
+use super::{
+    database::Database,
+    entry::{GSS, SSL, named_request},
+    operation::{COPY_DATA, Logged, shown, shown_data},
+    signed::{Chunks, NONCE_BYTES, SIGNED, digest},
+    sql::{Script, truncated},
+    wire::{Asked, Frame, Frames, Parts, SIGNATURE, Value, error, put},
+};
+use crate::seal::{TierKey, hex};
+use bytes::{BufMut as _, BytesMut};
+use std::{
+    collections::HashMap,
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+/// How many connections are served, and how many statements each may keep.
+const CONNECTIONS_MAX: usize = 500;
+const STATEMENTS_MAX: usize = 20_000;
+
+/// How long a program and the gate may take to begin a connection.
+const START_MAX: Duration = Duration::from_secs(15);
+
+/// Passes a program's connections to the gate.
+pub struct Relay {
+    listener: TcpListener,
+    shared: Arc<(Database, TierKey)>,
+}
+
+impl Relay {
+    /// Takes an address.
+    ///
+    /// # Errors
+    /// What the system says of the address, or of the certificates that the URL names.
+    pub async fn open(listen: SocketAddr, gate: Database, key: TierKey) -> io::Result<Self> {
+        gate.check_tls()?;
+        Ok(Self { listener: TcpListener::bind(listen).await?, shared: Arc::new((gate, key)) })
+    }
+
+    /// The URL under which the program finds its database.
+    ///
+    /// # Errors
+    /// What the system says of the socket.
+    pub fn url(&self) -> io::Result<String> {
+        let ((user, password), name) = (self.shared.0.login(), self.shared.0.name());
+        Ok(format!("postgres://{user}:{password}@{}/{name}", self.listener.local_addr()?))
+    }
+
+    /// Serves the program until it is dropped.
+    pub async fn run(self) {
+        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        loop {
+            let permit = Arc::clone(&connections).acquire_owned().await;
+            let Ok((socket, _)) = self.listener.accept().await else {
+                sleep(Duration::from_millis(50)).await;
+                continue;
+            };
+            let shared = Arc::clone(&self.shared);
+            tokio::spawn(async move {
+                let _ = relay(socket, &shared.0, &shared.1).await;
+                drop(permit);
+            });
+        }
+    }
+}
+
+async fn relay(socket: TcpStream, gate: &Database, key: &TierKey) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let (read, mut program) = socket.into_split();
+    let mut asked = Frames::new(read);
+    let started = timeout(START_MAX, async {
+        loop {
+            let first = asked.first().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            if !matches!(Parts(first.clone()).long()?, SSL | GSS) {
+                return Ok::<_, io::Error>((first, gate.connect().await?));
+            }
+            program.write_all(b"N").await?;
+        }
+    });
+    let (first, socket) = match started.await.unwrap_or_else(|late| Err(late.into())) {
+        Ok(started) => started,
+        Err(reason) => {
+            let message = format!("the gate at {gate}: {reason}");
+            return program.write_all(&error("FATAL", "08006", &message, "")).await;
+        }
+    };
+    let (read, mut socket) = tokio::io::split(socket);
+    let length = u32::try_from(first.len() + 4).unwrap_or(0).to_be_bytes();
+    socket.write_all(&[&length[..], &first].concat()).await?;
+    socket.flush().await?;
+    let mut nonce = [0; NONCE_BYTES];
+    getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
+    let (request, nonce) = (named_request(&first), u128::from_be_bytes(nonce));
+    let mut signer =
+        Signer { key, request, nonce, statements: HashMap::new(), chunks: Chunks::default() };
+    let signs = AtomicBool::new(false);
+    tokio::select! {
+        sent = pass(asked, socket, |frame, out| {
+            if signs.load(Ordering::Relaxed) {
+                signer.sign(frame, out);
+            }
+        }) => sent,
+        received = pass(Frames::new(read), program, |frame, _| {
+            if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
+                signs.store(true, Ordering::Relaxed);
+            }
+        }) => received,
+    }
+}
+
+/// Passes messages on, each after what `before` adds.
+async fn pass(
+    mut from: Frames<impl AsyncRead + Unpin>,
+    mut to: impl AsyncWrite + Unpin,
+    mut before: impl FnMut(&Frame, &mut BytesMut),
+) -> io::Result<()> {
+    from.trust_results();
+    let mut out = BytesMut::new();
+    while let Some(frame) = from.next().await? {
+        before(&frame, &mut out);
+        out.extend_from_slice(frame.bytes());
+        if !from.has_next() {
+            to.write_all(&out.split()).await?;
+            to.flush().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Follows a connection as the gate does, to know each statement's text and request.
+struct Signer<'a> {
+    key: &'a TierKey,
+    request: String,
+    nonce: u128,
+    statements: HashMap<String, (Arc<Script>, Vec<u32>)>,
+    chunks: Chunks,
+}
+
+impl Signer<'_> {
+    fn sign(&mut self, frame: &Frame, out: &mut BytesMut) {
+        match Asked::read(frame) {
+            Ok(Asked::Query(text)) => self.statement(&Script::read(&text), &[], &[], out),
+            Ok(Asked::Parse { name, sql, types }) => {
+                let script = Script::read(&sql);
+                if let Some(request) = script.request(&[]).filter(|_| !script.sets) {
+                    self.request = request;
+                }
+                if self.statements.len() < STATEMENTS_MAX {
+                    self.statements.insert(truncated(&name).to_owned(), (Arc::new(script), types));
+                }
+            }
+            Ok(Asked::Bind { statement, values, .. }) => {
+                if let Some((script, types)) = self.statements.get(truncated(&statement)).cloned() {
+                    self.statement(&script, &types, &values, out);
+                }
+            }
+            Ok(Asked::Close { kind: b'S', name }) => drop(self.statements.remove(truncated(&name))),
+            Ok(Asked::CopyData(data)) => {
+                self.chunks.add(&data);
+                while let Some(data) = self.chunks.next() {
+                    self.put(&(COPY_DATA.to_owned(), shown_data(&data)), out);
+                }
+            }
+            Ok(Asked::CopyEnd(_)) => {
+                let data = self.chunks.rest();
+                self.put(&(COPY_DATA.to_owned(), shown_data(&data)), out);
+            }
+            _ => {}
+        }
+    }
+
+    fn statement(&mut self, script: &Script, types: &[u32], values: &[Value], out: &mut BytesMut) {
+        if let Some(request) = script.request(values) {
+            self.request = request;
+        }
+        for statement in &script.statements {
+            if let super::sql::Effect::Deallocate(Some(name)) = &statement.effect {
+                self.statements.remove(name);
+            }
+        }
+        self.put(&(script.text.clone(), shown(types, values)), out);
+    }
+
+    fn put(&mut self, logged: &Logged, out: &mut BytesMut) {
+        self.nonce = self.nonce.wrapping_add(1);
+        let nonce = self.nonce.to_be_bytes();
+        let signature = self.key.signature(&digest(&self.request, &hex(&nonce), logged));
+        put(out, SIGNATURE, |out| {
+            out.put_slice(&nonce);
+            out.put_slice(&signature);
+        });
+    }
+}

@@ -1,0 +1,580 @@
+//! Where a batch runs.
+//!
+//! | the batch | where it runs |
+//! |---|---|
+//! | only names the request, or deallocates a driver's statement | aside: on a private connection |
+//! | only changes its connection, before the transaction's first vote | on a private connection; it becomes the prelude of that vote |
+//! | is harmless, outside of a request | on a private connection |
+//! | is a lookup or a Describe | on a private connection; if that fails, it is voted on |
+//! | is any other read | it is voted on; if no vote comes, it is answered alone |
+//! | is anything else | it is voted on; outside of a request it is refused |
+//!
+//! A read that is answered alone is outside its transaction's snapshot. At `REPEATABLE READ` and
+//! above the instance's later votes in that transaction therefore do not count.
+
+use super::{
+    catalog::Risk,
+    connection::{Connection, Ended},
+    operation::{Action, Batch, Operation, Outcome, Phase},
+    requests::Request,
+    settings::APPLICATION,
+    sql::{Effect, Form, Script},
+    vote::{Position, Ticket, Trouble, Verdict, Vote},
+    wire::{Parts, error, frames},
+};
+use bytes::Bytes;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+/// After this time an instance that waits alone is compared with what the others do.
+const COMPARE_AFTER: Duration = Duration::from_secs(1);
+
+/// How many batches of a transaction are kept for running them again.
+const HISTORY_MAX: usize = 1_000;
+
+const AGREE: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
+    come from a default of the database";
+
+/// An outcome and whether its connection is gone, or an error of the gate.
+pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, Ended>;
+
+/// The transaction of a driver's connection.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    pub(super) status: u8,
+    pub(super) phase: Phase,
+    /// Its request and its next step, from its first vote on.
+    pub(super) voted: Option<(Arc<Request>, Position)>,
+    /// Its batches that only changed the connection: they give another one the same state.
+    pub(super) history: Vec<Arc<Batch>>,
+    /// Whether it did something to the connection or the schema that the history lacks.
+    pub(super) is_opaque: bool,
+    pub(super) is_isolated: bool,
+    pub(super) is_serializable: bool,
+    pub(super) has_changed: bool,
+    pub(super) has_failed: bool,
+    pub(super) has_voted_query: bool,
+    has_private_query: bool,
+    is_follower: bool,
+}
+
+impl Default for Transaction {
+    fn default() -> Self {
+        Self {
+            status: b'I',
+            phase: Phase::Ready,
+            voted: None,
+            history: Vec::new(),
+            is_opaque: false,
+            is_isolated: false,
+            is_serializable: false,
+            has_changed: false,
+            has_failed: false,
+            has_voted_query: false,
+            has_private_query: false,
+            is_follower: false,
+        }
+    }
+}
+
+impl Transaction {
+    pub(super) fn is_idle(&self) -> bool {
+        self.status == b'I' && self.phase == Phase::Ready
+    }
+
+    fn remember(&mut self, batch: &Arc<Batch>) {
+        match self.history.len() < HISTORY_MAX && batch.is_closed() {
+            true => self.history.push(Arc::clone(batch)),
+            false => self.is_opaque = true,
+        }
+    }
+
+    fn note_isolation(&mut self, level: &str) {
+        self.is_serializable |= level.contains("serializable");
+        self.is_isolated |= self.is_serializable || level.contains("repeatable");
+    }
+}
+
+/// What a batch is, as far as the gate's copy of the catalog tells.
+#[derive(Clone, Copy)]
+pub(super) struct Class {
+    /// It only changes its connection.
+    pub(super) is_session: bool,
+    /// It has only queries.
+    is_query: bool,
+    pub(super) is_lookup: bool,
+    risk: Risk,
+}
+
+impl Connection {
+    fn class(&self, batch: &Batch) -> Class {
+        use Form::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
+        let catalog = self.core.catalog();
+        let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
+        let all = |forms: &[Form]| {
+            !batch.any(|it| it.statements.iter().any(|it| !forms.contains(&it.form)))
+        };
+        let is_lookup = !batch.any(|it| it.has_form(&[Query]) && !catalog.is_lookup(it));
+        let is_plain = |it: &Action| !matches!(it, Action::Fail | Action::Define(_));
+        let is_query = all(&[Query, Show])
+            && batch.0.iter().all(is_plain)
+            && batch.0.iter().any(|it| it.sql().is_some())
+            && !batch.any(|it| it.sets || it.has(&["pg_advisory_unlock_all"]));
+        let is_session = all(&[Begin, Commit, Rollback, Savepoint, Session, Show, Query])
+            && !is_query
+            && is_lookup
+            && risk <= Risk::Session
+            && !batch.any(|it| it.reads_tables() || it.sets_unknown)
+            && !batch.0.iter().any(|it| matches!(it, Action::Copy { .. }));
+        Class { is_session, is_query, is_lookup, risk }
+    }
+
+    pub(super) async fn route(&mut self, batch: &Arc<Batch>) -> Routed {
+        self.core.refresh_catalog().await;
+        let class = self.class(batch);
+        self.note_modes(batch);
+        if let Some(outcome) = self.known(batch, class).await {
+            return Ok(outcome.map(|it| (it, true)));
+        }
+        let is_unvoted = self.transaction.voted.is_none();
+        let has_ends =
+            batch.has_form(&[Form::Commit, Form::Rollback, Form::Savepoint, Form::Unsure]);
+        // PostgreSQL refuses everything else in a failed transaction.
+        let is_refused = self.transaction.status == b'E' && !has_ends;
+        let is_own = class.is_session && batch.is_closed() && self.leftovers.is_empty();
+        if is_unvoted && (is_own || is_refused || self.request.is_none()) {
+            return self.route_private(batch, class, is_refused).await;
+        }
+        let is_synced = batch.is_synced();
+        let is_read = class.is_query
+            && batch.is_closed()
+            && self.transaction.status != b'E'
+            && match self.transaction.phase {
+                Phase::Ready => is_synced,
+                _ => !is_synced && batch.only_prepares(),
+            };
+        let fixes_snapshot = !batch.has_form(&[Form::Show])
+            && !self.transaction.has_voted_query
+            && (!is_unvoted
+                || self.transaction.is_isolated
+                    && !self.transaction.is_idle()
+                    && !batch.only_prepares());
+        let has_limit = batch.0.iter().any(|it| matches!(it, Action::Execute { rows: 2.., .. }));
+        if is_read
+            && class.is_lookup
+            && class.risk <= Risk::Unknown
+            && !fixes_snapshot
+            && !has_limit
+            && let Some(outcome) = self.read_alone(batch, class).await
+            && (outcome.failed.is_none() || self.transaction.is_idle() && self.leftovers.is_empty())
+        {
+            return Ok(Ok(self.answered_alone(outcome, class).await));
+        }
+        self.vote(batch, class, is_read).await
+    }
+
+    fn note_modes(&mut self, batch: &Batch) {
+        let (transaction, settings) = (&mut self.transaction, &self.settings);
+        let name = "default_transaction_isolation";
+        let level = settings.values.get(name).or_else(|| settings.startup.get(name));
+        transaction.note_isolation(&level.unwrap_or(&self.core.isolation).to_ascii_lowercase());
+        for (script, _) in batch.bound().filter(|it| it.0.sets || it.0.sets_modes) {
+            transaction.note_isolation(&script.text.to_ascii_lowercase());
+        }
+        if batch.any(|it| it.sets_modes) && std::mem::take(&mut transaction.has_private_query) {
+            // PostgreSQL refuses to change the modes after a query.
+            transaction.remember(&Arc::new(Batch::query("SELECT")));
+        }
+    }
+
+    /// Answers what needs neither the transaction's connection nor a wait.
+    async fn known(
+        &mut self,
+        batch: &Arc<Batch>,
+        class: Class,
+    ) -> Option<Result<Arc<Outcome>, Bytes>> {
+        let (status, forms) = (self.transaction.status, batch.forms());
+        let is_ready = self.transaction.phase == Phase::Ready;
+        let is_simple = matches!(batch.0[..], [Action::Query(_)]);
+        if is_simple && forms == [Form::Begin] && self.transaction.is_idle() {
+            let outcome = self.core.known_begin(batch)?;
+            self.transaction.status = outcome.status;
+            self.transaction.remember(batch);
+            return Some(Ok(outcome));
+        }
+        if is_simple
+            && is_ready
+            && let Some(tag) = self.end_reading(batch, &forms)
+        {
+            return Some(Ok(Arc::new(Outcome::completed(batch, tag))));
+        }
+        let is_naming = batch.bound().next().is_some_and(|it| it.0.is_naming(it.1));
+        let deallocates =
+            |it: &Script| it.statements.iter().any(|it| matches!(it.effect, Effect::Deallocate(_)));
+        let has_own = self.names.own.keys().any(|it| it.0 == super::sql::Space::Statement);
+        let defines = batch.0.iter().any(|it| matches!(it, Action::Define(_)));
+        let is_driver = batch.any(deallocates)
+            && status != b'E'
+            && !has_own
+            && (defines || batch.any(|it| it.names.is_empty()));
+        let is_one = forms.len() == 1 && class.is_session && batch.is_closed();
+        if !is_one || !(is_naming || is_driver) || !is_ready && batch.is_synced() && !is_simple {
+            return None;
+        }
+        let outcome = match is_naming && is_simple && forms == [Form::Session] {
+            true => Ok(Outcome::completed(
+                batch,
+                if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" },
+            )),
+            false => self.run_aside(batch).await,
+        };
+        Some(match outcome {
+            Ok(outcome) => Ok(self.in_own_status(outcome, batch)),
+            Err(lost) => Err(self.fail(batch, &super::execute::lost(&lost)).await),
+        })
+    }
+
+    /// A transaction that only read ends in the same way for everybody, so nobody waits for it.
+    fn end_reading(&mut self, batch: &Arc<Batch>, forms: &[Form]) -> Option<&'static str> {
+        let transaction = &self.transaction;
+        let tag = match batch.title().to_ascii_uppercase().as_str() {
+            "COMMIT" if transaction.status == b'T' => "COMMIT",
+            "ROLLBACK" if transaction.status == b'T' => "ROLLBACK",
+            _ => return None,
+        };
+        let is_plain = forms.len() == 1
+            && !(transaction.has_changed || transaction.is_opaque || transaction.is_serializable)
+            && transaction.history.iter().all(|it| it.forms() == [Form::Begin])
+            && self.private.is_none();
+        if !is_plain {
+            return None;
+        }
+        if let Some((request, at)) = self.transaction.voted.clone() {
+            let operation =
+                Arc::new(Operation { batch: Arc::clone(batch), ..Operation::default() });
+            let signatures = self.claims.check().ok()?;
+            let vote = Vote { by: self.replica, at: Some(at), operation, counts: true, signatures };
+            self.core.change(&request, |ballot| ballot.ask(vote, true)).ok()?;
+        }
+        self.transaction.status = b'I';
+        Some(tag)
+    }
+
+    /// The outcome of another connection, with this one's status and phase.
+    pub(super) fn in_own_status(&self, mut outcome: Outcome, batch: &Batch) -> Arc<Outcome> {
+        let (status, phase) = (self.transaction.status, self.transaction.phase);
+        let status = if outcome.failed.is_some() && status == b'T' { b'E' } else { status };
+        if let Some(last) = outcome.parts.last_mut().filter(|_| batch.is_synced()) {
+            *last = [&last[..last.len().saturating_sub(1)], &[status]].concat().into();
+        }
+        Arc::new(Outcome { status, phase, ..outcome })
+    }
+
+    async fn route_private(
+        &mut self,
+        batch: &Arc<Batch>,
+        class: Class,
+        is_refused: bool,
+    ) -> Routed {
+        let is_begin = batch.forms() == [Form::Begin] && self.transaction.is_idle();
+        let outcome = match self.run_private(batch, class, is_refused).await {
+            Ok(Some(outcome)) => Arc::new(outcome),
+            Ok(None) => {
+                let message = "the statement belongs to no request, so instances cannot vote on it";
+                let hint = "run it against the database itself, as for migrations; a program that \
+                            Quorate does not start names its request with \
+                            set_config('quorate.session', .., false)";
+                self.break_transaction(batch).await;
+                return Ok(Err(error("ERROR", "QU001", message, hint)));
+            }
+            Err(lost) => return Ok(Err(self.fail(batch, &super::execute::lost(&lost)).await)),
+        };
+        if is_begin {
+            self.core.learn_begin(&outcome);
+        }
+        if class.is_session {
+            self.transaction.remember(batch);
+        } else if outcome.failed.is_some() && !is_refused {
+            let sync = outcome.batch.is_synced().then_some(Action::Sync);
+            self.transaction
+                .remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
+        } else if !is_refused {
+            self.transaction.has_private_query = true;
+            self.transaction.is_opaque |= !class.is_query || !batch.is_closed();
+        }
+        self.adopt(&outcome)?;
+        Ok(Ok((outcome, false)))
+    }
+
+    /// Takes over the status and the state that PostgreSQL told.
+    fn adopt(&mut self, outcome: &Outcome) -> Result<(), Ended> {
+        self.transaction.status = outcome.status;
+        if let Some(state) = &outcome.state {
+            let before = std::mem::replace(&mut self.settings, Arc::clone(&state.settings));
+            if self.settings.startup != before.startup {
+                // The voters had different application names, so the batch ran without one.
+                let settings = Arc::make_mut(&mut self.settings);
+                settings.startup.clone_from(&before.startup);
+                settings.values.extend(
+                    before.values.get_key_value(APPLICATION).map(|it| (it.0.clone(), it.1.clone())),
+                );
+            }
+            if outcome.slot.is_some() {
+                self.leftovers.clone_from(&state.leftovers);
+            }
+        }
+        let told = outcome.parts.last().into_iter().flat_map(frames).filter(|it| it.tag() == b'S');
+        for mut parts in told.map(|it| Parts(it.body())) {
+            if let (Ok("client_encoding"), Ok(value)) = (parts.text().as_deref(), parts.text())
+                && !super::entry::is_utf8(&value)
+            {
+                let message = format!("client_encoding is {value}, and instances have to agree");
+                return Err(Ended::fatal("22023", &message, "set client_encoding to UTF8"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn answered_alone(
+        &mut self,
+        outcome: Arc<Outcome>,
+        class: Class,
+    ) -> (Arc<Outcome>, bool) {
+        let transaction = &mut self.transaction;
+        transaction.has_private_query |= !outcome.batch.has_form(&[Form::Show]);
+        transaction.is_follower |=
+            transaction.is_isolated && !class.is_lookup && outcome.slot.is_none();
+        if outcome.failed.is_some() {
+            self.break_transaction(&outcome.batch).await;
+        }
+        (outcome, true)
+    }
+
+    fn operation(&self, batch: &Arc<Batch>, is_read: bool) -> Operation {
+        let (batch, settings) = (Arc::clone(batch), Arc::clone(&self.settings));
+        let is_first = self.transaction.voted.is_none();
+        Operation {
+            prelude: if is_first { self.transaction.history.clone() } else { Vec::new() },
+            status: self.transaction.status,
+            slot: self.slot.as_ref().map(|it| it.0),
+            is_pinned: !self.leftovers.is_empty()
+                || batch.any(|it| it.has(&["lastval", "currval"])),
+            batch,
+            settings,
+            is_read,
+        }
+    }
+
+    async fn vote(&mut self, batch: &Arc<Batch>, class: Class, is_read: bool) -> Routed {
+        let signatures = self.claims.check().map_err(|reason| {
+            Ended::fatal(
+                "28000",
+                reason,
+                "connect through `quorate session` with this tier's --key",
+            )
+        })?;
+        self.core.requests.admit(self.replica, batch.size()).await;
+        let (request, at) = match self.transaction.voted.clone() {
+            Some((request, at)) => (Ok(request), Some(at)),
+            None if self.transaction.is_opaque => {
+                let reason = "it used cursors or too many settings before its first vote";
+                (Err(Trouble::Aborted(reason.to_owned())), None)
+            }
+            None => (
+                self.core.requests.enter(self.request.as_deref().unwrap_or_default(), self.replica),
+                None,
+            ),
+        };
+        let counts = !self.transaction.is_follower;
+        if counts {
+            self.release_private().await;
+        }
+        let operation = Arc::new(self.operation(batch, is_read && class.risk <= Risk::Unknown));
+        let vote = Vote { by: self.replica, at, operation, counts, signatures };
+        let asked =
+            request.and_then(|it| Ok((self.core.change(&it, |it| it.ask(vote, false))?, it)));
+        let (ticket, request) = match asked {
+            Ok(asked) => asked,
+            Err(trouble) => return Ok(Err(self.fail(batch, &trouble).await)),
+        };
+        match self.wait((&request, ticket), batch, is_read.then_some(class)).await {
+            Ok((Some(position), outcome)) => {
+                self.voted(&request, position, &outcome, class).await;
+                self.adopt(&outcome)?;
+                Ok(Ok((outcome, false)))
+            }
+            Ok((None, outcome)) => Ok(Ok(self.answered_alone(outcome, class).await)),
+            Err(trouble) => {
+                self.core.accuse(self.replica, &request.name, batch.title(), &trouble);
+                let error = self.fail(batch, &trouble).await;
+                if matches!(trouble, Trouble::Differs(_)) {
+                    Err(Ended::Told(error))
+                } else {
+                    Ok(Err(error))
+                }
+            }
+        }
+    }
+
+    /// Waits for a vote's outcome. A read that finds no vote in time is answered alone.
+    async fn wait(
+        &mut self,
+        (request, ticket): (&Arc<Request>, Ticket),
+        batch: &Arc<Batch>,
+        mut read: Option<Class>,
+    ) -> Result<(Option<Position>, Arc<Outcome>), Trouble> {
+        let (began, core) = (Instant::now(), Arc::clone(&self.core));
+        let (mut failed, deadline) = (None, began + core.vote_timeout);
+        let alone_at = began
+            + match read {
+                Some(class) if self.transaction.is_follower || class.is_lookup => {
+                    core.alone_after / 10
+                }
+                _ if self.transaction.is_isolated && !self.transaction.is_idle() => {
+                    core.vote_timeout / 2
+                }
+                _ if request.ballot().is_probably_alone(ticket) => core.alone_after / 10,
+                _ => core.alone_after,
+            };
+        let may_compare = read.is_none();
+        loop {
+            let changed = request.changed.notified();
+            let (verdict, now) = (request.ballot().poll(ticket), Instant::now());
+            let mut trouble = match verdict {
+                Verdict::Done(position, outcome) => return Ok((position, outcome?)),
+                Verdict::Passed(trouble) => Some(trouble),
+                Verdict::Open if now >= deadline => Some(request.ballot().timed_out(ticket)),
+                Verdict::Open if may_compare && now >= began + COMPARE_AFTER => {
+                    request.ballot().stuck(ticket)
+                }
+                Verdict::Open | Verdict::Running => None,
+            };
+            let is_due = trouble.is_some() || now >= alone_at && request.ballot().is_open(ticket);
+            if let Some(class) = read.take_if(|_| is_due) {
+                let tick = request.ballot().tick();
+                match self.read_alone(batch, class).await {
+                    // The others may be about to get the same error, which fails the transaction.
+                    Some(outcome)
+                        if outcome.failed.is_some() && self.transaction.voted.is_some() =>
+                    {
+                        failed = Some(outcome)
+                    }
+                    Some(outcome)
+                        if core.change(request, |it| it.answer(ticket, tick, &outcome)) =>
+                    {
+                        return Ok((None, outcome));
+                    }
+                    _ => {}
+                }
+                continue;
+            }
+            if trouble.is_none() {
+                let next =
+                    [alone_at, began + COMPARE_AFTER, deadline].into_iter().filter(|it| *it > now);
+                tokio::select! {
+                    () = changed => {}
+                    () = sleep_until(next.min().unwrap_or(now + COMPARE_AFTER)) => {}
+                    () = self.cancel.requested() => {
+                        core.change(request, |ballot| ballot.cancel(ticket));
+                        trouble = Some(Trouble::Cancelled);
+                    }
+                }
+            }
+            if let Some(trouble) = trouble
+                && core.change(request, |it| it.withdraw(ticket))
+            {
+                return failed.map(|it| (None, it)).ok_or(trouble);
+            }
+        }
+    }
+
+    /// Follows a step that ran after a vote.
+    async fn voted(
+        &mut self,
+        request: &Arc<Request>,
+        at: Position,
+        outcome: &Outcome,
+        class: Class,
+    ) {
+        use Form::{
+            Begin, Commit, Cursor, Other, Query, Rollback, Savepoint, Session, Unsure, Write,
+        };
+        self.release_private().await;
+        let (transaction, batch) = (&mut self.transaction, &outcome.batch);
+        transaction.voted = Some((Arc::clone(request), Position { step: at.step + 1, ..at }));
+        transaction.has_voted_query |= outcome.failed.is_none() && batch.has_form(&[Query, Write]);
+        let is_read = (class.is_query || class.is_session) && class.risk <= Risk::Session;
+        transaction.has_changed |= !is_read;
+        if class.is_session && batch.is_closed() && outcome.failed.is_none() {
+            transaction.remember(batch);
+        } else {
+            let may_set = class.risk == Risk::Added && !self.core.catalog().settings.is_empty();
+            transaction.is_opaque |= may_set
+                || batch.has_form(&[
+                    Begin, Commit, Rollback, Savepoint, Session, Cursor, Other, Unsure,
+                ])
+                || batch.any(|it| it.sets);
+        }
+        let has_state = outcome.state.as_ref().is_some_and(|it| !it.leftovers.is_empty());
+        let is_other = self.slot.as_ref().map(|it| it.0) != outcome.slot;
+        if is_other && (self.slot.is_none() || !is_read || has_state || !outcome.is_idle()) {
+            self.leave_slot().await;
+            self.slot = outcome.slot.map(|id| (id, Arc::clone(&request.name)));
+        }
+        if outcome.is_idle() {
+            self.transaction.voted = None;
+        }
+    }
+
+    /// Takes no further part in the transaction.
+    pub(super) async fn leave_transaction(&mut self) {
+        self.release_private().await;
+        if let Some((request, at)) = self.transaction.voted.take() {
+            self.core.change(&request, |ballot| ballot.leave(self.replica, at.transaction));
+        }
+    }
+
+    /// After an error of the gate, the program has a failed transaction that only it sees.
+    async fn break_transaction(&mut self, batch: &Batch) {
+        self.leave_transaction().await;
+        let ends = matches!(batch.forms()[..], [Form::Commit | Form::Rollback]);
+        let is_open = self.transaction.status != b'I' && !ends
+            || batch.forms().first() == Some(&Form::Begin) && !batch.has_form(&[Form::Commit]);
+        let phase = self.transaction.phase;
+        self.transaction = Transaction { phase, ..Transaction::default() };
+        if is_open {
+            let failed = [Batch::query("BEGIN"), Batch(vec![Action::Fail, Action::Sync])];
+            (self.transaction.status, self.transaction.history) =
+                (b'E', failed.map(Arc::new).into());
+        }
+    }
+
+    async fn fail(&mut self, batch: &Batch, trouble: &Trouble) -> Bytes {
+        self.break_transaction(batch).await;
+        if matches!(trouble, Trouble::Aborted(_) | Trouble::Database(_)) {
+            self.leave_slot().await;
+        }
+        let told = |code, message: &str, hint| error("ERROR", code, message, hint);
+        match trouble {
+            Trouble::Differs(reason) => {
+                let message = format!("the other instances asked for something else: {reason}");
+                error("FATAL", "QU002", &message, AGREE)
+            }
+            Trouble::NoAgreement(reason) => {
+                told("QU003", &format!("no f + 1 instances asked for the same: {reason}"), AGREE)
+            }
+            Trouble::Aborted(reason) => {
+                told("QU004", &format!("the transaction was ended: {reason}"), "")
+            }
+            Trouble::Repeated => {
+                let message = "an earlier request with this Idempotency-Key changed the database";
+                told("QU006", message, "its changes stand, and this request makes none")
+            }
+            Trouble::Database(reason) => {
+                told("08006", &format!("the database: {reason}"), "is it up?")
+            }
+            Trouble::Full(reason) => told("54000", reason, ""),
+            Trouble::Cancelled => told("57014", "canceling statement due to user request", ""),
+        }
+    }
+}

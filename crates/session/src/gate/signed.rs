@@ -1,0 +1,169 @@
+//! An instance's signatures on its votes.
+//!
+//! The relay beside an instance signs each statement with its values and its request, and each
+//! piece of `COPY` data. The gate checks the signatures of a vote and logs them, so the audit log
+//! proves who asked, also to somebody who does not trust the gate.
+
+use super::{
+    operation::{COPY_DATA, Logged, shown, shown_data},
+    sql::Script,
+    vote::Vote,
+    wire::Value,
+};
+use crate::seal::{PublicKey, hex};
+use bytes::{Bytes, BytesMut};
+use quorate_types::Digest;
+use serde_json::{Map, Value as Json, json};
+use sha2::{Digest as _, Sha256};
+use std::collections::VecDeque;
+
+/// The setting by which a gate asks a relay to sign.
+pub(crate) const SIGNED: &str = "quorate.signed";
+
+/// The length of the number that makes each signature unique.
+pub(crate) const NONCE_BYTES: usize = 16;
+
+/// The length of a piece of `COPY` data.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// How many signatures may wait for their statements.
+const WAITING_MAX: usize = 32;
+
+/// What an instance signs.
+pub(crate) fn digest(request: &str, nonce: &str, (sql, values): &Logged) -> Digest {
+    let text = json!(["quorate-vote/1", request, nonce, sql, values]).to_string();
+    Digest(Sha256::digest(text).into())
+}
+
+/// Cuts `COPY` data into pieces of one length.
+#[derive(Debug, Default)]
+pub(crate) struct Chunks(BytesMut);
+
+impl Chunks {
+    pub(crate) fn add(&mut self, data: &[u8]) {
+        self.0.extend_from_slice(data);
+    }
+
+    pub(crate) fn next(&mut self) -> Option<Bytes> {
+        (self.0.len() >= CHUNK_BYTES).then(|| self.0.split_to(CHUNK_BYTES).freeze())
+    }
+
+    pub(crate) fn rest(&mut self) -> Bytes {
+        std::mem::take(&mut self.0).freeze()
+    }
+}
+
+/// What an instance sent in one batch, with its signatures.
+#[derive(Debug)]
+pub(super) struct Claims {
+    key: Option<PublicKey>,
+    signatures: VecDeque<Bytes>,
+    claims: Vec<(String, Logged, Option<Bytes>)>,
+    pub(super) chunks: Chunks,
+}
+
+impl Claims {
+    /// Without a key nothing has to be signed.
+    pub(super) fn new(key: Option<PublicKey>) -> Self {
+        Self { key, signatures: VecDeque::new(), claims: Vec::new(), chunks: Chunks::default() }
+    }
+
+    pub(super) fn add_signature(&mut self, signature: Bytes) {
+        if self.signatures.len() == WAITING_MAX {
+            self.signatures.pop_front();
+        }
+        self.signatures.push_back(signature);
+    }
+
+    pub(super) fn add(
+        &mut self,
+        request: &Option<String>,
+        sql: &str,
+        types: &[u32],
+        values: &[Value],
+    ) {
+        // Earlier signatures belong to messages that were skipped.
+        let signature = std::mem::take(&mut self.signatures).pop_back();
+        if self.key.is_some() {
+            let logged = (sql.to_owned(), shown(types, values));
+            self.claims.push((request.clone().unwrap_or_default(), logged, signature));
+        }
+    }
+
+    pub(super) fn add_data(&mut self, request: &Option<String>, data: &Bytes) {
+        if self.key.is_some() {
+            let (logged, signature) =
+                ((COPY_DATA.to_owned(), shown_data(data)), self.signatures.pop_front());
+            self.claims.push((request.clone().unwrap_or_default(), logged, signature));
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.claims.clear();
+    }
+
+    /// The signatures for the audit log.
+    pub(super) fn check(&self) -> Result<Option<Json>, &'static str> {
+        let Some(key) = &self.key else { return Ok(None) };
+        let check = |(request, logged, signed): &(String, Logged, Option<Bytes>)| {
+            let signed = signed.as_ref().and_then(|it| it.split_at_checked(NONCE_BYTES));
+            let (nonce, signature) = signed.ok_or("this gate takes only signed votes")?;
+            let (nonce, signature) = (hex(nonce), hex(signature));
+            match key.check_signature(&signature, &digest(request, &nonce, logged)) {
+                true => Ok(
+                    json!({ "nonce": nonce, "signature": signature, "session": request, "sql": logged.0 }),
+                ),
+                false => Err("the vote's signature is not valid for this instance's key"),
+            }
+        };
+        self.claims.iter().map(check).collect::<Result<Json, _>>().map(Some)
+    }
+}
+
+/// The voters' signatures. A request and a text are left out where the line has the same.
+pub(super) fn log_signatures(request: &str, logged: &[Logged], votes: &[Vote]) -> Option<Json> {
+    let mut all = Map::new();
+    for vote in votes {
+        let mut signatures = vote.signatures.clone()?;
+        for (signed, (sql, _)) in signatures.as_array_mut()?.iter_mut().zip(logged) {
+            let is_same = |name: &str, value: &Json| {
+                name == "session" && value == request || name == "sql" && value == sql
+            };
+            signed.as_object_mut()?.retain(|name, value| !is_same(name, value));
+        }
+        all.insert(vote.by.0.to_string(), signatures);
+    }
+    Some(all.into())
+}
+
+/// Checks that f + 1 instances signed the statements of a line, and gives their nonces.
+pub(super) fn check_line(line: &Map<String, Json>, keys: &[PublicKey]) -> Option<Vec<String>> {
+    let first = json!({ "sql": line.get("sql")?, "values": line.get("values")? });
+    let more = line.get("more").and_then(Json::as_array).into_iter().flatten();
+    let statements: Vec<&Json> = [&first].into_iter().chain(more).collect();
+    let (session, mut nonces) = (line.get("session")?.as_str()?, Vec::new());
+    let voters = line.get("voters")?.as_array()?.iter().map(Json::as_u64);
+    let voters: std::collections::BTreeSet<u64> = voters.collect::<Option<_>>()?;
+    for voter in &voters {
+        let key = keys.get(usize::try_from(*voter).ok()?)?;
+        let signatures = line.get("signatures")?.get(voter.to_string())?.as_array()?;
+        if signatures.is_empty() && statements.len() == 1 && first["sql"] == "" {
+            continue;
+        }
+        for (at, statement) in statements.iter().enumerate() {
+            let (signed, sql) = (signatures.get(at)?, statement["sql"].as_str()?);
+            let (own, nonce) = (signed["sql"].as_str().unwrap_or(sql), signed["nonce"].as_str()?);
+            // A driver may name another request while its transaction is open.
+            let request =
+                signed["session"].as_str().filter(|_| line.get("operation") != Some(&json!(0)));
+            let logged =
+                (own.to_owned(), serde_json::from_value(statement["values"].clone()).ok()?);
+            let digest = digest(request.unwrap_or(session), nonce, &logged);
+            let is_same = own == sql || Script::read(own).shape() == Script::read(sql).shape();
+            (is_same && key.check_signature(signed["signature"].as_str()?, &digest))
+                .then_some(())?;
+            nonces.push(format!("{voter} {nonce}"));
+        }
+    }
+    (voters.len() > keys.len() / 2).then_some(nonces)
+}

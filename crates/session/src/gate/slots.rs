@@ -1,0 +1,190 @@
+//! The database connections that requests own.
+//!
+//! A request gets a connection, a slot, for each driver connection that it uses. A transaction runs
+//! on the slot that all of its first voters used before, or else on a new one. The request gives a
+//! slot up, and the slot is reset, when the first of these happens:
+//!
+//! - The driver connections of f + 1 instances are closed, or name another request or none.
+//! - It was not used for the idle timeout. An open transaction is rolled back.
+//! - Other requests need a connection, and it has no transaction and no [`Leftovers`].
+//!
+//! [`Leftovers`]: super::state::Leftovers
+
+use super::{commit::Audit, core::locked, pool::Taken};
+use quorate_types::{Committee, ReplicaId, Tally};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+/// How long a slot that may have a `lastval()` is safe from other requests.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// A connection that a request owns.
+pub(crate) struct Slot {
+    pub(crate) id: u64,
+    pub(crate) taken: Taken,
+    pub(crate) audit: Audit,
+    /// The custom settings to ask for, if the transaction may have changed the connection's state.
+    pub(crate) custom: Option<BTreeSet<String>>,
+    pub(crate) has_leftovers: bool,
+    pub(crate) has_unknown_setting: bool,
+    pub(crate) has_changed: bool,
+    /// Whether the unnamed portal may still have rows.
+    pub(crate) has_portal: bool,
+}
+
+struct Entry {
+    /// `None` while somebody uses it.
+    slot: Option<Slot>,
+    process: i32,
+    since: Instant,
+    left: Tally,
+    /// The instance that has borrowed it for a read without a vote.
+    borrower: Option<ReplicaId>,
+    /// Those that had it when a voted operation came. They do not get it again.
+    barred: Tally,
+}
+
+pub(crate) struct Slots {
+    committee: Committee,
+    next: AtomicU64,
+    entries: Mutex<BTreeMap<u64, Entry>>,
+    changed: Notify,
+}
+
+impl Slots {
+    pub(crate) fn new(committee: Committee) -> Self {
+        Self { committee, next: 0.into(), entries: Mutex::default(), changed: Notify::new() }
+    }
+
+    pub(crate) fn add(&self, taken: Taken) -> Slot {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let [left, barred] = std::array::from_fn(|_| Tally::new(self.committee));
+        let process = taken.upstream.cancel_key.number;
+        let entry =
+            Entry { slot: None, process, since: Instant::now(), left, borrower: None, barred };
+        locked(&self.entries).insert(id, entry);
+        let (audit, custom, has_leftovers, has_unknown_setting, has_changed, has_portal) =
+            Default::default();
+        Slot {
+            id,
+            taken,
+            audit,
+            custom,
+            has_leftovers,
+            has_unknown_setting,
+            has_changed,
+            has_portal,
+        }
+    }
+
+    /// Takes a slot for a voted operation, and interrupts whoever has borrowed it.
+    pub(crate) async fn claim(&self, id: u64) -> Option<Slot> {
+        loop {
+            let changed = self.changed.notified();
+            {
+                let mut entries = locked(&self.entries);
+                let entry = entries.get_mut(&id)?;
+                if let Some(slot) = entry.slot.take() {
+                    entry.since = Instant::now();
+                    return Some(slot);
+                }
+                if entry.borrower.is_some_and(|it| entry.barred.add(it)) {
+                    self.changed.notify_waiters();
+                }
+            }
+            changed.await;
+        }
+    }
+
+    /// The server process of a slot.
+    pub(crate) fn process(&self, id: u64) -> Option<i32> {
+        Some(locked(&self.entries).get(&id)?.process)
+    }
+
+    /// Lends a slot that nobody uses to one instance.
+    pub(crate) fn borrow(&self, id: u64, by: ReplicaId) -> Option<Slot> {
+        let mut entries = locked(&self.entries);
+        let entry = entries.get_mut(&id).filter(|it| !it.barred.contains(by))?;
+        let slot = entry.slot.take()?;
+        entry.borrower = Some(by);
+        Some(slot)
+    }
+
+    /// Waits until a voted operation needs a borrowed slot.
+    pub(crate) async fn wanted(&self, id: u64, by: ReplicaId) {
+        loop {
+            let changed = self.changed.notified();
+            if locked(&self.entries).get(&id).is_none_or(|it| it.barred.contains(by)) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Puts a slot back, unless its request has given it up.
+    pub(crate) async fn park(&self, slot: Slot) {
+        let id = slot.id;
+        if let Some(entry) = locked(&self.entries).get_mut(&id) {
+            if entry.borrower.take().is_none() {
+                entry.since = Instant::now();
+            }
+            entry.slot = Some(slot);
+        }
+        self.changed.notify_waiters();
+        self.release_if_left(id).await;
+    }
+
+    /// Forgets a slot that its user closes or releases.
+    pub(crate) fn remove(&self, id: u64) {
+        locked(&self.entries).remove(&id);
+        self.changed.notify_waiters();
+    }
+
+    /// An instance's connection no longer uses a slot.
+    pub(crate) async fn leave(&self, id: u64, by: ReplicaId) {
+        if let Some(entry) = locked(&self.entries).get_mut(&id) {
+            entry.left.add(by);
+        }
+        self.release_if_left(id).await;
+    }
+
+    async fn release_if_left(&self, id: u64) {
+        let slot = locked(&self.entries).get_mut(&id).and_then(|entry| {
+            let has_left = entry.left.has_one_correct();
+            entry.slot.take_if(|slot| has_left && slot.taken.upstream.is_idle())
+        });
+        if let Some(slot) = slot {
+            self.remove(id);
+            slot.taken.release().await;
+        }
+    }
+
+    /// Gives up the slot that its request will miss least.
+    pub(crate) fn reclaim(&self) -> Option<Taken> {
+        let mut entries = locked(&self.entries);
+        let spare = entries.iter().filter_map(|(id, entry)| {
+            let slot = entry.slot.as_ref()?;
+            let is_spare = slot.taken.upstream.is_idle()
+                && !slot.has_leftovers
+                && (!slot.has_changed || entry.since.elapsed() > GRACE);
+            is_spare.then_some((entry.since, *id))
+        });
+        let id = spare.min()?.1;
+        Some(entries.remove(&id)?.slot?.taken)
+    }
+
+    /// Takes out the slots that were not used for this long.
+    pub(crate) fn expired(&self, idle_timeout: Duration) -> Vec<Slot> {
+        let mut entries = locked(&self.entries);
+        let is_old = |it: &Entry| it.slot.is_some() && it.since.elapsed() > idle_timeout;
+        let old: Vec<u64> = entries.iter().filter(|it| is_old(it.1)).map(|it| *it.0).collect();
+        old.iter().filter_map(|id| entries.remove(id)?.slot).collect()
+    }
+}

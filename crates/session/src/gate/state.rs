@@ -1,0 +1,133 @@
+//! The state of a database connection: how the gate learns it from PostgreSQL, and how it gives
+//! a driver's settings to another connection.
+
+use super::{
+    operation::Batch,
+    settings::Settings,
+    upstream::{RESET_SETTINGS, Upstream, array},
+};
+use std::{collections::BTreeSet, io, sync::Arc};
+
+/// How many custom settings a connection may have.
+const CUSTOM_MAX: usize = 1_000;
+
+/// How often the question is repeated: the program's `statement_timeout` applies to it.
+const TRIES_MAX: usize = 3;
+
+/// A custom setting is compared with its default by resetting it until this statement ends.
+const STATE: &str = "\
+    SELECT 's', pg_catalog.lower(name), setting FROM pg_catalog.pg_settings \
+    WHERE source = 'session' AND setting <> reset_val AND name NOT LIKE 'transaction\\_%' \
+    OR source = 'session' AND name = 'transaction_timeout' \
+    UNION ALL SELECT 'r', 'role', pg_catalog.current_setting('role') \
+    UNION ALL SELECT 'u', 'session_authorization', session_user::text \
+    UNION ALL SELECT CASE WHEN value = pg_catalog.set_config(name, NULL, true) THEN 'd' ELSE 'c' \
+    END, name, value FROM (SELECT name, pg_catalog.current_setting(name, true) AS value \
+    FROM pg_catalog.unnest($1::text[]) AS name OFFSET 0) AS custom WHERE value IS NOT NULL \
+    UNION ALL SELECT 't', relname::text, (pg_catalog.pg_relation_size(oid) > 0)::text \
+    FROM pg_catalog.pg_class WHERE pg_catalog.pg_my_temp_schema() <> 0 \
+    AND relnamespace = pg_catalog.pg_my_temp_schema() AND relkind <> 'i' \
+    UNION ALL SELECT 't', proname::text, 'false' FROM pg_catalog.pg_proc \
+    WHERE pg_catalog.pg_my_temp_schema() <> 0 AND pronamespace = pg_catalog.pg_my_temp_schema() \
+    UNION ALL SELECT 'l', '', '' FROM pg_catalog.pg_locks \
+    WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid() \
+    UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_cursors WHERE is_holdable \
+    UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_prepared_statements WHERE from_sql";
+
+/// What only one database connection has, and what ends with its request.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Leftovers {
+    /// Temporary objects, and whether each may hold rows.
+    pub(crate) temporary: Vec<(String, bool)>,
+    pub(crate) has_locks: bool,
+    /// Cursors `WITH HOLD`, or statements that SQL prepared.
+    pub(crate) has_names: bool,
+    /// A setting whose name the gate does not know.
+    pub(crate) has_settings: bool,
+}
+
+impl Leftovers {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A connection between two transactions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct State {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) leftovers: Leftovers,
+}
+
+impl Upstream {
+    /// Notes the custom settings that a batch may define, for [`Self::state`] and for the pool.
+    pub(crate) fn note(&mut self, batch: &Batch, custom: &mut BTreeSet<String>) {
+        for (script, values) in batch.bound() {
+            custom.extend(script.custom_settings(values));
+            self.is_spent |= script.sets_unknown || script.has(&["setseed", "seed", "load"]);
+        }
+        if custom.len() > CUSTOM_MAX {
+            custom.clear();
+            self.is_spent = true;
+        }
+    }
+
+    /// Asks for the state, between two transactions.
+    pub(crate) async fn state(&mut self, custom: &BTreeSet<String>) -> io::Result<State> {
+        let names =
+            array(&custom.union(&self.settings.defined).take(CUSTOM_MAX).cloned().collect());
+        let mut rows = Err(io::ErrorKind::InvalidInput.into());
+        for _ in 0..TRIES_MAX {
+            self.put_own("UNLISTEN *", &[])?;
+            rows = self.ask(STATE, &[Some(&names)]).await;
+            if !rows.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::InvalidInput) {
+                break;
+            }
+        }
+        let startup = self.settings.startup.clone();
+        let (mut settings, mut leftovers) =
+            (Settings { startup, ..Settings::default() }, Leftovers::default());
+        for row in rows? {
+            let [kind, name, value]: [String; 3] = row.try_into().unwrap_or_default();
+            if matches!(kind.as_str(), "c" | "d") {
+                settings.defined.insert(name.clone());
+            }
+            match kind.as_str() {
+                "r" if value == self.role => {}
+                "u" if value == self.database.user => {}
+                "s" | "c" | "r" | "u" => drop(settings.values.insert(name, value)),
+                "t" => leftovers.temporary.push((name, value == "true")),
+                "l" => leftovers.has_locks = true,
+                "n" => leftovers.has_names = true,
+                _ => {}
+            }
+        }
+        self.settings = Arc::new(settings);
+        Ok(State { settings: Arc::clone(&self.settings), leftovers })
+    }
+
+    /// Gives an idle connection these settings.
+    pub(crate) async fn apply(&mut self, settings: &Settings) -> io::Result<()> {
+        let own = Arc::clone(&self.settings);
+        let is_unsure = std::mem::take(&mut self.is_unsure);
+        if own.values == settings.values && own.defined.is_superset(&settings.defined) && !is_unsure
+        {
+            return Ok(());
+        }
+        if !own.values.is_empty() {
+            RESET_SETTINGS.split("; ").try_for_each(|sql| self.put_own(sql, &[]))?;
+        }
+        let defined = settings.defined.iter().filter(|it| is_unsure || !own.defined.contains(*it));
+        let defined = defined.map(|name| (name, None));
+        let mut values: Vec<_> = settings.values.iter().map(|it| (it.0, Some(&**it.1))).collect();
+        // A role may lack the right to make the other settings.
+        values.sort_by_key(|it| (it.0 == "role", it.0 == "session_authorization"));
+        for (name, value) in defined.chain(values) {
+            self.put_own("SELECT pg_catalog.set_config($1, $2, false)", &[Some(name), value])?;
+        }
+        let own = Arc::make_mut(&mut self.settings);
+        own.defined.extend(settings.defined.iter().cloned());
+        own.values.clone_from(&settings.values);
+        self.sync().await.map(drop)
+    }
+}

@@ -1,0 +1,284 @@
+//! The promise: any messages get the same replies, and leave the same tables, through the gate as
+//! directly. And nothing that one instance sends alone changes the database.
+//!
+//! `QUORATE_GATE_CASES` sets the number of cases, `QUORATE_GATE_SEED` the first seed.
+
+use super::{
+    super::{
+        upstream::put_bind,
+        wire::{Value, error_fields, put},
+    },
+    *,
+};
+use bytes::BytesMut;
+use postgres_protocol::message::frontend;
+
+const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, v text); CREATE SEQUENCE s; \
+    CREATE SCHEMA \"Other\"; CREATE TABLE \"Other\".t AS SELECT 7 AS id, 'other' AS v; \
+    CREATE VIEW counts AS SELECT nextval('s'); \
+    CREATE FUNCTION sly(int) RETURNS int8 STABLE LANGUAGE sql AS 'SELECT setval(''s'', 77)'";
+
+/// Gives the tables and the sequence, and puts them back.
+const TABLES: &str = "SELECT (SELECT array_agg(t ORDER BY id)::text FROM t) || last_value || is_called \
+    || (SELECT array_agg(t ORDER BY id)::text FROM \"Other\".t) FROM s";
+const RESET: &str = "DELETE FROM t; DELETE FROM \"Other\".t; SELECT setval('s', 10); \
+    INSERT INTO t VALUES (1, 'a'), (2, 'b'), (3, NULL); INSERT INTO \"Other\".t VALUES (7, 'o')";
+
+/// `@` becomes a letter that differs between the instances.
+const STATEMENTS: &[&str] = &[
+    "BEGIN",
+    "BEGIN",
+    "START TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+    "begin isolation level repeatable read, read only",
+    "COMMIT",
+    "ROLLBACK",
+    "END AND CHAIN",
+    "SAVEPOINT A@",
+    "SAVEPOINT \"b @\"",
+    "RELEASE a@",
+    "ROLLBACK TO SAVEPOINT a@",
+    "rollback to \"b @\"",
+    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+    "SET TIME ZONE -7",
+    "SET LOCAL timezone = 'Asia/Tokyo'",
+    "SET search_path TO 'Other', public",
+    "SET app.who = E'a\\\\b'",
+    "SET default_transaction_read_only = on",
+    "SELECT set_config('app.who', v, false) FROM t ORDER BY id LIMIT 1",
+    "SELECT set_config('datestyle', 'German', true)",
+    "RESET ALL",
+    "DISCARD ALL",
+    "SHOW transaction_isolation",
+    "SHOW search_path",
+    "SELECT current_setting('app.who'), timestamptz '2020-01-02 03:04+0'",
+    "SELECT 1",
+    "SELECT 1 / 0",
+    "SELEC 1",
+    "",
+    "SELECT * FROM t ORDER BY id",
+    "WITH t AS (TABLE t) SELECT count(*) FROM t",
+    "SELECT v, missing FROM t",
+    "SELECT E'a'\n'b\\';c', $x$;'$x$ AS \"d;\" FROM t ORDER BY id",
+    "SELECT 'a\\', id FROM t ORDER BY id",
+    "SELECT typname FROM pg_type WHERE oid = 25",
+    "SELECT nextval('public.s')",
+    "SELECT lastval()",
+    "SELECT * FROM public.counts",
+    "SELECT public.sly(1)",
+    "SELECT x.sly FROM generate_series(1, 1) x",
+    "INSERT INTO t VALUES (nextval('public.s'), 'begin atomic') RETURNING id",
+    "INSERT INTO t VALUES (1, 'twice')",
+    "UPDATE t SET v = v || '+' /* /* ; */ */ WHERE id = 2",
+    "DELETE FROM t -- all?\rWHERE id = 1",
+    "DO $$BEGIN RAISE NOTICE 'hi'; DELETE FROM t WHERE id = 3; END$$",
+    "DECLARE c@ SCROLL CURSOR FOR SELECT * FROM t ORDER BY id",
+    "DECLARE h@ CURSOR WITH HOLD FOR SELECT id FROM t ORDER BY id",
+    "FETCH 2 FROM c@",
+    "FETCH BACKWARD 1 IN c@",
+    "FETCH h@",
+    "CLOSE c@",
+    "CLOSE ALL",
+    "COPY (SELECT * FROM t ORDER BY id) TO STDOUT",
+];
+
+/// Messages up to a ReadyForQuery.
+#[derive(Clone, Debug)]
+enum Group {
+    Query(String),
+    Copy(&'static str),
+    Extended(Vec<Message>),
+}
+
+#[derive(Clone, Debug)]
+enum Message {
+    Parse(&'static str, String),
+    Bind(&'static str, &'static str, bool, i16),
+    Describe(u8, &'static str),
+    Execute(&'static str, i32),
+    Close(u8, &'static str),
+    Flush,
+}
+
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, n: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        ((mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb) >> 33) as usize % n
+    }
+
+    fn statement(&mut self) -> String {
+        let sql = STATEMENTS[self.below(STATEMENTS.len())];
+        match self.below(60) {
+            0..4 => format!("/* @ ; */ {sql} -- @"),
+            _ => sql.to_owned(),
+        }
+    }
+
+    fn messages(&mut self) -> Vec<Message> {
+        use Message::{Bind, Close, Describe, Execute, Flush, Parse};
+        let (name, format) = (["", "", "n@"][self.below(3)], self.below(2) as i16);
+        let read = "SELECT id, v FROM t WHERE id >= $1 ORDER BY id".to_owned();
+        match self.below(12) {
+            0 => vec![Parse("p@", read), Describe(b'S', "p@")],
+            1 => vec![Bind("", "p@", true, format), Describe(b'P', ""), Execute("", 0)],
+            2 => vec![Parse("", read), Bind("q@", "", true, format), Execute("q@", 1), Flush],
+            3 => vec![Execute("q@", 1)],
+            4 => vec![
+                [Close(b'S', "p@"), Close(b'P', "q@"), Describe(b'P', "c@")][self.below(3)].clone(),
+            ],
+            5 => vec![
+                Parse(name, self.statement()),
+                Describe(b'S', name),
+                Flush,
+                Bind("", name, false, 0),
+                Execute("", 0),
+            ],
+            _ => vec![
+                Parse(name, self.statement()),
+                Bind("", name, false, format),
+                Describe(b'P', ""),
+                Execute("", 0),
+            ],
+        }
+    }
+
+    fn group(&mut self) -> Group {
+        match self.below(40) {
+            0 => Group::Copy(["8\tx\n9\t\\N\n", "1\ttwice\n"][self.below(2)]),
+            1 => Group::Query(
+                ["DEALLOCATE p@", "DEALLOCATE ALL", "DELETE FROM t /* open"][self.below(3)].into(),
+            ),
+            2..20 => Group::Query(self.statement()),
+            20..26 => Group::Query(format!("{}\n; {}", self.statement(), self.statement())),
+            _ => Group::Extended((0..=self.below(2)).flat_map(|_| self.messages()).collect()),
+        }
+    }
+
+    fn case(&mut self) -> Vec<Group> {
+        let begin = (self.below(2) == 0).then(|| Group::Query(STATEMENTS[self.below(4)].into()));
+        let groups: Vec<_> = (0..=self.below(5)).map(|_| self.group()).collect();
+        let end = [STATEMENTS[4 + self.below(2)], "DISCARD ALL"].map(|it| Group::Query(it.into()));
+        begin.into_iter().chain(groups).chain(end).collect()
+    }
+}
+
+fn encode(group: &Group, letter: &str, out: &mut BytesMut) {
+    let own = |text: &str| text.replace('@', letter);
+    let messages = match group {
+        Group::Query(sql) => return frontend::query(&own(sql), out).unwrap(),
+        Group::Copy(data) => {
+            frontend::query("COPY t FROM STDIN", out).unwrap();
+            let (first, second) = data.split_at(if letter == "x" { 1 } else { 3 });
+            [first, second].iter().for_each(|it| put(out, b'd', |out| out.extend(it.bytes())));
+            return frontend::copy_done(out);
+        }
+        Group::Extended(messages) => messages,
+    };
+    for message in messages {
+        match message {
+            Message::Parse(name, sql) => frontend::parse(&own(name), &own(sql), [], out).unwrap(),
+            Message::Bind(portal, name, has_value, format) => {
+                let value = has_value.then(|| Value { format: 0, bytes: Some("2".into()) });
+                put_bind(out, (&own(portal), &own(name)), value.as_slice(), &[*format]);
+            }
+            Message::Describe(kind, name) => frontend::describe(*kind, &own(name), out).unwrap(),
+            Message::Execute(portal, rows) => frontend::execute(&own(portal), *rows, out).unwrap(),
+            Message::Close(kind, name) => frontend::close(*kind, &own(name), out).unwrap(),
+            Message::Flush => put(out, b'H', |_| {}),
+        }
+    }
+    frontend::sync(out);
+}
+
+/// Sends all groups at once, and gives the replies without the places in PostgreSQL's source.
+async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<String> {
+    case.iter().for_each(|group| encode(group, letter, &mut upstream.out));
+    upstream.send().await.unwrap();
+    let (mut replies, mut ready) = (Vec::new(), 0);
+    while ready < case.len() {
+        let Ok(Ok(frame)) = timeout(TIMEOUT, upstream.next()).await else {
+            replies.push("closed".to_owned());
+            break;
+        };
+        ready += usize::from(frame.tag() == b'Z');
+        let body = match frame.tag() {
+            b'E' | b'N' => {
+                let fields = error_fields(&frame.body()).into_iter();
+                fields.filter(|it| b"SCMP".contains(&it.0)).map(|it| it.1 + " ").collect()
+            }
+            _ => frame.body().escape_ascii().to_string(),
+        };
+        replies.push(format!("{} {body}", char::from(frame.tag())));
+    }
+    replies
+}
+
+fn seeds(cases: u64) -> std::ops::Range<u64> {
+    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
+    let first = number("QUORATE_GATE_SEED").unwrap_or(0);
+    first..first + number("QUORATE_GATE_CASES").unwrap_or(cases)
+}
+
+async fn prepared() -> Option<(Stage, Upstream)> {
+    // The wait for the audit log's disk is most of a case's time.
+    let stage = Stage::in_memory().await?;
+    let mut owner = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    owner.text(&format!("{SCHEMA}; {RESET}")).await.unwrap();
+    stage.core.load_catalog().await.unwrap();
+    Some((stage, owner))
+}
+
+#[tokio::test]
+async fn any_messages_get_the_same_replies_and_leave_the_same_tables_as_directly() {
+    let Some((stage, mut owner)) = prepared().await else { return };
+    let mut direct = Upstream::connect(&stage.postgres.database()).await.unwrap();
+    let [mut r0, mut r1, mut r2] = stage.replicas("").await;
+    let (tables, mut wrong) = (format!("{TABLES}; {RESET}"), Vec::new());
+    for upstream in [&mut direct, &mut r0, &mut r1, &mut r2] {
+        upstream.text("SET app.who = ''").await.unwrap();
+    }
+    for seed in seeds(500) {
+        let (case, name) = (Random(seed).case(), format!("case-{seed}"));
+        let expected = replies(&mut direct, &case, "x").await;
+        let left = owner.text(&tables).await.unwrap();
+        let gated = async |upstream: &mut Upstream, letter| {
+            upstream.text(&format!("SET quorate.session TO '{name}'")).await.unwrap();
+            replies(upstream, &case, letter).await
+        };
+        let (first, second) = tokio::join!(gated(&mut r0, "x"), gated(&mut r1, "y"));
+        let now = owner.text(&tables).await.unwrap();
+        let at = expected.iter().zip(&first).position(|(a, b)| a != b);
+        if first != expected || second.len() != first.len() || now != left {
+            let at = at.unwrap_or(0);
+            let shown = |all: &[String]| all[at.saturating_sub(1)..all.len().min(at + 2)].to_vec();
+            let (expected, first) = (shown(&expected), shown(&first));
+            wrong.push(format!(
+                "seed {seed}: {case:?}\n  {expected:?}\n  {first:?} {}",
+                now == left
+            ));
+            assert!(wrong.len() < 8 && !second.contains(&"closed".into()), "{}", wrong.join("\n"));
+        }
+        if seed % 1000 == 999 {
+            owner.text("VACUUM t, \"Other\".t").await.unwrap();
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert_eq!(stage.log().deviations, 0);
+}
+
+#[tokio::test]
+async fn nothing_that_one_instance_sends_alone_changes_the_database() {
+    let Some((stage, mut owner)) = prepared().await else { return };
+    let before = owner.text(TABLES).await.unwrap();
+    let mut alone = stage.replica(2, "").await;
+    for seed in seeds(200) {
+        let case = Random(seed).case();
+        if replies(&mut alone, &case, "x").await.contains(&"closed".to_owned()) {
+            alone = stage.replica(2, "").await;
+        }
+        assert_eq!(owner.text(TABLES).await.unwrap(), before, "seed {seed}: {case:?}");
+    }
+    assert_eq!(stage.log().operations, 0);
+}

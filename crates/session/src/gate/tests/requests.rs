@@ -1,0 +1,90 @@
+//! What belongs to a request, and what one instance may do alone.
+
+use super::*;
+use crate::seal::{GATE_KEYS, TierKey, make_keys};
+
+async fn value(upstream: &mut Upstream, sql: &str) -> String {
+    upstream.text(sql).await.map_or_else(|it| it.to_string(), Option::unwrap_or_default)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_request_leaves_on_its_connection_ends_with_it_and_the_next_is_told() {
+    let Some(stage) = Stage::with(|it| it.connections_max = 1).await else { return };
+    let mut replicas = stage.replicas("first").await;
+    all(&mut replicas, "SET TIME ZONE 'Japan'").await;
+    all(&mut replicas, "CREATE TEMP TABLE accounts AS SELECT 7; SELECT pg_advisory_lock(1)").await;
+    assert_eq!(all(&mut replicas, "TABLE accounts").await, good("7"));
+    all(&mut replicas, "SET quorate.session TO 'second'").await;
+    for what in ["\"accounts\"", "an advisory lock"] {
+        for answer in all(&mut replicas, "TABLE accounts").await {
+            assert!(
+                answer.unwrap_err().contains(&format!("{what} belonged to an earlier request"))
+            );
+        }
+    }
+    let zone = "SELECT current_setting('timezone'), count(*) FROM accounts";
+    assert_eq!(all(&mut replicas, zone).await, good("Japan"));
+    stage.until("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'", "0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_of_one_instance_sees_its_transaction_and_cannot_abort_it() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("cold").await;
+    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1)").await;
+    all(&mut replicas[..2], "UPDATE accounts SET balance = 0").await;
+    assert_eq!(value(&mut replicas[2], "SELECT count(*) FROM accounts").await, "1");
+    assert!(value(&mut replicas[2], "SELECT 1 / balance FROM accounts").await.contains("by zero"));
+    all(&mut replicas[..2], "COMMIT").await;
+    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+    assert_eq!(stage.log().deviations, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_of_one_instance_does_not_hold_up_the_others() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut holder = stage.replica(2, "").await;
+    holder.text("BEGIN; TABLE accounts").await.unwrap();
+    let mut replicas = stage.replicas("truncate").await;
+    assert_eq!(all(&mut replicas[..2], "TRUNCATE accounts").await, vec![Ok(None); 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_request_with_one_idempotency_key_changes_nothing() {
+    let Some(stage) = Stage::new().await else { return };
+    for attempt in 0..2_u8 {
+        let (hash, key) = (quorate_types::Digest([attempt; 32]), Some("00000000000000ab"));
+        let name = crate::chain::derived(journal::now_ms(), &hash, key)[0].1.clone();
+        let sql = format!("INSERT INTO accounts VALUES ({attempt})");
+        for answer in all(&mut stage.replicas(&name).await, &sql).await {
+            assert_eq!(answer.is_err_and(|it| it.contains("Idempotency-Key")), attempt == 1);
+        }
+    }
+    assert!(stage.log().keys.is_taken("80000000000000000000000000ab0000"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
+    let folder = tempfile::tempdir().unwrap();
+    make_keys(folder.path(), 3).unwrap();
+    let keys = PublicKey::read(&folder.path().join(GATE_KEYS)).unwrap();
+    let Some(stage) = Stage::with(|it| it.keys.clone_from(&keys)).await else { return };
+    let mut signing = Vec::new();
+    for (id, url) in stage.urls.iter().enumerate() {
+        let key = TierKey::read(&folder.path().join(format!("r{id}.key"))).unwrap();
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let relay = Relay::open(listen, Database::parse(url).unwrap(), key).await.unwrap();
+        let database = Database::parse(&relay.url().unwrap()).unwrap();
+        tokio::spawn(relay.run());
+        signing.push(Upstream::connect(&database).await.unwrap());
+    }
+    let insert = "/*quorate.session='s'*/ INSERT INTO accounts VALUES (1) RETURNING id";
+    assert_eq!(all(&mut signing, insert).await, good("1"));
+    assert!(value(&mut stage.replica(0, "").await, insert).await.contains("only signed votes"));
+    let path = stage.folder.path().join(AUDIT_LOG);
+    assert_eq!(Summary::check(&path, &keys).unwrap().signed, 1);
+    let first = fs::read_to_string(&path).unwrap().lines().next().unwrap().replace("(1)", "(2)");
+    let forged = folder.path().join(AUDIT_LOG);
+    fs::write(&forged, first + "\n").unwrap();
+    assert!(matches!(Summary::check(&forged, &keys), Err(JournalError::Unsigned { .. })));
+}

@@ -1,0 +1,43 @@
+//! What the gate does by the clock.
+
+use super::{core::Core, pool::Pool, upstream::Upstream};
+use std::{io, sync::Arc, time::Duration};
+use tokio::time::sleep;
+
+/// Well below PostgreSQL's `deadlock_timeout`, so that no private read makes a deadlock's victim.
+const LOCK_PERIOD: Duration = Duration::from_millis(100);
+
+const END_BLOCKERS: &str = "SELECT pg_catalog.pg_terminate_backend(blocker) FROM \
+    (SELECT DISTINCT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) AS blocker \
+    FROM pg_catalog.pg_locks WHERE NOT granted) AS blockers WHERE blocker = ANY ($1::int[])";
+
+/// Ends transactions and forgets requests that are too old.
+pub(super) async fn tidy(core: Arc<Core>) {
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        core.requests.sweep();
+        for slot in core.slots.expired(core.idle_timeout) {
+            core.abort(slot).await;
+        }
+    }
+}
+
+/// Ends connections of these pools that hold a lock for which somebody waits.
+pub(super) async fn end_blockers(pools: &[Pool]) {
+    let mut upstream = None;
+    loop {
+        sleep(LOCK_PERIOD).await;
+        let processes = pools.iter().flat_map(|it| it.in_use(LOCK_PERIOD));
+        let processes: Vec<String> = processes.map(|it| it.to_string()).collect();
+        let Some(pool) = pools.first().filter(|_| !processes.is_empty()) else { continue };
+        let ended = async {
+            let mut it = match upstream.take() {
+                Some(it) => it,
+                None => Upstream::connect(pool.database()).await?,
+            };
+            it.ask(END_BLOCKERS, &[Some(&format!("{{{}}}", processes.join(",")))]).await?;
+            Ok::<_, io::Error>(it)
+        };
+        upstream = ended.await.ok();
+    }
+}

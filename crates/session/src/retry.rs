@@ -1,0 +1,103 @@
+//! One answer per `Idempotency-Key`.
+//!
+//! The client side and each sidecar keep the answers to requests with a key, and give a retry the
+//! same. Where all of them have lost it, the program runs again and the gate refuses its changes.
+
+use crate::{front::sessions::COOKIE, seal::hex};
+use bytes::Bytes;
+use http::{Response, header, request::Parts};
+use sha2::{Digest as _, Sha256};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex, PoisonError},
+};
+use tokio::sync::Mutex as Turn;
+
+/// How many bytes of answers are kept, and what an answer counts for beside its body.
+const BYTES_MAX: usize = 64 << 20;
+const ENTRY_BYTES: usize = 1 << 10;
+
+/// A shorter key may be chosen by several clients, so it counts together with their cookies.
+const UNIQUE_BYTES: usize = 22;
+
+fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
+    let mut hash = Sha256::new_with_prefix("quorate-retry/1");
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hex(&hash.finalize()[..16])
+}
+
+/// The value of `Quorate-Retry`: the hash of the key, and that of the request and its cookies.
+pub(crate) fn identify(head: &Parts, body: &[u8]) -> Option<String> {
+    let key = head.headers.get("idempotency-key")?.as_bytes().trim_ascii();
+    let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
+    let all = |name| head.headers.get_all(name).iter().map(http::HeaderValue::as_bytes);
+    let cookies = all(header::COOKIE).flat_map(|it| it.split(|&byte| byte == b';'));
+    let cookies =
+        hash(cookies.map(<[u8]>::trim_ascii).filter(|it| !it.starts_with(COOKIE.as_bytes())));
+    let scope = if key.len() < UNIQUE_BYTES { cookies.as_bytes() } else { b"" };
+    let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
+    let request = [head.method.as_str().as_bytes(), target.as_bytes(), body, cookies.as_bytes()];
+    let id = hash([key, scope].into_iter().chain(all(header::AUTHORIZATION)));
+    (!key.is_empty()).then(|| format!("{id} {}", hash(request)))
+}
+
+/// The key was used for another request.
+pub(crate) struct Reused;
+
+type Entry = Arc<Turn<Option<(String, Response<Bytes>)>>>;
+
+/// The answers that are kept.
+#[derive(Default)]
+pub(crate) struct Answers(Mutex<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    entries: HashMap<String, (Entry, usize)>,
+    order: VecDeque<String>,
+    bytes: usize,
+}
+
+impl Answers {
+    /// The key's entry, which counts for so many more bytes from now on.
+    fn entry(&self, key: &str, bytes: usize) -> Entry {
+        let Inner { entries, order, bytes: all } =
+            &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let added = bytes + if entries.contains_key(key) { 0 } else { ENTRY_BYTES };
+        let entry = entries.entry(key.to_owned()).or_insert_with(|| {
+            order.push_back(key.to_owned());
+            Default::default()
+        });
+        (entry.1, *all) = (entry.1 + added, *all + added);
+        let entry = Arc::clone(&entry.0);
+        while *all > BYTES_MAX
+            && let Some(oldest) = order.pop_front()
+        {
+            *all -= entries.remove(&oldest).map_or(0, |it| it.1);
+        }
+        entry
+    }
+
+    /// Answers a request once. A retry waits for the first attempt; one that failed is not kept.
+    pub(crate) async fn once(
+        &self,
+        retry: Option<&str>,
+        answer: impl Future<Output = Response<Bytes>>,
+    ) -> Result<Response<Bytes>, Reused> {
+        let Some((key, request)) = retry.and_then(|it| it.split_once(' ')) else {
+            return Ok(answer.await);
+        };
+        let mut kept = self.entry(key, 0).lock_owned().await;
+        if let Some((first, response)) = &*kept {
+            return if first == request { Ok(response.clone()) } else { Err(Reused) };
+        }
+        let response = answer.await;
+        if !response.status().is_server_error() {
+            self.entry(key, response.body().len());
+            *kept = Some((request.to_owned(), response.clone()));
+        }
+        Ok(response)
+    }
+}
