@@ -320,6 +320,12 @@ stage_session() {
         cargo test --locked --workspace --lib gate:: 2>&1 | tee "$LOGS/session-passed.log"
     REQUIRED=1 QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
         NODE_MODULES="$tools/node_modules" examples/session/check.sh
+    # They take minutes, and so run only before a release.
+    if [ "${ALL:-no}" = yes ]; then
+        "$tools/venv/bin/pip" install --quiet --requirement examples/session/applications/requirements.txt
+        QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
+            NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh
+    fi
     executed "$(passed "$LOGS/session-passed.log")" "tests with PostgreSQL, and 3 shops"
 }
 

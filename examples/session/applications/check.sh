@@ -1,0 +1,109 @@
+#!/usr/bin/env bash
+# Four applications behind `quorate dev --session`, each with 20 clients at once in three rounds:
+# while instance 0 is killed and restarted, with all instances, and with instance 1 killed for good.
+# Every request has to succeed, and the database has to hold each item once.
+#
+#   examples/session/applications/check.sh [django] [sequelize] [kinto] [trac]
+#
+# QUORATE is the binary, PYTHON an interpreter with requirements.txt, NODE_MODULES a folder with
+# express, pg and sequelize. It uses PORT (8210) and the next two.
+
+set -euo pipefail
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+quorate=$(command -v "${QUORATE:-quorate}")
+python=$(command -v "${PYTHON:-python3}")
+port=${PORT:-8210}
+PATH=$(dirname "$python"):$PATH:$(ls -d /usr/lib/postgresql/*/bin 2> /dev/null | tail -1)
+export PATH QUORATE_LOG=off PGHOST=127.0.0.1 PGPORT=$((port + 2)) PGUSER=shop
+
+# shellcheck source=examples/session/postgres.sh
+source "$here/../postgres.sh"
+start_postgres "$PGPORT" -F
+
+# Each of these makes the tables and the program's files, and sets `run` and `items`.
+prepare_django() {
+    cp "$here/django/site_admin.py" .
+    python site_admin.py migrate
+    DJANGO_SUPERUSER_PASSWORD=admin python site_admin.py createsuperuser --noinput \
+        --username admin --email admin@example.org
+    run='gunicorn --threads 8 -b 127.0.0.1:{port} site_admin' items=auth_group
+}
+prepare_sequelize() {
+    cp "$here/sequelize/notes.mjs" . && ln -s "$NODE_MODULES" node_modules
+    node notes.mjs migrate
+    run='node notes.mjs' items=notes
+}
+prepare_kinto() {
+    printf '%s\n' '[app:main]' 'use = egg:kinto' 'multiauth.policies = basicauth' \
+        'kinto.userid_hmac_secret = for development only' \
+        'kinto.storage_backend = kinto.core.storage.postgresql' \
+        'kinto.permission_backend = kinto.core.permission.postgresql' \
+        'kinto.storage_url = postgresql+psycopg2://' \
+        'kinto.permission_url = postgresql+psycopg2://' > kinto.ini
+    python -c 'import kinto; from pyramid.paster import bootstrap
+it = bootstrap("kinto.ini")["registry"]
+it.storage.initialize_schema(), it.permission.initialize_schema()'
+    run='gunicorn --threads 8 -b 127.0.0.1:{port} --paste kinto.ini'
+    items="objects WHERE resource_name = 'record'"
+}
+prepare_trac() {
+    trac-admin project initenv Example postgres:///trac
+    trac-admin project permission add anonymous TICKET_CREATE
+    run='tracd -s -b 127.0.0.1 -p {port} project' items=ticket
+}
+
+wait_for() {
+    for _ in $(seq 1200); do
+        if grep -q "$1" "$log"; then return; fi
+        kill -0 "${pids[-1]}" || break
+        sleep 0.1
+    done
+    cat "$log" && return 1
+}
+
+# kill_below PID FOLDER: kills those of a process and its descendants that work in such a folder.
+kill_below() {
+    local child children
+    children=$(grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d/ -f3) || true
+    if [[ $(readlink "/proc/$1/cwd") == */"$2"/* ]]; then kill -9 "$1" 2> /dev/null || true; fi
+    for child in $children; do kill_below "$child" "$2"; done
+}
+
+# round NUMBER [INSTANCE]: the instance is killed once the round's first item is stored.
+round() {
+    python "$here/clients.py" "$name" "http://127.0.0.1:$port" "$1" &
+    local clients=$!
+    if [ $# = 2 ]; then
+        while kill -0 "$clients" 2> /dev/null && [ "$(count)" -le $((20 * ($1 - 1))) ]; do
+            sleep 0.1
+        done
+        kill_below "${pids[-1]}" "$2"
+    fi
+    wait "$clients" || { tail -n 20 "$log" "$dir/$name.tier"/r0/output.log && return 1; }
+}
+count() { psql -XAtc "SELECT count(*) FROM $items"; }
+
+[ $# -gt 0 ] || set -- django sequelize kinto trac
+for name in "$@"; do
+    export PGDATABASE=$name DATABASE_URL=postgres://shop@127.0.0.1:$PGPORT/$name
+    log=$dir/$name.log
+    createdb "$name" && mkdir "$dir/$name" && cd "$dir/$name"
+    "prepare_$name" > "$dir/prepare.log"
+    # Instance 1 does not start again once this file exists.
+    mkdir "$dir/$name.stop"
+    QUORATE_PROGRAM_OPEN=$dir/$name.stop "$quorate" dev --session --port "$port" \
+        --run "test ! -e $dir/$name.stop/{i} && exec $run" --files . --dir "$dir/$name.tier" \
+        --database "$DATABASE_URL" > "$log" 2>&1 &
+    pids+=($!)
+    wait_for ^ready
+    round 1 r0
+    wait_for "^r0's instance runs again"
+    round 2
+    touch "$dir/$name.stop/1"
+    round 3 r1
+    wait_for "^r1's instance ended"
+    [ "$(count)" = 60 ] || { echo "$name: the database holds $(count) of 60 items" && exit 1; }
+    echo "$name: right, $("$quorate" gate --check-log "$dir/$name.tier/gate/audit.log" | head -n1)"
+    kill "${pids[-1]}" && wait "${pids[-1]}" || true
+    unset 'pids[-1]'
+done

@@ -1,0 +1,78 @@
+"""Twenty clients of one application: `clients.py APPLICATION URL ROUND`.
+
+Each client adds one item and reads it back. An answer that is not the expected one is an error.
+"""
+
+import base64
+import json
+import re
+import sys
+import urllib.parse
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from typing import Callable, Optional
+
+CLIENTS = 20
+
+
+class Client:
+    """A browser with its own cookies."""
+
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self.opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+        self.headers: dict[str, str] = {}
+
+    def ask(self, path: str, body: Optional[bytes] = None, method: Optional[str] = None) -> str:
+        request = urllib.request.Request(self.url + path, body, self.headers, method=method)
+        with self.opener.open(request, timeout=120) as response:
+            return str(response.read().decode())
+
+    def submit(self, page: str, token: str, values: dict[str, str], action: str = "") -> str:
+        """Loads a form, and sends it with its token against forgery."""
+        found = re.search(f'name="{token}" value="([^"]+)"', self.ask(page))
+        assert found, f"{page} has no form"
+        return self.ask(action or page, urllib.parse.urlencode({token: found[1], **values}).encode())
+
+    def send(self, method: str, path: str, value: object) -> str:
+        self.headers["Content-Type"] = "application/json"
+        return self.ask(path, json.dumps(value).encode(), method)
+
+
+def django(client: Client, name: str) -> str:
+    login = {"username": "admin", "password": "admin", "next": "/admin/auth/group/"}
+    client.submit("/admin/login/", "csrfmiddlewaretoken", login)
+    return client.submit("/admin/auth/group/add/", "csrfmiddlewaretoken", {"name": name})
+
+
+def sequelize(client: Client, name: str) -> str:
+    client.send("POST", "/notes", {"title": name})
+    return client.ask("/notes")
+
+
+def kinto(client: Client, name: str) -> str:
+    client.headers["Authorization"] = "Basic " + base64.b64encode(f"{name}:x".encode()).decode()
+    bucket = f"/v1/buckets/{name}"
+    client.send("PUT", bucket, {})
+    client.send("PUT", f"{bucket}/collections/notes", {})
+    client.send("POST", f"{bucket}/collections/notes/records", {"data": {"title": name}})
+    return client.ask(f"{bucket}/collections/notes/records")
+
+
+def trac(client: Client, name: str) -> str:
+    ticket = {"field_summary": name, "field_reporter": name, "submit": "Create ticket"}
+    return client.submit("/newticket", "__FORM_TOKEN", ticket)
+
+
+def main() -> None:
+    application, url, number = sys.argv[1:]
+    visits: list[Callable[[Client, str], str]] = [django, sequelize, kinto, trac]
+    visit = next(it for it in visits if it.__name__ == application)
+    names = [f"item-{number}-{client}" for client in range(CLIENTS)]
+    with ThreadPoolExecutor(CLIENTS) as threads:
+        for name, page in zip(names, threads.map(lambda it: visit(Client(url), it), names)):
+            assert name in page, f"{name} is missing in: {page[:2000]}"
+
+
+if __name__ == "__main__":
+    main()
