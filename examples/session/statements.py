@@ -52,7 +52,7 @@ def main() -> None:
         pairs = []
         for _ in range(samples):
             pairs.append((sample([database], name), sample(replicas, name)))
-            # The gate lets a replica begin about 2,000 requests a second.
+            # The gate slows an instance down above 2,000 requests per second.
             time.sleep(0.001)
         direct, gated = map(statistics.median, zip(*pairs))
         print(f"{name}\t{direct:.3f}\t{gated:.3f}\t{gated - direct:.3f}")

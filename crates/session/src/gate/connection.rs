@@ -8,7 +8,7 @@ use super::{
     core::Core,
     entry::Entered,
     listen::Listening,
-    operation::{Action, Outcome, Phase},
+    operation::{Action, Batch, Outcome, Phase},
     plan::{Edits, Kind, Names, Plan, ends_batch},
     private::Private,
     route::Transaction,
@@ -81,6 +81,8 @@ pub(super) struct Connection {
     pub(super) out: BytesMut,
     frames: Frames<ReadHalf<Box<dyn Socket>>>,
     socket: WriteHalf<Box<dyn Socket>>,
+    /// A Parse that took a snapshot, until the driver's next Sync.
+    prepared: Option<Arc<Batch>>,
     ahead: Option<Asked>,
     /// After an error, messages are ignored until Sync.
     is_skipping: bool,
@@ -110,6 +112,7 @@ impl Connection {
             out: BytesMut::new(),
             frames,
             socket,
+            prepared: None,
             ahead: None,
             is_skipping: false,
             _defaults: defaults,
@@ -177,6 +180,7 @@ impl Connection {
         let mut plan = self.read_batch().await?;
         let ends_query = self.transaction.phase == Phase::Copying { is_simple: true };
         let is_synced = plan.batch.is_synced() || ends_query;
+        self.follow_snapshot(&plan.batch);
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_empty = plan.batch.0.iter().all(|it| matches!(it, Action::Sync));
         // What needs no Sync gets one, so that instances that leave it out are in the same state.
@@ -191,13 +195,23 @@ impl Connection {
             let mut ready = BytesMut::new();
             put_ready(&mut ready, status);
             let parts = vec![ready.freeze(); batch.0.len()];
-            Ok((Arc::new(Outcome { batch, parts, status, phase, ..Outcome::default() }), false))
+            Ok((
+                Arc::new(Outcome {
+                    batch: Arc::clone(&batch),
+                    parts,
+                    status,
+                    phase,
+                    ..Outcome::default()
+                }),
+                false,
+            ))
         } else {
             self.cancel.forget_earlier();
             self.route(&batch).await?
         };
         let has_failed = match outcome {
             Ok((outcome, is_elsewhere)) => {
+                let outcome = self.in_own_protocol(outcome, &batch).await?;
                 let has_failed = self.reply(&plan, &outcome).await?;
                 if is_elsewhere
                     && outcome.batch.0.iter().any(|it| matches!(it, Action::Bind { .. }))
@@ -219,6 +233,21 @@ impl Connection {
         self.is_skipping |= has_failed && !is_synced;
         self.end_batch(has_failed).await?;
         self.flush().await
+    }
+
+    /// Without a Sync between them, a Parse of a query keeps `BEGIN` from setting its modes.
+    fn follow_snapshot(&mut self, batch: &Batch) {
+        let is_idle = self.transaction.is_idle();
+        if let Some(prepared) = self.prepared.take_if(|_| is_idle && batch.any(|it| it.sets_modes))
+        {
+            self.transaction.remember(&prepared);
+            self.transaction.phase = Phase::Unsynced;
+        }
+        if batch.is_synced() || !batch.forms().is_empty() {
+            self.prepared = None;
+        } else if is_idle && batch.only_prepares() && batch.takes_snapshot() {
+            self.prepared = Some(Arc::new(batch.clone()));
+        }
     }
 
     async fn end_batch(&mut self, has_failed: bool) -> Result<(), Ended> {

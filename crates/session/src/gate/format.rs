@@ -5,7 +5,7 @@
 
 use super::{
     connection::{Connection, Ended},
-    operation::{Action, Batch, Sql},
+    operation::{Action, Batch, Outcome, Sql},
     wire::{Frame, Malformed, Parts, Value, error_message, frames, put},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -27,7 +27,49 @@ pub(super) struct Change {
     to: i16,
 }
 
+const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
+const BIND_COMPLETE: &[u8] = b"2\0\0\0\x04";
+const NO_DATA: &[u8] = b"n\0\0\0\x04";
+const NO_PARAMETERS: &[u8] = b"t\0\0\0\x06\0\0";
+
 impl Connection {
+    /// The outcome of a [single](Batch::single) statement, in the protocol that the driver used.
+    pub(super) async fn in_own_protocol(
+        &self,
+        outcome: Arc<Outcome>,
+        own: &Batch,
+    ) -> Result<Arc<Outcome>, Ended> {
+        let Some(ran) = outcome.batch.single().filter(|_| outcome.batch.0.len() != own.0.len())
+        else {
+            return Ok(outcome);
+        };
+        let mut batch = own.clone();
+        if let Some(Action::Query(sql) | Action::Bind { sql, .. }) = batch.0.first_mut() {
+            sql.clone_from(ran);
+        }
+        let all: Vec<Frame> = outcome.parts.iter().flat_map(frames).collect();
+        let with = |holds: fn(u8) -> bool| -> Bytes {
+            all.iter().filter(|it| holds(it.tag())).flat_map(|it| it.bytes().to_vec()).collect()
+        };
+        let columns = all.iter().rfind(|it| it.tag() == b'T').map(|it| it.bytes().clone());
+        let (mut rest, ready) =
+            (with(|it| !b"12tTnSZ".contains(&it)), with(|it| b"SZ".contains(&it)));
+        let (parts, failed) = if own.0.len() == 1 {
+            let described = columns.map(|it| described_as(&it, &[])).transpose();
+            let (columns, changes) = described.map_err(io::Error::from)?.unwrap_or_default();
+            if !changes.is_empty() {
+                rest = self.convert(&rest, &changes).await?;
+            }
+            (vec![[columns, rest, ready].concat().into()], 0)
+        } else {
+            let columns = columns.unwrap_or(NO_DATA.into());
+            let described = [NO_PARAMETERS, &columns].concat().into();
+            (vec![PARSE_COMPLETE.into(), described, BIND_COMPLETE.into(), columns, rest, ready], 4)
+        };
+        let (batch, failed) = (Arc::new(batch), outcome.failed.map(|_| failed));
+        Ok(Arc::new(Outcome { batch, parts, failed, ..(*outcome).clone() }))
+    }
+
     /// A reply with these columns of its rows in the other format.
     pub(super) async fn convert(&self, reply: &Bytes, changes: &[Change]) -> Result<Bytes, Ended> {
         self.convert_rows(reply, changes).await.map_err(|reason| {

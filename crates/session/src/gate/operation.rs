@@ -192,6 +192,12 @@ impl Batch {
         matches!(self.0.last(), Some(Action::Sync | Action::Query(_)))
     }
 
+    /// Whether PostgreSQL takes the transaction's snapshot to parse or run it.
+    pub(crate) fn takes_snapshot(&self) -> bool {
+        let mut scripts = self.0.iter().filter_map(Action::sql).map(|it| &it.script);
+        scripts.any(|it| it.has_form(&[Form::Query, Form::Write]) || it.has(&["declare"]))
+    }
+
     pub(crate) fn only_prepares(&self) -> bool {
         matches!(self.0.first(), Some(Action::Prepare(_)))
             && self.0.iter().all(|it| matches!(it, Action::Prepare(_) | Action::Sync))
@@ -212,8 +218,28 @@ impl Batch {
         !is_bound
     }
 
+    /// Its one statement, if that has no parameters and runs to its end. Drivers send such a
+    /// statement as a Query until they have prepared it, so both ways are one operation.
+    pub(crate) fn single(&self) -> Option<&Sql> {
+        let sql = match &self.0[..] {
+            [Action::Query(sql)] => sql,
+            [Action::Bind { sql, values, .. }, Action::Execute { rows: 0, .. }, Action::Sync]
+                if values.is_empty() && sql.types.is_empty() && self.is_closed() =>
+            {
+                sql
+            }
+            _ => return None,
+        };
+        let is_one = sql.script.statements.len() == 1;
+        (is_one && !sql.script.has_form(&[Form::Copy, Form::Unsure])).then_some(sql)
+    }
+
     pub(crate) fn digest(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-operation/2");
+        if let Some(sql) = self.single() {
+            add(&mut hash, sql.core().as_bytes());
+            return Digest(hash.finalize().into());
+        }
         for action in &self.0 {
             action.hash(&mut |part| add(&mut hash, part));
             hash.update(u64::MAX.to_be_bytes());
@@ -223,15 +249,16 @@ impl Batch {
 
     /// Whether an equal batch also has the same comments and formats.
     pub(crate) fn is_identical(&self, other: &Self) -> bool {
-        self.0.iter().zip(&other.0).all(|pair| {
-            let has_formats = match pair {
-                (Action::Bind { formats, .. }, Action::Bind { formats: theirs, .. }) => {
-                    formats == theirs
-                }
-                _ => true,
-            };
-            has_formats && pair.0.sql().map(|it| &it.text) == pair.1.sql().map(|it| &it.text)
-        })
+        self.0.len() == other.0.len()
+            && self.0.iter().zip(&other.0).all(|pair| {
+                let has_formats = match pair {
+                    (Action::Bind { formats, .. }, Action::Bind { formats: theirs, .. }) => {
+                        formats == theirs
+                    }
+                    _ => true,
+                };
+                has_formats && pair.0.sql().map(|it| &it.text) == pair.1.sql().map(|it| &it.text)
+            })
     }
 
     pub(crate) fn logged(&self) -> Vec<Logged> {
@@ -290,7 +317,13 @@ fn add(hash: &mut Sha256, part: &[u8]) {
 }
 
 fn merge(batch: &mut Arc<Batch>, other: &Batch) {
-    if !batch.is_identical(other) {
+    if let (Some(sql), Some(theirs)) = (batch.single(), other.single())
+        && batch.0.len() != other.0.len()
+    {
+        let mut query = Action::Query(sql.clone());
+        query.merge(&Action::Query(theirs.clone()));
+        *batch = Arc::new(Batch(vec![query]));
+    } else if !batch.is_identical(other) {
         Arc::make_mut(batch)
             .0
             .iter_mut()

@@ -179,17 +179,16 @@ impl Plan {
         let lead = script.text[..script.core.start].chars().count();
         let (mut text, mut at, mut edits) = (String::new(), 0, Edits { lead, shifts: Vec::new() });
         for (number, name) in script.names.iter().enumerate() {
-            let create = (name.is_new && runs).then_some(name.lasts);
+            // Only a cursor can exist without the gate's knowledge: a function may have opened it.
+            let create = (name.is_new || name.space == Space::Savepoint).then_some(name.lasts);
             let mut own = names.substitute(name.space, &name.name, create);
-            let is_removed =
-                |it: &Effect| matches!(it, Effect::Deallocate(Some(it)) if *it == name.name);
-            if own.is_none()
-                && runs
-                && script.statements.iter().any(|it| is_removed(&it.effect))
-                && self.statement(names, &name.name).is_some()
-            {
-                own = Some(format!("quorate_d{number}"));
-                self.push(Action::Define(own.clone().unwrap_or_default()), &Edits::default());
+            if own.is_none() && name.space == Space::Statement {
+                let unknown = own.insert(format!("quorate_d{number}")).clone();
+                let removes = Effect::Deallocate(Some(name.name.clone()));
+                let is_removed = runs && script.statements.iter().any(|it| it.effect == removes);
+                if is_removed && self.statement(names, &name.name).is_some() {
+                    self.push(Action::Define(unknown), &Edits::default());
+                }
             }
             let Some(own) = own else { continue };
             text.push_str(&script.text[at..name.at.start]);

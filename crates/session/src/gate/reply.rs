@@ -53,7 +53,9 @@ impl Connection {
                     self.pass(plan, outcome, step, step.part);
                 }
                 Kind::Bind { portal, statement, bound } => {
-                    self.check_columns(statement, &part(step.part - 1))?;
+                    if outcome.failed.is_none() {
+                        self.check_columns(statement, &part(step.part - 1))?;
+                    }
                     let columns = frames(&part(step.part + 1)).find(|it| it.tag() == b'T');
                     let columns = columns.map(|it| it.bytes().clone());
                     self.names.portals.insert(portal.clone(), Portal { columns, ..bound.clone() });
@@ -135,6 +137,13 @@ impl Connection {
             message = message.replace("statement \"\"", &format!("statement \"{statement}\""));
         }
         if message.contains("\"quorate_") {
+            let script = match &step.kind {
+                Kind::Execute(_, script) => Some(script),
+                _ => self.running.as_ref().map(|it| &it.0),
+            };
+            for (at, it) in script.iter().flat_map(|it| it.names.iter().enumerate()) {
+                message = message.replace(&format!("quorate_d{at}\""), &format!("{}\"", it.name));
+            }
             for ((_, name), (own, _)) in &self.names.own {
                 message = message.replace(&format!("\"{own}\""), &format!("\"{name}\""));
             }

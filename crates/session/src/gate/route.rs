@@ -82,7 +82,7 @@ impl Transaction {
         self.status == b'I' && self.phase == Phase::Ready
     }
 
-    fn remember(&mut self, batch: &Arc<Batch>) {
+    pub(super) fn remember(&mut self, batch: &Arc<Batch>) {
         match self.history.len() < HISTORY_MAX && batch.is_closed() {
             true => self.history.push(Arc::clone(batch)),
             false => self.is_opaque = true,
@@ -299,7 +299,7 @@ impl Connection {
             self.transaction
                 .remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
         } else if !is_refused {
-            self.transaction.has_private_query = true;
+            self.transaction.has_private_query |= batch.takes_snapshot();
             self.transaction.is_opaque |= !class.is_query || !batch.is_closed();
         }
         self.adopt(&outcome)?;
@@ -341,13 +341,27 @@ impl Connection {
         class: Class,
     ) -> (Arc<Outcome>, bool) {
         let transaction = &mut self.transaction;
-        transaction.has_private_query |= !outcome.batch.has_form(&[Form::Show]);
+        transaction.has_private_query |= outcome.batch.takes_snapshot();
         transaction.is_follower |=
             transaction.is_isolated && !class.is_lookup && outcome.slot.is_none();
-        if outcome.failed.is_some() {
-            self.break_transaction(&outcome.batch).await;
+        if outcome.failed.is_none() {
+            return (outcome, true);
         }
-        (outcome, true)
+        if transaction.voted.is_some() || transaction.status != b'T' {
+            self.break_transaction(&outcome.batch).await;
+            return (outcome, true);
+        }
+        // The transaction fails in PostgreSQL too, so that its savepoints and settings behave.
+        self.release_private().await;
+        let (fail, mut outcome) =
+            (Arc::new(Batch(vec![Action::Fail, Action::Sync])), (*outcome).clone());
+        let failed = self.route_private(&fail, self.class(&fail), false).await;
+        if let (Ok(Ok((failed, _))), Some(last)) = (failed, outcome.parts.last_mut()) {
+            let before = frames(last).filter(|it| !matches!(it.tag(), b'S' | b'Z'));
+            let ready = failed.parts.last().into_iter().flat_map(frames);
+            *last = before.chain(ready).flat_map(|it| it.bytes().to_vec()).collect();
+        }
+        (Arc::new(outcome), true)
     }
 
     fn operation(&self, batch: &Arc<Batch>, is_read: bool) -> Operation {

@@ -337,7 +337,8 @@ impl Reader<'_> {
         ];
         let name = self.name(at).filter(|_| !KEYWORDS.iter().any(|word| self.is(at, word)))?;
         let token = self.tokens.get(at)?;
-        let lasts = space == Space::Statement || self.has(&["hold"]) && !self.has(&["without"]);
+        let holds = self.has(&["hold"]) && !self.has(&["without"]);
+        let lasts = space == Space::Statement || space == Space::Portal && holds;
         let at = token.from..token.to;
         script.names.push(Name { space, name: name.clone(), at, is_new, lasts });
         Some(name)

@@ -273,7 +273,10 @@ impl Ballot {
         };
         let (mut voters, mut tickets) = (Tally::new(self.committee), Vec::new());
         for (ticket, it) in &self.waiting {
-            let is_equal = it.step.is_none() && it.vote.counts && it.digest == first.digest;
+            let is_equal = it.step.is_none()
+                && it.vote.counts
+                && it.digest == first.digest
+                && self.shared(it).is_none();
             if is_equal && is_here(it) && self.decided(it).is_none() && voters.add(it.vote.by) {
                 tickets.push(*ticket);
             }

@@ -71,13 +71,14 @@ const STATEMENTS: &[&str] = &[
     "UPDATE t SET v = v || '+' /* /* ; */ */ WHERE id = 2",
     "DELETE FROM t -- all?\rWHERE id = 1",
     "DO $$BEGIN RAISE NOTICE 'hi'; DELETE FROM t WHERE id = 3; END$$",
-    "DECLARE c@ SCROLL CURSOR FOR SELECT * FROM t ORDER BY id",
-    "DECLARE h@ CURSOR WITH HOLD FOR SELECT id FROM t ORDER BY id",
-    "FETCH 2 FROM c@",
-    "FETCH BACKWARD 1 IN c@",
-    "FETCH h@",
-    "CLOSE c@",
+    "DECLARE c SCROLL CURSOR FOR SELECT * FROM t ORDER BY id",
+    "DECLARE h CURSOR WITH HOLD FOR SELECT id FROM t ORDER BY id",
+    "FETCH 2 FROM c",
+    "FETCH BACKWARD 1 IN c",
+    "FETCH h",
+    "CLOSE c",
     "CLOSE ALL",
+    "DECLARE d@ CURSOR FOR TABLE t; MOVE d@; CLOSE d@",
     "COPY (SELECT * FROM t ORDER BY id) TO STDOUT",
 ];
 
@@ -123,10 +124,10 @@ impl Random {
         match self.below(12) {
             0 => vec![Parse("p@", read), Describe(b'S', "p@")],
             1 => vec![Bind("", "p@", true, format), Describe(b'P', ""), Execute("", 0)],
-            2 => vec![Parse("", read), Bind("q@", "", true, format), Execute("q@", 1), Flush],
-            3 => vec![Execute("q@", 1)],
+            2 => vec![Parse("", read), Bind("q", "", true, format), Execute("q", 1), Flush],
+            3 => vec![Execute("q", 1)],
             4 => vec![
-                [Close(b'S', "p@"), Close(b'P', "q@"), Describe(b'P', "c@")][self.below(3)].clone(),
+                [Close(b'S', "p@"), Close(b'P', "q"), Describe(b'P', "c")][self.below(3)].clone(),
             ],
             5 => vec![
                 Parse(name, self.statement()),
@@ -151,7 +152,13 @@ impl Random {
                 ["DEALLOCATE p@", "DEALLOCATE ALL", "DELETE FROM t /* open"][self.below(3)].into(),
             ),
             2..20 => Group::Query(self.statement()),
-            20..26 => Group::Query(format!("{}\n; {}", self.statement(), self.statement())),
+            20..26 => {
+                // Only the comments around a text may differ between instances.
+                let both = format!("{}\n; {}", self.statement(), self.statement());
+                let is_unsure = both.contains("'a\\'") && both.contains('@');
+                let both = both.replace("/* @", "/*").replace("-- @", "--");
+                Group::Query(if is_unsure { self.statement() } else { both })
+            }
             _ => Group::Extended((0..=self.below(2)).flat_map(|_| self.messages()).collect()),
         }
     }
@@ -165,7 +172,8 @@ impl Random {
 }
 
 fn encode(group: &Group, letter: &str, out: &mut BytesMut) {
-    let own = |text: &str| text.replace('@', letter);
+    // The gate replaces nothing in a text whose quotes depend on a setting.
+    let own = |text: &str| text.replace('@', if text.contains("'a\\'") { "x" } else { letter });
     let messages = match group {
         Group::Query(sql) => return frontend::query(&own(sql), out).unwrap(),
         Group::Copy(data) => {
