@@ -7,6 +7,7 @@ import base64
 import json
 import re
 import sys
+import urllib.error
 import urllib.parse
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -28,11 +29,11 @@ class Client:
         with self.opener.open(request, timeout=120) as response:
             return str(response.read().decode())
 
-    def submit(self, page: str, token: str, values: dict[str, str], action: str = "") -> str:
+    def submit(self, page: str, token: str, values: dict[str, str]) -> str:
         """Loads a form, and sends it with its token against forgery."""
         found = re.search(f'name="{token}" value="([^"]+)"', self.ask(page))
         assert found, f"{page} has no form"
-        return self.ask(action or page, urllib.parse.urlencode({token: found[1], **values}).encode())
+        return self.ask(page, urllib.parse.urlencode({token: found[1], **values}).encode())
 
     def send(self, method: str, path: str, value: object) -> str:
         self.headers["Content-Type"] = "application/json"
@@ -53,7 +54,14 @@ def sequelize(client: Client, name: str) -> str:
 def kinto(client: Client, name: str) -> str:
     client.headers["Authorization"] = "Basic " + base64.b64encode(f"{name}:x".encode()).decode()
     bucket = f"/v1/buckets/{name}"
-    client.send("PUT", bucket, {})
+    for tries_left in reversed(range(CLIENTS)):
+        try:
+            client.send("PUT", bucket, {})
+            break
+        except urllib.error.HTTPError as error:
+            # Kinto asks for a retry when two buckets are made in one millisecond.
+            if error.code != 409 or not tries_left:
+                raise
     client.send("PUT", f"{bucket}/collections/notes", {})
     client.send("POST", f"{bucket}/collections/notes/records", {"data": {"title": name}})
     return client.ask(f"{bucket}/collections/notes/records")

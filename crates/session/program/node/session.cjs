@@ -29,7 +29,8 @@ if (process.env.QUORATE_SECRET_FILE) {
   // postgres.js is an ES module that does not export its class of queries, but they are promises.
   promiseHooks.onInit((promise) => {
     const { constructor } = promise;
-    if (constructor !== Promise && constructor?.name === "Query") markQueries(constructor.prototype);
+    if (constructor === Promise) return;
+    if (constructor?.name === "Query") markQueries(constructor.prototype);
   });
   const load = /** @type {any} */ (Module)._load;
   /** @type {any} */ (Module)._load = /** @type {Method} */ (

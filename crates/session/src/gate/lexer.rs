@@ -50,6 +50,21 @@ pub(super) fn tokens(text: &str) -> Vec<Token> {
     tokens
 }
 
+/// A text without the tags of its dollar quotes. They mean nothing, and some are random.
+pub(super) fn without_tags(text: &str) -> String {
+    let (mut plain, mut at) = (String::new(), 0);
+    for token in if text.contains('$') { tokens(text) } else { Vec::new() } {
+        let quoted =
+            text[token.from..token.to].strip_prefix('$').filter(|_| token.kind == Kind::Text);
+        if let Some((tag, rest)) = quoted.and_then(|it| it.split_once('$')) {
+            let inner = &rest[..rest.len() - tag.len() - 2];
+            plain.push_str(&format!("{}\0{}:{inner}", &text[at..token.from], inner.len()));
+            at = token.to;
+        }
+    }
+    plain + &text[at..]
+}
+
 /// The first token and its length. `None` makes the rest of the text unsure.
 fn token(first: u8, rest: &[u8]) -> Option<(Kind, usize)> {
     let next = rest.get(1).copied().unwrap_or(0);
@@ -190,6 +205,7 @@ mod tests {
             text in "[aeE$'\"/*\\- ;é1\n\r\\\\]{0,40}",
         ) {
             let mut end = 0;
+            prop_assert_eq!(without_tags(&text).is_empty(), text.is_empty());
             for token in tokens(&text) {
                 prop_assert!(token.from >= end && token.to > token.from);
                 prop_assert!(text[end..token.from].trim().is_empty());

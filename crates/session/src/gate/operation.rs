@@ -4,6 +4,7 @@
 //! is its text, whether or not the driver had prepared it, and names are the gate's own.
 
 use super::{
+    lexer::without_tags,
     settings::Settings,
     sql::{Form, Script},
     state::State,
@@ -98,7 +99,7 @@ impl Action {
 
     fn hash(&self, add: &mut impl FnMut(&[u8])) {
         if let Some(sql) = self.sql() {
-            add(sql.core().as_bytes());
+            add(without_tags(sql.core()).as_bytes());
             add(&sql.types.iter().flat_map(|it| it.to_be_bytes()).collect::<Vec<_>>());
         }
         let (kind, name): (&[u8], &str) = match self {
@@ -237,7 +238,7 @@ impl Batch {
     pub(crate) fn digest(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-operation/2");
         if let Some(sql) = self.single() {
-            add(&mut hash, sql.core().as_bytes());
+            add(&mut hash, without_tags(sql.core()).as_bytes());
             return Digest(hash.finalize().into());
         }
         for action in &self.0 {

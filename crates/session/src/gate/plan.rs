@@ -281,8 +281,8 @@ impl Plan {
         let own = names.portal(&name, None);
         let is_kept = names.portals.get(&name).is_some_and(|it| !it.is_lost);
         // The next Bind replaces the unnamed portal, and nothing can reach it until then.
-        let is_complete = name.is_empty()
-            && matches!(self.batch.0.last(), Some(Action::Execute { portal, rows: 0, .. }) if portal.is_empty());
+        let has_run = matches!(self.batch.0.last(), Some(Action::Execute { rows: 0, .. }));
+        let is_complete = name.is_empty() && has_run && self.batch.is_closed();
         self.step(self.parts.len(), Kind::ClosePortal(name.clone()));
         match !is_complete && (is_bound || is_kept || own != name) {
             true => self.push_plain(Action::Close(own), Kind::Plain),

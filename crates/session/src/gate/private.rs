@@ -26,7 +26,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How long a statement without a vote may run, and how long on a borrowed connection.
 const RUN_MAX: Duration = Duration::from_secs(30);
@@ -387,7 +387,7 @@ impl Connection {
         let ran = async {
             upstream.ask_all(before).await?;
             let interrupt = async {
-                tokio::select! { () = sleep(BORROWED_MAX) => {} () = self.core.slots.wanted(id, self.replica) => {} }
+                let _ = timeout(BORROWED_MAX, self.core.slots.wanted(id, self.replica)).await;
                 is_interrupted = true;
             };
             let outcome = upstream.run_bounded(&synced(batch), interrupt).await?;

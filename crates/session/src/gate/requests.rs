@@ -1,7 +1,7 @@
 //! The requests that the gate remembers, within bounds.
 //!
 //! Outcomes wait for slow instances for a while. A request that is forgotten after something was
-//! executed is not begun again: a lagging instance and a Byzantine one could have it executed twice.
+//! executed is not begun again: a lagging instance and a Byzantine one could repeat it.
 
 use super::{
     core::locked,

@@ -140,7 +140,9 @@ impl Connection {
         let has_ends =
             batch.has_form(&[Form::Commit, Form::Rollback, Form::Savepoint, Form::Unsure]);
         // PostgreSQL refuses everything else in a failed transaction.
-        let is_refused = self.transaction.status == b'E' && !has_ends;
+        // Its status is known only after a Sync.
+        let is_ready = self.transaction.phase == Phase::Ready;
+        let is_refused = self.transaction.status == b'E' && is_ready && !has_ends;
         let is_own = class.is_session && batch.is_closed() && self.leftovers.is_empty();
         if is_unvoted && (is_own || is_refused || self.request.is_none()) {
             return self.route_private(batch, class, is_refused).await;

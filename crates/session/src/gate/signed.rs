@@ -110,9 +110,9 @@ impl Claims {
             let (nonce, signature) = signed.ok_or("this gate takes only signed votes")?;
             let (nonce, signature) = (hex(nonce), hex(signature));
             match key.check_signature(&signature, &digest(request, &nonce, logged)) {
-                true => Ok(
-                    json!({ "nonce": nonce, "signature": signature, "session": request, "sql": logged.0 }),
-                ),
+                true => Ok(json!({
+                    "nonce": nonce, "signature": signature, "session": request, "sql": logged.0,
+                })),
                 false => Err("the vote's signature is not valid for this instance's key"),
             }
         };

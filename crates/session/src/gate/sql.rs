@@ -5,7 +5,7 @@
 //! list is [`Form::Other`], and runs as it was sent once f + 1 instances voted for it.
 
 use super::{
-    lexer::{Kind, Token, is_in_word, tokens},
+    lexer::{Kind, Token, is_in_word, tokens, without_tags},
     wire::Value,
 };
 use std::{collections::BTreeSet, ops::Range};
@@ -198,11 +198,11 @@ impl Script {
     pub(crate) fn shape(&self) -> String {
         let (mut shape, mut at) = (String::new(), self.core.start);
         for name in &self.names {
-            shape.push_str(&self.text[at..name.at.start]);
+            shape.push_str(&without_tags(&self.text[at..name.at.start]));
             shape.push('\0');
             at = name.at.end;
         }
-        shape + &self.text[at..self.core.end]
+        shape + &without_tags(&self.text[at..self.core.end])
     }
 }
 

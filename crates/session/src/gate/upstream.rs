@@ -261,7 +261,7 @@ impl Upstream {
 
     /// Hangs up, which ends its transaction.
     pub(crate) fn close(&mut self) {
-        self.is_spent = true;
+        (self.is_spent, self.status, self.phase) = (true, b'I', Phase::Ready);
         let (read, socket) = tokio::io::split(Box::new(tokio::io::empty()) as Box<dyn Socket>);
         (self.frames, self.socket) = (Frames::new(read), socket);
     }

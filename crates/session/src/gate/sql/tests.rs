@@ -45,6 +45,8 @@ fn a_request_is_named_by_a_comment_or_a_setting() {
 fn texts_that_differ_in_names_and_outer_comments_have_one_shape() {
     let shape = |text| Script::read(text).shape();
     assert_eq!(shape("/* a */ SAVEPOINT a; FETCH \"c\";"), shape("SAVEPOINT \"b\"; FETCH d -- b"));
+    assert_eq!(shape("DO $a$ x $a$"), shape("DO $$ x $$"));
+    assert_ne!(shape("DO $a$ x $a$"), shape("DO $a$ y $a$"));
     assert_ne!(shape("DELETE FROM a"), shape("DELETE FROM b"));
 }
 

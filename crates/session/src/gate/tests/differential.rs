@@ -19,8 +19,8 @@ const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, v text); CREATE SEQUEN
     CREATE FUNCTION sly(int) RETURNS int8 STABLE LANGUAGE sql AS 'SELECT setval(''s'', 77)'";
 
 /// Gives the tables and the sequence, and puts them back.
-const TABLES: &str = "SELECT (SELECT array_agg(t ORDER BY id)::text FROM t) || last_value || is_called \
-    || (SELECT array_agg(t ORDER BY id)::text FROM \"Other\".t) FROM s";
+const TABLES: &str = "SELECT (SELECT array_agg(t ORDER BY id)::text FROM t) || last_value \
+    || is_called || (SELECT array_agg(t ORDER BY id)::text FROM \"Other\".t) FROM s";
 const RESET: &str = "DELETE FROM t; DELETE FROM \"Other\".t; SELECT setval('s', 10); \
     INSERT INTO t VALUES (1, 'a'), (2, 'b'), (3, NULL); INSERT INTO \"Other\".t VALUES (7, 'o')";
 
@@ -281,6 +281,14 @@ async fn nothing_that_one_instance_sends_alone_changes_the_database() {
     let Some((stage, mut owner)) = prepared().await else { return };
     let before = owner.text(TABLES).await.unwrap();
     let mut alone = stage.replica(2, "").await;
+    // A rollback without Sync leaves the status of the failed transaction behind.
+    let run = |sql: &str| {
+        [Message::Parse("", sql.into()), Message::Bind("", "", false, 0), Message::Execute("", 0)]
+    };
+    let late = [&run("ROLLBACK")[..], &[Message::Flush], &run("DELETE FROM t")].concat();
+    let failed = ["BEGIN", "SELEC"].map(|it| Group::Query(it.into()));
+    replies(&mut alone, &[&failed[..], &[Group::Extended(late)]].concat(), "x").await;
+    assert_eq!(owner.text(TABLES).await.unwrap(), before);
     for seed in seeds(200) {
         let case = Random(seed).case();
         if replies(&mut alone, &case, "x").await.contains(&"closed".to_owned()) {

@@ -56,12 +56,7 @@ impl Stage {
     /// With its audit log in memory, where the system has a folder for that.
     async fn in_memory() -> Option<Self> {
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        Self::at(folder.unwrap(), |it| {
-            if std::env::var("FAST").is_ok() {
-                it.vote_timeout = Duration::from_secs(1)
-            }
-        })
-        .await
+        Self::at(folder.unwrap(), |_| {}).await
     }
 
     /// With other options.
