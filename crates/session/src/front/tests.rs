@@ -198,3 +198,19 @@ async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{offer}: {answer}");
     }
 }
+
+#[tokio::test]
+async fn a_retry_under_one_idempotency_key_gets_the_first_answer_and_runs_nowhere() {
+    let (first, heard) = tier("a", None).await;
+    let (second, also_heard) = tier("a", None).await;
+    let front = Front::open(options(vec![first, second, tier("b", None).await.0])).await.unwrap();
+    let address = front.address();
+    tokio::spawn(front.run());
+    for key in ["k", "\"k\""] {
+        let answer = ask(address, "/x", &format!("a=1\r\nIdempotency-Key: {key}")).await;
+        assert!(answer.ends_with("a/x"), "{answer}");
+    }
+    assert_eq!(heard.lock().unwrap().len() + also_heard.lock().unwrap().len(), 2);
+    let other = ask(address, "/y", "a=1\r\nIdempotency-Key: k").await;
+    assert!(other.starts_with("HTTP/1.1 422"), "{other}");
+}

@@ -5,7 +5,8 @@
 //! declares. Views, policies, domains, operators and casts are as harmless as all that they call.
 //!
 //! A copy of the answer for all names sorts voted statements into reads and changes. A statement
-//! that is about to run without a vote is judged by a fresh answer for its own names.
+//! that is about to run without a vote is judged by a fresh answer for its own names, unless it
+//! reads no table or f + 1 instances have sent it before.
 
 use super::{
     sql::Script,

@@ -18,7 +18,7 @@ use crate::{
     metrics::{PerReplica, write},
     seal::PublicKey,
 };
-use quorate_types::{Committee, ReplicaId};
+use quorate_types::{Committee, Digest, ReplicaId};
 use serde_json::json;
 use std::{
     collections::HashMap,
@@ -36,6 +36,10 @@ const SQL_SHOWN_MAX: usize = 1000;
 
 /// How long the copy of the catalog is used.
 const CATALOG_KEPT: Duration = Duration::from_secs(10);
+
+/// How many reads are counted, and how many outcomes of its votes make a read a common one.
+const READS_MAX: usize = 100_000;
+const COMMON: u8 = 8;
 
 /// For how many forms of `BEGIN` the reply is kept.
 const BEGINS_MAX: usize = 100;
@@ -103,6 +107,8 @@ pub(crate) struct Core {
     pub(crate) catalog: Mutex<(Arc<Catalog>, Instant)>,
     /// PostgreSQL's reply to each form of `BEGIN`, which never changes.
     pub(crate) begins: Mutex<HashMap<String, Arc<Outcome>>>,
+    /// How often instances got each read after a vote, as the first operation of a request.
+    pub(crate) reads: Mutex<HashMap<Digest, u8>>,
     /// The database's default isolation level.
     pub(crate) isolation: String,
     /// Each instance's key; empty where votes need no signatures.
@@ -154,7 +160,7 @@ impl Core {
         locked(&self.catalog).1 = Instant::now();
     }
 
-    /// Has the first caller that finds the copy of the catalog too old read it again.
+    /// Reads the catalog again if the copy is too old.
     pub(crate) async fn refresh_catalog(&self) {
         {
             let (mut catalog, now) = (locked(&self.catalog), Instant::now());
@@ -174,6 +180,20 @@ impl Core {
         taken.release().await;
         *locked(&self.catalog) = (Arc::new(catalog), Instant::now() + CATALOG_KEPT);
         Ok(())
+    }
+
+    pub(crate) fn count_read(&self, digest: Digest) {
+        let mut reads = locked(&self.reads);
+        if reads.len() >= READS_MAX {
+            reads.clear();
+        }
+        let count = reads.entry(digest).or_default();
+        *count = count.saturating_add(1);
+    }
+
+    /// Whether f + 1 instances have asked for a read before, but seldom: it may fill a cache.
+    pub(crate) fn is_rare(&self, batch: &Batch) -> bool {
+        locked(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON)
     }
 
     /// What PostgreSQL replied when it last ran this `BEGIN`.

@@ -255,6 +255,7 @@ impl Gate {
             service: Pool::new(database, SERVICE_MAX),
             catalog: Mutex::new((Arc::default(), Instant::now())),
             begins: Mutex::default(),
+            reads: Mutex::default(),
             isolation,
             verifying: options.keys,
             connected: Default::default(),
@@ -313,6 +314,7 @@ impl Gate {
         tokio::join!(
             self.accept(),
             watch::tidy(Arc::clone(&self.core)),
+            watch::follow_catalog(&self.core),
             watch::end_blockers(&self.core.private),
             watch::end_blockers(&self.core.readers),
         );

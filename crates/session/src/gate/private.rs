@@ -199,7 +199,9 @@ impl Connection {
     async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
         let known = self.core.catalog();
         let is_plain = |it: &Script| !it.reads_tables() && known.risk(it) <= Risk::Session;
-        if !batch.any(|it| !is_plain(it)) {
+        // The copy knows the names in a read that f + 1 instances have sent before.
+        let is_known = !batch.any(|it| known.risk(it) > Risk::Harmless) && !self.core.has_reader();
+        if !batch.any(|it| !is_plain(it)) || is_known && self.core.is_rare(batch) {
             return Ok(true);
         }
         let words = batch.bound().flat_map(|it| it.0.words.iter().cloned()).collect();

@@ -130,7 +130,6 @@ impl Connection {
     }
 
     pub(super) async fn route(&mut self, batch: &Arc<Batch>) -> Routed {
-        self.core.refresh_catalog().await;
         let class = self.class(batch);
         self.note_modes(batch);
         if let Some(outcome) = self.known(batch, class).await {
@@ -432,6 +431,26 @@ impl Connection {
         }
     }
 
+    /// How long a read waits for a vote before it is answered alone.
+    fn alone_after(
+        &self,
+        (request, ticket): (&Request, Ticket),
+        batch: &Batch,
+        read: Option<Class>,
+        is_first: bool,
+    ) -> Duration {
+        let (core, transaction) = (&self.core, &self.transaction);
+        match read {
+            None => core.vote_timeout,
+            Some(class) if transaction.is_follower || class.is_lookup => core.alone_after / 10,
+            _ if transaction.is_isolated && !transaction.is_idle() => core.vote_timeout / 2,
+            // A restarted instance should have its cache filled before its next request comes.
+            _ if is_first && core.is_rare(batch) => Duration::ZERO,
+            _ if request.ballot().is_probably_alone(ticket) => core.alone_after / 10,
+            _ => core.alone_after,
+        }
+    }
+
     /// Waits for a vote's outcome. A read that finds no vote in time is answered alone.
     async fn wait(
         &mut self,
@@ -441,23 +460,19 @@ impl Connection {
     ) -> Result<(Option<Position>, Arc<Outcome>), Trouble> {
         let (began, core) = (Instant::now(), Arc::clone(&self.core));
         let (mut failed, deadline) = (None, began + core.vote_timeout);
-        let alone_at = began
-            + match read {
-                Some(class) if self.transaction.is_follower || class.is_lookup => {
-                    core.alone_after / 10
-                }
-                _ if self.transaction.is_isolated && !self.transaction.is_idle() => {
-                    core.vote_timeout / 2
-                }
-                _ if request.ballot().is_probably_alone(ticket) => core.alone_after / 10,
-                _ => core.alone_after,
-            };
+        let is_first = request.ballot().is_first(self.replica) && self.transaction.is_idle();
+        let alone_at = began + self.alone_after((request, ticket), batch, read, is_first);
         let may_compare = read.is_none();
         loop {
             let changed = request.changed.notified();
             let (verdict, now) = (request.ballot().poll(ticket), Instant::now());
             let mut trouble = match verdict {
-                Verdict::Done(position, outcome) => return Ok((position, outcome?)),
+                Verdict::Done(position, outcome) => {
+                    if is_first && !may_compare && position.is_some() {
+                        core.count_read(batch.digest());
+                    }
+                    return Ok((position, outcome?));
+                }
                 Verdict::Passed(trouble) => Some(trouble),
                 Verdict::Open if now >= deadline => Some(request.ballot().timed_out(ticket)),
                 Verdict::Open if may_compare && now >= began + COMPARE_AFTER => {

@@ -427,6 +427,11 @@ impl Ballot {
         true
     }
 
+    /// Whether an instance has no outcome of this request yet.
+    pub(crate) fn is_first(&self, by: ReplicaId) -> bool {
+        self.seen.get(by.position()).is_some_and(|it| it.any == 0)
+    }
+
     /// Whether a read will probably find no vote: others are further, or the instance's last read
     /// found none.
     pub(crate) fn is_probably_alone(&self, ticket: Ticket) -> bool {

@@ -22,6 +22,14 @@ pub(super) async fn tidy(core: Arc<Core>) {
     }
 }
 
+/// Keeps the copy of the catalog fresh.
+pub(super) async fn follow_catalog(core: &Core) {
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        core.refresh_catalog().await;
+    }
+}
+
 /// Ends connections of these pools that hold a lock for which somebody waits.
 pub(super) async fn end_blockers(pools: &[Pool]) {
     let mut upstream = None;
