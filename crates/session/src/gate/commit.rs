@@ -52,6 +52,8 @@ pub(crate) struct Audit {
     open: Option<Xid>,
     /// Whether this transaction was the first of its request to claim the key.
     has_claimed: bool,
+    /// Whether the gate's question for the id began a transaction that commits by itself.
+    is_implicit: bool,
 }
 
 impl Audit {
@@ -171,6 +173,7 @@ impl Core {
         }
         let mut row = Some(vec![String::new(); 2]);
         if is_plain && !is_failed {
+            slot.audit.is_implicit = upstream.is_idle() && forms.first() != Some(&Begin);
             let asked = ask_unsynced(upstream, if changes { TAKE_XID } else { ASK_XID }).await;
             row = asked.map_err(|error| lost(&error))?;
         }
@@ -195,14 +198,18 @@ impl Core {
         cancelled: impl Future<Output = ()>,
     ) -> Result<Outcome, Trouble> {
         let upstream = &mut slot.taken.upstream;
-        let was_failed = upstream.has_failed;
+        let (was_failed, is_implicit) = (upstream.has_failed, &mut slot.audit.is_implicit);
         let ran = async {
             upstream.put_batch(batch)?;
             if plan.asks {
                 upstream.put_own(ASK_XID, &[])?;
                 put(&mut upstream.out, b'S', |_| {});
             }
-            let outcome = upstream.complete(batch, cancelled).await?;
+            let mut outcome = upstream.complete(batch, cancelled).await?;
+            let is_copying = matches!(outcome.phase, Phase::Copying { .. });
+            if !is_copying && std::mem::take(is_implicit) && is_left_open(&outcome) {
+                end_implicit(upstream, &mut outcome).await?;
+            }
             let rows = match plan.asks {
                 // It fails where the batch did.
                 true if outcome.failed.is_some() => upstream.rows().await.unwrap_or_default(),
@@ -328,6 +335,24 @@ impl Outcome {
             ..Self::default()
         }
     }
+}
+
+/// Newer versions keep a transaction that an Execute began open beyond a Query, until Sync.
+fn is_left_open(outcome: &Outcome) -> bool {
+    outcome.phase == Phase::Ready && outcome.status == b'T'
+}
+
+/// Commits such a transaction, and makes the reply that of a Query that commits by itself.
+async fn end_implicit(upstream: &mut Upstream, outcome: &mut Outcome) -> io::Result<()> {
+    let synced = upstream.run(&Arc::new(Batch(vec![Action::Sync])), std::future::pending()).await?;
+    let Some(last) = outcome.parts.pop() else { return Ok(()) };
+    let mut replies: Vec<_> = frames(&last).filter(|it| it.tag() != b'Z').collect();
+    replies.pop_if(|it| it.tag() == b'C' && synced.failed.is_some());
+    let all = replies.into_iter().chain(synced.parts.iter().flat_map(frames));
+    outcome.failed = synced.failed.map(|_| outcome.parts.len());
+    outcome.parts.push(all.map(|it| it.bytes().clone()).collect::<Vec<_>>().concat().into());
+    outcome.status = synced.status;
+    Ok(())
 }
 
 /// Runs a query without Sync, so that what follows runs in the same transaction.

@@ -220,6 +220,8 @@ async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<S
         };
         replies.push(format!("{} {body}", char::from(frame.tag())));
     }
+    // The order in which settings are reported means nothing.
+    replies.chunk_by_mut(|a, b| a.starts_with('S') && b.starts_with('S')).for_each(<[_]>::sort);
     replies
 }
 
