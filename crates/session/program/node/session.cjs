@@ -98,7 +98,9 @@ function markQueries(prototype) {
         let strings = marked(this.strings);
         Object.defineProperty(this, "strings", {
           get: () => strings,
-          set: (later) => (strings = marked(later)),
+          set(later) {
+            strings = marked(later);
+          },
         });
         // No other request has this text, so a prepared statement would never be used again.
         if (name) this.options = { ...this.options, prepare: false };

@@ -344,7 +344,13 @@ fn is_left_open(outcome: &Outcome) -> bool {
 
 /// Commits such a transaction, and makes the reply that of a Query that commits by itself.
 async fn end_implicit(upstream: &mut Upstream, outcome: &mut Outcome) -> io::Result<()> {
-    let synced = upstream.run(&Arc::new(Batch(vec![Action::Sync])), std::future::pending()).await?;
+    // After a Query, a Sync commits only if another message comes before it.
+    let batch = Arc::new(Batch(vec![Action::Define("quorate".to_owned()), Action::Sync]));
+    let mut synced = upstream.run(&batch, std::future::pending()).await?;
+    if synced.failed.is_some_and(|at| at + 1 < synced.parts.len()) {
+        return Err(io::Error::other("it did not commit the statement"));
+    }
+    synced.parts.drain(..synced.parts.len() - 1);
     let Some(last) = outcome.parts.pop() else { return Ok(()) };
     let mut replies: Vec<_> = frames(&last).filter(|it| it.tag() != b'Z').collect();
     replies.pop_if(|it| it.tag() == b'C' && synced.failed.is_some());

@@ -175,7 +175,9 @@ impl Core {
             self.note(slot, batch);
             slot.taken.upstream.run(batch, pending()).await?;
         }
-        match slot.taken.upstream.status == operation.status {
+        // After an error, PostgreSQL would skip the operation without a reply.
+        let is_skipped = slot.taken.upstream.has_failed && !operation.batch.forms().is_empty();
+        match slot.taken.upstream.status == operation.status && !is_skipped {
             true => Ok(()),
             false => Err(io::Error::other("the start of the transaction could not be repeated")),
         }

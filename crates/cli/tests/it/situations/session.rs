@@ -35,8 +35,6 @@ pub(super) fn make(site: &mut Site) {
     start_database(site, port + 5);
     let upstream = format!("postgres://shop@{}/postgres", address(5));
     let gate = ["--output", "json", "gate", "--listen", &address(4), "--upstream", &upstream];
-    site.quorate(&["session", "--make-keys", "keys"]);
-    let gate = [&gate[..], &["--keys", "keys/gate.keys"]].concat();
     add(site, Process::new("gate", Kind::Gate, port + 4, &gate).keeping("gate"));
     let gate = site.all(Kind::Gate)[0];
     site.start_one(gate);
@@ -48,6 +46,7 @@ pub(super) fn make(site: &mut Site) {
         urls.is_array()
     });
 
+    site.quorate(&["session", "--make-keys", "keys"]);
     let (line, listen) = (write_program(site), address(3));
     let mut client_side = vec!["session", "--listen", &listen, "--keys", "keys/client.keys"];
     let doors = [0, 1, 2].map(|tier| format!("http://{}", address(tier)));
