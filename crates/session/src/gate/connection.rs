@@ -16,7 +16,7 @@ use super::{
     signed::{Chunks, Claims},
     sql::{Effect, Form, Script, Space},
     state::Leftovers,
-    wire::{Asked, Frames, MESSAGE_BYTES_MAX, Value, error, put_ready},
+    wire::{Asked, Frames, MESSAGE_BYTES_MAX, Value, error, frames, put_ready},
 };
 use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
@@ -83,6 +83,8 @@ pub(super) struct Connection {
     socket: WriteHalf<Box<dyn Socket>>,
     /// A Parse that took a snapshot, until the driver's next Sync.
     prepared: Option<Arc<Batch>>,
+    /// The settings that PostgreSQL reported at a Sync of the gate's own.
+    reported: BytesMut,
     ahead: Option<Asked>,
     /// After an error, messages are ignored until Sync.
     is_skipping: bool,
@@ -113,6 +115,7 @@ impl Connection {
             frames,
             socket,
             prepared: None,
+            reported: BytesMut::new(),
             ahead: None,
             is_skipping: false,
             _defaults: defaults,
@@ -212,6 +215,7 @@ impl Connection {
         let has_failed = match outcome {
             Ok((outcome, is_elsewhere)) => {
                 let outcome = self.in_own_protocol(outcome, &batch).await?;
+                self.report(&outcome, is_synced);
                 let has_failed = self.reply(&plan, &outcome).await?;
                 if is_elsewhere
                     && outcome.batch.0.iter().any(|it| matches!(it, Action::Bind { .. }))
@@ -233,6 +237,16 @@ impl Connection {
         self.is_skipping |= has_failed && !is_synced;
         self.end_batch(has_failed).await?;
         self.flush().await
+    }
+
+    /// Keeps the settings that a Sync of the gate's own reported, until the driver sends its Sync.
+    fn report(&mut self, outcome: &Outcome, is_synced: bool) {
+        if is_synced {
+            self.out.extend_from_slice(&self.reported.split());
+        } else if outcome.batch.is_synced() {
+            let last = outcome.parts.last().into_iter().flat_map(frames);
+            last.filter(|it| it.tag() == b'S').for_each(|it| self.reported.extend(it.bytes()));
+        }
     }
 
     /// Without a Sync between them, a Parse of a query keeps `BEGIN` from setting its modes.
