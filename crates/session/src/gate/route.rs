@@ -534,6 +534,8 @@ impl Connection {
         let (transaction, batch) = (&mut self.transaction, &outcome.batch);
         transaction.voted = Some((Arc::clone(request), Position { step: at.step + 1, ..at }));
         transaction.has_voted_query |= outcome.failed.is_none() && batch.has_form(&[Query, Write]);
+        // A chained transaction has no snapshot yet.
+        transaction.has_voted_query &= !batch.has_form(&[Commit, Rollback, Unsure]);
         let is_read = (class.is_query || class.is_session) && class.risk <= Risk::Session;
         transaction.has_changed |= !is_read;
         if class.is_session && batch.is_closed() && outcome.failed.is_none() {
