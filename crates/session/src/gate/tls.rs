@@ -74,10 +74,13 @@ impl TlsChoice {
         Ok(())
     }
 
-    /// A URL that names authorities has them checked, as in libpq.
+    /// A URL that names authorities has them checked, as in libpq. The system's authorities sign
+    /// for anybody, so with them the name is checked too.
     fn mode(&self) -> Option<Mode> {
-        match (self.mode, &self.authorities) {
-            (None, Some(_)) => Some(Mode::VerifyFull),
+        match (self.mode, self.authorities.as_deref()) {
+            (None, Some(_))
+            | (Some(Mode::Require | Mode::VerifyCa), Some("system"))
+            | (Some(Mode::VerifyCa), None) => Some(Mode::VerifyFull),
             (Some(Mode::Require), Some(_)) => Some(Mode::VerifyCa),
             (mode, _) => mode,
         }
@@ -183,5 +186,24 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_systems_authorities_count_only_together_with_the_name() {
+        let mode = |mode: &str, authorities: Option<&str>| {
+            let authorities = authorities.map(str::to_owned);
+            let mut choice = TlsChoice { authorities, ..TlsChoice::default() };
+            choice.set("sslmode", mode.to_owned()).unwrap();
+            choice.mode().unwrap()
+        };
+        assert_eq!(mode("require", Some("system")), Mode::VerifyFull);
+        assert_eq!(mode("verify-ca", None), Mode::VerifyFull);
+        assert_eq!(mode("require", Some("ca.pem")), Mode::VerifyCa);
+        assert_eq!(mode("require", None), Mode::Require);
     }
 }
