@@ -40,7 +40,10 @@ pub(crate) fn identify(head: &Parts, body: &[u8]) -> Option<String> {
     let scope = if key.len() < UNIQUE_BYTES { cookies.as_bytes() } else { b"" };
     let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
     let request = [head.method.as_str().as_bytes(), target.as_bytes(), body, cookies.as_bytes()];
-    let id = hash([key, scope].into_iter().chain(all(header::AUTHORIZATION)));
+    let is_credential = |name: &str| name.ends_with("api-key") || name.ends_with("auth-token");
+    let credentials = head.headers.iter().filter(|it| is_credential(it.0.as_str()));
+    let credentials = credentials.map(|it| it.1.as_bytes()).chain(all(header::AUTHORIZATION));
+    let id = hash([key, scope].into_iter().chain(credentials));
     (!key.is_empty()).then(|| format!("{id} {}", hash(request)))
 }
 
@@ -96,8 +99,20 @@ impl Answers {
         let response = answer.await;
         if !response.status().is_server_error() {
             self.entry(key, response.body().len());
-            *kept = Some((request.to_owned(), response.clone()));
+            *kept = Some((request.to_owned(), without_session(&response)));
         }
         Ok(response)
     }
+}
+
+/// Another client may choose the same key, and must not join the first one's session.
+fn without_session(response: &Response<Bytes>) -> Response<Bytes> {
+    let mut kept = response.clone();
+    kept.headers_mut().remove(header::SET_COOKIE);
+    for cookie in response.headers().get_all(header::SET_COOKIE) {
+        if !cookie.as_bytes().starts_with(COOKIE.as_bytes()) {
+            kept.headers_mut().append(header::SET_COOKIE, cookie.clone());
+        }
+    }
+    kept
 }
