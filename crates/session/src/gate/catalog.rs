@@ -1,15 +1,16 @@
 //! Which names are harmless, according to PostgreSQL's catalog.
 //!
-//! A function is harmless if it is built in or part of an extension, and is not volatile. A
-//! function that somebody wrote in SQL or PL/pgSQL never is: it may call anything, whatever it
-//! declares. Views, policies, domains, operators and casts are as harmless as all that they call.
+//! A function is harmless if it is built in or part of an extension, and is not volatile. One of an
+//! extension that takes a text must be immutable. A function that somebody wrote in SQL or PL/pgSQL
+//! never is harmless: it may call anything, whatever it declares. Views, policies, domains,
+//! operators and casts are as harmless as all that they call.
 //!
 //! A copy of the answer for all names sorts voted statements into reads and changes. A statement
 //! that is about to run without a vote is judged by a fresh answer for its own names, unless it
 //! reads no table or f + 1 instances have sent it before.
 
 use super::{
-    sql::Script,
+    sql::{Form, Script},
     upstream::{Upstream, array},
 };
 use std::{
@@ -85,6 +86,13 @@ pub(crate) struct Catalog {
 
 fn is_in(list: &str, word: &str) -> bool {
     list.split(' ').any(|it| it == word)
+}
+
+/// Whether a text may read the database: by a table, or by a function that does so.
+pub(super) fn may_read(script: &Script) -> bool {
+    let is_constant = |name: &String| is_in(CONSTANT, name) || is_in(KEYWORDS, name);
+    script.reads_tables()
+        || script.has_form(&[Form::Query]) && !script.calls.iter().all(is_constant)
 }
 
 impl Catalog {

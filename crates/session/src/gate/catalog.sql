@@ -5,7 +5,8 @@ WITH RECURSIVE risky AS NOT MATERIALIZED (
     p.pronargs >= 1 AND p.pronargs - p.pronargdefaults <= 1 AS takes_one,
     CASE WHEN p.oid < 16384
       THEN p.provolatile = 'v' AND p.proname <> ALL ($2::name[]) OR p.proname = ANY ($3::name[])
-      ELSE p.provolatile = 'v' OR NOT (
+      -- Some stable functions of extensions, such as crosstab, run the query in a text.
+      ELSE p.provolatile = 'v' OR p.provolatile = 's' AND 25 = ANY (p.proargtypes) OR NOT (
         p.prolang IN (12, 13) AND p.prokind <> 'a' OR EXISTS (
           SELECT FROM pg_depend d
           WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'))

@@ -232,8 +232,11 @@ impl Core {
             let tags = outcome.parts.iter().flat_map(frames).filter(|it| it.tag() == b'C');
             let is_rollback = tags.last().is_some_and(|it| it.body().starts_with(b"ROLLBACK"));
             let is_kept = !is_rollback && !was_failed && outcome.failed.is_none();
+            // A procedure may commit before it fails.
+            let commits_inside = forms.contains(&Form::Unsure)
+                || batch.any(|it| it.has_form(&[Form::Other]) && it.has(&["call", "do"]));
             let what = match is_kept {
-                _ if !is_one || !is_kept && forms.contains(&Form::Unsure) => "finished",
+                _ if !is_one || !is_kept && commits_inside => "finished",
                 true => "committed",
                 false => "aborted",
             };

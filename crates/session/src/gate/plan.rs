@@ -178,6 +178,7 @@ impl Plan {
         let script = &prepared.script;
         let lead = script.text[..script.core.start].chars().count();
         let (mut text, mut at, mut edits) = (String::new(), 0, Edits { lead, shifts: Vec::new() });
+        let mut chars = 0;
         for (number, name) in script.names.iter().enumerate() {
             // Only a cursor can exist without the gate's knowledge: a function may have opened it.
             let create = (name.is_new || name.space == Space::Savepoint).then_some(name.lasts);
@@ -193,9 +194,10 @@ impl Plan {
             let Some(own) = own else { continue };
             text.push_str(&script.text[at..name.at.start]);
             text.push_str(&own);
+            chars += script.text[at..name.at.start].chars().count() + own.len();
             at = name.at.end;
             let longer = script.text[name.at.clone()].chars().count().cast_signed();
-            edits.shifts.push((text.chars().count(), longer - own.len().cast_signed()));
+            edits.shifts.push((chars, longer - own.len().cast_signed()));
         }
         text.push_str(&script.text[at..]);
         let core = script.core.start..text.len() - (script.text.len() - script.core.end);

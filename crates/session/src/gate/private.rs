@@ -10,7 +10,7 @@
 //! is always rolled back, and is cancelled as soon as a voted operation comes.
 
 use super::{
-    catalog::{Catalog, Risk},
+    catalog::{Catalog, Risk, may_read},
     connection::Connection,
     operation::{Action, Batch, Outcome, Phase},
     pool::Taken,
@@ -231,7 +231,7 @@ impl Connection {
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_guarded = self.private.as_ref().is_some_and(|it| it.guard.is_some());
         let prepares = batch.0.iter().any(|it| matches!(it, Action::Prepare(_)));
-        let reads = batch.any(Script::reads_tables);
+        let reads = batch.any(may_read);
         let needs_guard = !is_refused
             && (reads
                 || prepares && is_ready && self.transaction.status != b'E' && !class.is_session);
@@ -314,7 +314,7 @@ impl Connection {
         batch: &Arc<Batch>,
         fate: Option<Fate>,
     ) -> io::Result<Option<Outcome>> {
-        let reads = batch.any(Script::reads_tables);
+        let reads = batch.any(may_read);
         let mut private = self.hold(reads).await?;
         if private.taken.upstream.phase != Phase::Ready {
             return Ok(None);
@@ -364,8 +364,8 @@ impl Connection {
         let (transaction, only_prepares) = (&self.transaction, batch.only_prepares());
         let is_open = fate == Some(Fate::Open) && transaction.has_voted_query;
         let has_settings = transaction.history.iter().any(|it| it.forms() != [Form::Begin]);
-        let may_read = !transaction.is_serializable && !self.core.has_reader();
-        if !(is_open || fate.is_none() && !has_settings) || !(only_prepares || may_read) {
+        let may_borrow = !transaction.is_serializable && !self.core.has_reader();
+        if !(is_open || fate.is_none() && !has_settings) || !(only_prepares || may_borrow) {
             return None;
         }
         let id = self.slot.as_ref()?.0;

@@ -145,7 +145,12 @@ impl Requests {
         self.added.iter().for_each(|added| added.store(0, Ordering::Relaxed));
         self.swept.notify_waiters();
         let mut inner = self.inner();
-        let mut bytes: usize = inner.live.values().map(|it| it.ballot().size).sum();
+        let size = |inner: &Inner| inner.live.values().map(|it| it.ballot().size).sum::<usize>();
+        let mut bytes = size(&inner);
+        if bytes > self.bytes_max {
+            inner.live.values().for_each(|it| it.ballot().shed_unvoted());
+            bytes = size(&inner);
+        }
         for _ in 0..inner.order.len() {
             let Some(name) = inner.order.pop_front() else { break };
             let Some(session) = inner.live.get(&name).cloned() else { continue };

@@ -29,8 +29,9 @@ use tokio::time::{Instant, sleep_until};
 /// After this time an instance that waits alone is compared with what the others do.
 const COMPARE_AFTER: Duration = Duration::from_secs(1);
 
-/// How many batches of a transaction are kept for running them again.
+/// How many batches of a transaction, and how many bytes of them, are kept for running them again.
 const HISTORY_MAX: usize = 1_000;
+const HISTORY_BYTES_MAX: usize = 16 << 20;
 
 const AGREE: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
     come from a default of the database";
@@ -83,7 +84,8 @@ impl Transaction {
     }
 
     pub(super) fn remember(&mut self, batch: &Arc<Batch>) {
-        match self.history.len() < HISTORY_MAX && batch.is_closed() {
+        let bytes: usize = self.history.iter().chain([batch]).map(|it| it.size()).sum();
+        match self.history.len() < HISTORY_MAX && bytes <= HISTORY_BYTES_MAX && batch.is_closed() {
             true => self.history.push(Arc::clone(batch)),
             false => self.is_opaque = true,
         }
@@ -141,7 +143,9 @@ impl Connection {
         // PostgreSQL refuses everything else in a failed transaction.
         // Its status is known only after a Sync.
         let is_ready = self.transaction.phase == Phase::Ready;
-        let is_refused = self.transaction.status == b'E' && is_ready && !has_ends;
+        // A portal of an earlier batch could hold the ROLLBACK.
+        let is_refused =
+            self.transaction.status == b'E' && is_ready && !has_ends && batch.is_closed();
         let is_own = class.is_session && batch.is_closed() && self.leftovers.is_empty();
         if is_unvoted && (is_own || is_refused || self.request.is_none()) {
             return self.route_private(batch, class, is_refused).await;
@@ -222,6 +226,8 @@ impl Connection {
         if !is_one || !(is_naming || is_driver) || !is_ready && batch.is_synced() && !is_simple {
             return None;
         }
+        // DEALLOCATE takes the transaction's snapshot.
+        self.transaction.has_private_query |= is_driver && status == b'T';
         let outcome = match is_naming && is_simple && forms == [Form::Session] {
             true => Ok(Outcome::completed(
                 batch,
@@ -490,12 +496,21 @@ impl Connection {
                     {
                         failed = Some(outcome)
                     }
-                    Some(outcome)
-                        if core.change(request, |it| it.answer(ticket, tick, &outcome)) =>
-                    {
-                        return Ok((None, outcome));
+                    Some(outcome) => {
+                        // The instance chose when its own snapshot was taken, so others must not
+                        // get what it shows.
+                        let is_own = self.transaction.is_isolated
+                            && !self.transaction.is_idle()
+                            && outcome.slot.is_none();
+                        let is_answered = core.change(request, |ballot| match is_own {
+                            true => ballot.withdraw(ticket),
+                            false => ballot.answer(ticket, tick, &outcome),
+                        });
+                        if is_answered {
+                            return Ok((None, outcome));
+                        }
                     }
-                    _ => {}
+                    None => {}
                 }
                 continue;
             }
@@ -541,8 +556,8 @@ impl Connection {
         if class.is_session && batch.is_closed() && outcome.failed.is_none() {
             transaction.remember(batch);
         } else {
-            let may_set = class.risk == Risk::Added && !self.core.catalog().settings.is_empty();
-            transaction.is_opaque |= may_set
+            // A function can change any setting, also one whose name it computes.
+            transaction.is_opaque |= class.risk == Risk::Added
                 || batch.has_form(&[
                     Begin, Commit, Rollback, Savepoint, Session, Cursor, Other, Unsure,
                 ])

@@ -7,7 +7,9 @@ use super::{
     database::Database,
     operation::{Action, Batch, Outcome, Phase, Sql},
     settings::{Settings, Values},
-    wire::{Frame, Frames, Parts, RESULT_BYTES_MAX, Value, error_message, put, put_text},
+    wire::{
+        Frame, Frames, Parts, RESULT_BYTES_MAX, Value, error_fields, error_message, put, put_text,
+    },
 };
 use crate::tls::Socket;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -478,13 +480,15 @@ impl Upstream {
                 Ok(frame) if frame.tag() == b'A' => continue,
                 Ok(frame) => frame,
             };
-            *room = room.checked_sub(frame.bytes().len()).ok_or_else(|| {
+            // Whoever drops a long result waits for ReadyForQuery, so that must still be to come.
+            let bytes = if frame.tag() == b'Z' { 0 } else { frame.bytes().len() };
+            *room = room.checked_sub(bytes).ok_or_else(|| {
                 let reason = format!("the result is longer than {RESULT_BYTES_MAX} bytes");
                 io::Error::new(io::ErrorKind::FileTooLarge, reason)
             })?;
             part.extend_from_slice(frame.bytes());
             match frame.tag() {
-                b'E' if frame.body().windows(7).any(|it| it == b"VFATAL\0") => {
+                b'E' if error_fields(&frame.body()).contains(&(b'V', "FATAL".to_owned())) => {
                     return Err(io::Error::other(error_message(&frame.body())));
                 }
                 b'E' if !ends_with_ready => return Ok((part.freeze(), true)),

@@ -16,8 +16,14 @@
 //! 5. **Deviate.** Any other operation than the decided one is a deviation.
 //! 6. **Give up.** An instance that gets an error of the gate takes its vote back and leaves the
 //!    transaction. The transaction is aborted once f + 1 have left, or no operation can get f + 1.
+//! 7. **Once.** A vote for a change counts only if its instance took part in every equal change of
+//!    the request. Caches can put two correct instances into different transactions, and a
+//!    Byzantine one could otherwise complete the same change in both.
 
-use super::operation::{Operation, Outcome};
+use super::{
+    operation::{Operation, Outcome},
+    sql::Form,
+};
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -140,6 +146,13 @@ struct Seen {
     any: u64,
 }
 
+/// How often a change was decided, and how often each instance took part.
+#[derive(Clone, Debug, Default)]
+struct Repeats {
+    decided: usize,
+    joined: BTreeMap<ReplicaId, usize>,
+}
+
 /// Where a vote leads in the steps of a transaction.
 enum Found {
     Step(usize),
@@ -157,6 +170,7 @@ pub(crate) struct Ballot {
     unvoted: Vec<Unvoted>,
     waiting: BTreeMap<Ticket, Waiting>,
     seen: Vec<Seen>,
+    changes: BTreeMap<Digest, Repeats>,
     /// Orders the events of this request.
     clock: u64,
     steps: usize,
@@ -166,9 +180,19 @@ pub(crate) struct Ballot {
 
 impl Ballot {
     pub(crate) fn new(committee: Committee) -> Self {
-        let (transactions, unvoted, waiting) = Default::default();
+        let (transactions, unvoted, waiting, changes) = Default::default();
         let seen = vec![Seen::default(); committee.n()];
-        Self { committee, transactions, unvoted, waiting, seen, clock: 0, steps: 0, size: 0 }
+        Self {
+            committee,
+            transactions,
+            unvoted,
+            waiting,
+            seen,
+            changes,
+            clock: 0,
+            steps: 0,
+            size: 0,
+        }
     }
 
     /// The request's next moment.
@@ -259,6 +283,17 @@ impl Ballot {
         let Some(waiting) = self.waiting.get_mut(&ticket) else { return };
         waiting.step = Some(position);
         self.transactions[position.transaction].members.add(waiting.vote.by);
+        if let Some(repeats) = self.changes.get_mut(&waiting.digest) {
+            *repeats.joined.entry(waiting.vote.by).or_default() += 1;
+        }
+    }
+
+    /// Rule 7.
+    fn counts(&self, waiting: &Waiting) -> bool {
+        let has_joined_all = |it: &Repeats| {
+            it.joined.get(&waiting.vote.by).is_some_and(|count| *count >= it.decided)
+        };
+        waiting.vote.counts && self.changes.get(&waiting.digest).is_none_or(has_joined_all)
     }
 
     fn decide(&mut self, ticket: Ticket) -> Option<Task> {
@@ -274,7 +309,7 @@ impl Ballot {
         let (mut voters, mut tickets) = (Tally::new(self.committee), Vec::new());
         for (ticket, it) in &self.waiting {
             let is_equal = it.step.is_none()
-                && it.vote.counts
+                && self.counts(it)
                 && it.digest == first.digest
                 && self.shared(it).is_none();
             if is_equal && is_here(it) && self.decided(it).is_none() && voters.add(it.vote.by) {
@@ -304,6 +339,10 @@ impl Ballot {
             Step { digest, operation: kept, is_read, began, ended, outcome, takers, cancels };
         open.steps.push(step);
         (self.steps, self.size) = (self.steps + 1, self.size + operation.batch.size());
+        let forms = [Form::Query, Form::Write, Form::Copy, Form::Other, Form::Unsure];
+        if !is_read && operation.batch.has_form(&forms) {
+            self.changes.entry(digest).or_default().decided += 1;
+        }
         tickets.into_iter().for_each(|ticket| self.join(ticket, position));
         Some(Task::Execute(position, operation, votes))
     }
@@ -519,6 +558,12 @@ impl Ballot {
             }
             _ => Fate::Open,
         }
+    }
+
+    /// Drops the results of reads without a vote, which one instance alone can make large.
+    pub(crate) fn shed_unvoted(&mut self) {
+        let size = |it: Unvoted| it.outcome.size() + it.asked.vote.operation.batch.size();
+        self.size = self.size.saturating_sub(self.unvoted.drain(..).map(size).sum());
     }
 
     /// Drops the results that f + 1 instances have, to free memory.

@@ -291,6 +291,12 @@ async fn nothing_that_one_instance_sends_alone_changes_the_database() {
     let failed = ["BEGIN", "SELEC"].map(|it| Group::Query(it.into()));
     replies(&mut alone, &[&failed[..], &[Group::Extended(late)]].concat(), "x").await;
     assert_eq!(owner.text(TABLES).await.unwrap(), before);
+    // The same through a portal that the gate named.
+    let bound = vec![Message::Parse("", "ROLLBACK".into()), Message::Bind("p", "", false, 0)];
+    let late = [&[Message::Execute("quorate_c0", 0)][..], &run("DELETE FROM t")].concat();
+    let groups = [bound, late].map(Group::Extended);
+    replies(&mut stage.replica(2, "").await, &[&failed[..], &groups].concat(), "x").await;
+    assert_eq!(owner.text(TABLES).await.unwrap(), before);
     for seed in seeds(200) {
         let case = Random(seed).case();
         if replies(&mut alone, &case, "x").await.contains(&"closed".to_owned()) {

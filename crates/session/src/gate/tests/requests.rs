@@ -88,3 +88,51 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     fs::write(&forged, first + "\n").unwrap();
     assert!(matches!(Summary::check(&forged, &keys), Err(JournalError::Unsigned { .. })));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_runs_once_although_a_byzantine_instance_follows_a_warm_and_a_cold_one() {
+    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(5)).await else {
+        return;
+    };
+    stage.direct("INSERT INTO accounts VALUES (1)").await;
+    let pair = async |id| [stage.replica(id, "twice").await, stage.replica(2, "twice").await];
+    let (mut warm, mut cold) = (pair(0).await, pair(1).await);
+    let update = "UPDATE accounts SET balance = balance + 1";
+    for (pair, first) in [(&mut warm, update), (&mut cold, "TABLE accounts")] {
+        all(pair, "BEGIN").await;
+        all(pair, first).await;
+    }
+    all(&mut warm, "COMMIT").await;
+    all(&mut cold, update).await;
+    all(&mut cold, "COMMIT").await;
+    assert_eq!(stage.direct("SELECT balance FROM accounts").await.as_deref(), Some("1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_that_quotes_a_severity_ends_no_connection() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("quoted").await;
+    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1)").await;
+    for answer in all(&mut replicas, "SAVEPOINT a; SELECT 'VFATAL'::json").await {
+        assert!(answer.unwrap_err().starts_with("invalid input syntax"));
+    }
+    all(&mut replicas, "ROLLBACK TO a; COMMIT").await;
+    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_without_a_vote_runs_under_the_login_that_can_only_read() {
+    let Some(plain) = Stage::new().await else { return };
+    plain.direct("CREATE ROLE reader LOGIN; CREATE TABLE secrets AS SELECT 7").await;
+    plain.direct("GRANT SELECT ON accounts TO reader").await;
+    let mut reader = plain.postgres.database();
+    reader.user = "reader".to_owned();
+    let folder = tempfile::tempdir().unwrap();
+    let options = Options { reader: Some(reader), ..options(&plain.postgres, &folder) };
+    let gate = Gate::open(options).await.unwrap();
+    let database = Database::parse(&gate.url(0).unwrap()).unwrap();
+    tokio::spawn(gate.run());
+    let mut alone = Upstream::connect(&database).await.unwrap();
+    assert_eq!(value(&mut alone, "SELECT count(*) FROM accounts").await, "0");
+    assert!(value(&mut alone, "TABLE secrets").await.contains("permission denied"));
+}
