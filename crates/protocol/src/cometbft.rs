@@ -209,7 +209,7 @@ impl CometBft {
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
         let blocks = usize::from(self.open.is_some());
-        let own = self.config.own_max() as u64 + 1;
+        let own = self.config.own_max().saturating_add(1) as u64;
         vec![
             QueueUsage::new("cometbft.own", self.own.len(), own),
             QueueUsage::new("cometbft.blocks", blocks, 1),
@@ -315,7 +315,8 @@ impl CometBft {
 
     /// Behind a full window requests wait in the pools, so an outcome needs room beside them.
     fn own_max(&self) -> usize {
-        self.config.own_max() + usize::from(self.backlog.slots >= self.config.window)
+        let is_full = self.backlog.slots >= self.config.window;
+        self.config.own_max().saturating_add(usize::from(is_full))
     }
 
     /// The replica judged the command that it was asked about.
