@@ -240,6 +240,9 @@ impl Search {
         self.needs.named.insert(path.to_owned());
         if path.is_symlink() {
             self.link(path);
+            // The Python of a virtual environment is a link, and finds its packages from there.
+            let environment = path.ancestors().nth(2).filter(|it| it.join("pyvenv.cfg").exists());
+            self.pending.extend(environment.map(|it| it.join("bin")));
         }
         let ending = there.extension().and_then(OsStr::to_str).unwrap_or_default();
         let Some(folder) = there.parent() else { return };

@@ -93,6 +93,15 @@ fn a_virtual_environment_brings_its_interpreter_and_its_editable_packages() {
 }
 
 #[test]
+fn a_virtual_environment_that_is_named_by_its_python_is_open() {
+    let home = Home::new();
+    let open = ["env/pyvenv.cfg", "env/lib/python3.12/site-packages/x.py", "python/bin/python"];
+    open.iter().for_each(|name| home.write(name, ""));
+    home.link("env/bin/python", "~/python/bin/python");
+    home.check(("~/env/bin/python -m uvicorn", ""), &open, &[]);
+}
+
+#[test]
 fn linked_packages_and_what_a_start_script_names_are_open() {
     let home = Home::new();
     let open = ["node_modules/.pnpm/b/x", "packages/c/x", "java/lib/x", "settings/shop.toml"];
