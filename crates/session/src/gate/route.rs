@@ -108,6 +108,19 @@ pub(super) struct Class {
     risk: Risk,
 }
 
+/// Whether a batch only prepares what PostgreSQL takes in a failed transaction too. An instance
+/// that has those statements in its cache sends no such batch, so it cannot be voted on.
+fn prepares_only_ends(batch: &Batch) -> bool {
+    let is_end = |script: &Script| match &script.statements[..] {
+        [it] => {
+            matches!(it.form, Form::Commit | Form::Rollback)
+                || matches!(it.effect, Effect::RollbackTo(_))
+        }
+        _ => false,
+    };
+    batch.only_prepares() && batch.0.iter().filter_map(Action::sql).all(|it| is_end(&it.script))
+}
+
 impl Connection {
     fn class(&self, batch: &Batch) -> Class {
         use Form::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
@@ -213,6 +226,9 @@ impl Connection {
         {
             return Some(Ok(Arc::new(Outcome::completed(batch, tag))));
         }
+        if status == b'E' && is_ready && prepares_only_ends(batch) {
+            return Some(self.aside(batch).await);
+        }
         let is_naming = batch.bound().next().is_some_and(|it| it.0.is_naming(it.1));
         let deallocates =
             |it: &Script| it.statements.iter().any(|it| matches!(it.effect, Effect::Deallocate(_)));
@@ -228,17 +244,19 @@ impl Connection {
         }
         // DEALLOCATE takes the transaction's snapshot.
         self.transaction.has_private_query |= is_driver && status == b'T';
-        let outcome = match is_naming && is_simple && forms == [Form::Session] {
-            true => Ok(Outcome::completed(
-                batch,
-                if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" },
-            )),
-            false => self.run_aside(batch).await,
-        };
-        Some(match outcome {
+        if is_naming && is_simple && forms == [Form::Session] {
+            let tag = if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" };
+            return Some(Ok(self.in_own_status(Outcome::completed(batch, tag), batch)));
+        }
+        Some(self.aside(batch).await)
+    }
+
+    /// Runs a batch that does not depend on the transaction.
+    async fn aside(&mut self, batch: &Arc<Batch>) -> Result<Arc<Outcome>, Bytes> {
+        match self.run_aside(batch).await {
             Ok(outcome) => Ok(self.in_own_status(outcome, batch)),
             Err(lost) => Err(self.fail(batch, &super::execute::lost(&lost)).await),
-        })
+        }
     }
 
     /// A transaction that only read ends in the same way for everybody, so nobody waits for it.

@@ -136,3 +136,19 @@ async fn a_read_without_a_vote_runs_under_the_login_that_can_only_read() {
     assert_eq!(value(&mut alone, "SELECT count(*) FROM accounts").await, "0");
     assert!(value(&mut alone, "TABLE secrets").await.contains("permission denied"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_instance_may_prepare_its_rollback_only_when_the_transaction_has_failed() {
+    use postgres_protocol::message::frontend;
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("cached").await;
+    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1); SAVEPOINT a").await;
+    all(&mut replicas, "INSERT INTO accounts VALUES (1)").await;
+    let [cold, ..] = &mut replicas;
+    frontend::parse("back", "ROLLBACK TO SAVEPOINT a", [], &mut cold.out).unwrap();
+    frontend::sync(&mut cold.out);
+    cold.send().await.unwrap();
+    assert_eq!(cold.read_text().await.unwrap(), None);
+    all(&mut replicas[..2], "ROLLBACK TO SAVEPOINT a; COMMIT").await;
+    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+}
