@@ -111,6 +111,7 @@ stage_scripts() {
 
 stage_tests() {
     export QUORATE_SECOND_OPINIONS=required
+    ! has_postgres || export QUORATE_POSTGRES=required
     # The command that the README names.
     cargo test --workspace 2>&1 | tee "$LOGS/passed.log"
     executed "$(passed "$LOGS/passed.log")" "tests passed"
@@ -140,12 +141,12 @@ stage_mounts() {
     executed "$(passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
 }
 
-# The binary of `cargo run --release`, and the example whose instructions are counted. Two crates
-# take half of that build, and no stage measures them: only --all optimises them fully.
+# The binary of `cargo run --release`, and the example whose instructions are counted. Some
+# crates take half of that build, and no stage measures them: only --all optimises them.
 stage_release() {
     local quicker=() name
-    for name in quorate-cli quorate-node; do
-        [ "${ALL:-}" = yes ] || quicker+=(--config "profile.release.package.$name.opt-level=1")
+    for name in quorate-{cli,node,session} clap_builder h2 proptest regex-{automata,syntax}; do
+        [ "${ALL:-}" = yes ] || quicker+=(--config "profile.release.package.$name.opt-level=0")
     done
     built build --locked --release --package quorate-cli --package quorate-sim \
         --bin quorate --example stages "${quicker[@]}"
@@ -317,7 +318,7 @@ stage_session() {
     "$tools/venv/bin/pip" install --quiet --requirement .ci/session/requirements.txt
     QUORATE_POSTGRES=required QUORATE_DRIVERS=required \
         QUORATE_PYTHON="$tools/venv/bin/python" QUORATE_NODE_MODULES="$tools/package.json" \
-        cargo test --locked --workspace --lib gate:: 2>&1 | tee "$LOGS/session-passed.log"
+        cargo test --locked --workspace --lib gate::tests::drivers 2>&1 | tee "$LOGS/session-passed.log"
     REQUIRED=1 QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
         NODE_MODULES="$tools/node_modules" examples/session/check.sh
     # They take minutes, and so run only before a release.
@@ -326,7 +327,7 @@ stage_session() {
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
             NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh
     fi
-    executed "$(passed "$LOGS/session-passed.log")" "tests with PostgreSQL, and 3 shops"
+    executed "$(passed "$LOGS/session-passed.log")" "tests of drivers, and 3 shops"
 }
 
 COMETBFT=$LOGS/comet/cometbft
@@ -487,6 +488,7 @@ stage_deploy() {
     executed $count "examples of deployment found valid by their own validators"
 }
 
+# Only before a release, because `tests`, `comet` and `situations` run shorter forms of these.
 # One turn of each. Left out is what only measures, what the stages `tests`, `swarm` and `engines` do
 # too, and what tries every value of every byte: `cargo xtask slow` before a release.
 stage_slow() {
@@ -494,12 +496,7 @@ stage_slow() {
     for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long storms; do
         without+=(--without "$name")
     done
-    if [ "${ALL:-}" = yes ]; then
-        [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
-    else
-        # The stages `tests` and `comet` run shorter forms of these.
-        without+=(--without many_one_byte --without between_their_writes --without begins_twice)
-    fi
+    [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
     QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${without[@]}" 2>&1 |
         tee "$LOGS/slow-passed.log"
     # Its own last line: those of the test binaries may share a line with cargo's.
