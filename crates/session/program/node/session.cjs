@@ -85,29 +85,38 @@ function markQueries(prototype) {
   prototype[BOUND] = true;
   prototype.handle = /** @type {Method} */ (
     function (...args) {
-      if (!this.executed) {
-        const name = current.getStore() ?? "";
-        /** @param {any} strings */
-        const marked = (strings) =>
-          strings.length === 0
-            ? strings
-            : Object.assign([`/*quorate.session='${name}'*/${strings[0]}`, ...strings.slice(1)], {
-                raw: strings.raw,
-              });
-        // A query from a file gets its text later.
-        let strings = marked(this.strings);
-        Object.defineProperty(this, "strings", {
-          get: () => strings,
-          set(later) {
-            strings = marked(later);
-          },
-        });
-        // No other request has this text, so a prepared statement would never be used again.
-        if (name) this.options = { ...this.options, prepare: false };
-      }
+      if (!this.executed) [this, ...(this.parts ?? [])].forEach(markQuery);
       return handle.apply(this, args);
     }
   );
+}
+
+/**
+ * Puts the request's name before a query of postgres.js, or before one part of a batch.
+ *
+ * @param {any} query
+ */
+function markQuery(query) {
+  const name = current.getStore() ?? "";
+  /** @param {any} strings */
+  const marked = (strings) =>
+    strings.length === 0
+      ? strings
+      : Object.assign([`/*quorate.session='${name}'*/${strings[0]}`, ...strings.slice(1)], {
+          raw: strings.raw,
+        });
+  // A query from a file gets its text later.
+  let strings = marked(query.strings);
+  Object.defineProperty(query, "strings", {
+    get: () => strings,
+    set(later) {
+      strings = marked(later);
+    },
+  });
+  // The driver keeps the text of a query whose `text` the program has read.
+  if (query.built) query.built = null;
+  // No other request has this text, so a prepared statement would never be used again.
+  if (name) query.options = { ...query.options, prepare: false };
 }
 
 /**

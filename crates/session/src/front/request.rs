@@ -86,11 +86,11 @@ fn passing(head: &Parts) -> HeaderMap {
     let passes = |name: &HeaderName| {
         let name = name.as_str();
         !OF_CONNECTION.contains(&name)
-                && !name.starts_with("quorate-")
-// Some servers read this as the same name.
-&& !name.starts_with("quorate_")
-                && !matches!(name, "traceparent" | "content-length" | "accept-encoding" | "expect")
-                && !named.iter().any(|named| named == name)
+            && !name.starts_with("quorate-")
+            // Some servers read this as the same name.
+            && !name.starts_with("quorate_")
+            && !matches!(name, "traceparent" | "content-length" | "accept-encoding" | "expect")
+            && !named.iter().any(|named| named == name)
     };
     let mut fields = HeaderMap::new();
     for (name, value) in head.headers.iter().filter(|(name, _)| passes(name)) {

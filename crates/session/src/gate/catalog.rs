@@ -10,6 +10,7 @@
 //! reads no table or f + 1 instances have sent it before.
 
 use super::{
+    operation::Batch,
     sql::{Form, Script},
     upstream::{Upstream, array},
 };
@@ -82,6 +83,10 @@ pub(crate) struct Catalog {
     tables: HashSet<String>,
     /// The settings that functions change.
     pub(crate) settings: BTreeSet<String>,
+    /// Functions that change a setting whose name they compute, and all that calls them.
+    computing: HashSet<String>,
+    /// Relations that reach others: by a rule, policy, trigger, child table or cascade.
+    linked: HashSet<String>,
 }
 
 fn is_in(list: &str, word: &str) -> bool {
@@ -102,6 +107,9 @@ impl Catalog {
         names: Option<BTreeSet<String>>,
     ) -> io::Result<Self> {
         let names = names.map(|it| array(&it));
+        if names.is_none() {
+            upstream.put_own(include_str!("effects.sql"), &[])?;
+        }
         let values = [names.as_deref(), Some(HARMLESS), Some(NOT_HARMLESS)];
         let mut catalog = Self::default();
         for row in upstream.ask(include_str!("catalog.sql"), &values).await? {
@@ -114,6 +122,8 @@ impl Catalog {
                 "r" => drop(catalog.objects.insert(name)),
                 "t" => drop(catalog.tables.insert(name)),
                 "s" => drop(catalog.settings.insert(name)),
+                "x" => drop(catalog.computing.insert(name)),
+                "l" => drop(catalog.linked.insert(name)),
                 "o" => catalog.operators.push(name),
                 _ => catalog.has_risky_cast = true,
             }
@@ -144,6 +154,37 @@ impl Catalog {
             _ => Risk::Unknown,
         });
         risks.max().unwrap_or(Risk::Harmless)
+    }
+
+    /// Whether a text may change a setting whose name the gate cannot know.
+    pub(crate) fn computes_settings(&self, script: &Script) -> bool {
+        let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };
+        let is_used = |it: &String| script.words.contains(it) || code.contains(&it.to_lowercase());
+        script.sets_unknown || self.computing.iter().any(is_used)
+    }
+
+    /// Whether a text may run code, or use relations, that it does not name.
+    fn reaches_further(&self, script: &Script) -> bool {
+        script.has_form(&[Form::Other, Form::Unsure])
+            || self.risk(script) == Risk::Added
+            || script.words.iter().any(|it| self.linked.contains(it))
+    }
+
+    /// Whether a text's result may depend on a custom setting, or on the seed of `random()`.
+    pub(crate) fn may_read_settings(&self, script: &Script) -> bool {
+        script.has(&["current_setting", "show", "random", "random_normal"])
+            || self.reaches_further(script)
+    }
+
+    /// Whether a read may see what a change wrote.
+    pub(crate) fn may_overlap(&self, read: &Batch, change: &Batch) -> bool {
+        let shares_table = |read: &Script| {
+            let mut tables = read.words.iter().filter(|it| self.tables.contains(*it));
+            tables.any(|table| change.any(|it| it.words.contains(table)))
+        };
+        read.any(Script::reads_tables)
+            && (read.any(|it| shares_table(it) || self.reaches_further(it))
+                || change.any(|it| self.reaches_further(it)))
     }
 
     /// Whether a query gives every instance the same result, whenever it asks: a ping, or what a

@@ -48,8 +48,3 @@ WHERE oid >= 16384 AND (SELECT is_risky FROM risky WHERE oid = o.oprcode)
 UNION ALL SELECT CASE WHEN castcontext = 'i' THEN 'c' ELSE 'r' END, typname
 FROM pg_cast c JOIN pg_type t ON t.oid = casttarget
 WHERE c.oid >= 16384 AND (SELECT is_risky FROM risky WHERE oid = c.castfunc)
-UNION ALL SELECT 's', lower(coalesce(found[1], found[2]))
-FROM pg_proc, regexp_matches(coalesce(nullif(prosrc, ''), pg_get_functiondef(oid)),
-  'set_config\s*\(\s*''*([\w.]*)|(?:;|begin|then|else|^)\s*set\s+(?:local\s+|session\s+)?([\w.]+)',
-  'gi') AS found
-WHERE $1 IS NULL AND oid >= 16384 AND prolang NOT IN (12, 13)

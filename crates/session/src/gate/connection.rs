@@ -11,11 +11,11 @@ use super::{
     operation::{Action, Batch, Outcome, Phase},
     plan::{Edits, Kind, Names, Plan, ends_batch},
     private::Private,
-    route::Transaction,
     settings::{Defaults, Settings},
     signed::{Chunks, Claims},
     sql::{Effect, Form, Script, Space},
     state::Leftovers,
+    transaction::Transaction,
     wire::{Asked, Frames, MESSAGE_BYTES_MAX, Value, error, frames, put_ready},
 };
 use crate::tls::Socket;
@@ -321,7 +321,9 @@ impl Connection {
             self.lost = Leftovers::default();
         }
         self.lost.has_locks &= !script.has(&["pg_advisory_unlock_all"]);
-        self.lost.has_settings &= !(script.has(&["reset"]) && script.has(&["all"]));
+        let catalog = self.core.catalog();
+        let resets = script.has(&["reset"]) && script.has(&["all"]);
+        self.lost.has_settings &= !resets && !catalog.computes_settings(script);
         let creates = script.has(&["create", "declare"])
             || script.names.iter().any(|it| it.is_new && it.space == Space::Statement);
         let keeps = script.has(&["exists"]) && !script.has(&["drop"]);
@@ -337,7 +339,10 @@ impl Connection {
             }
             None if script.has_form(&[Form::Begin, Form::Rollback]) => return,
             None if std::mem::take(&mut self.lost.has_locks) => "an advisory lock".to_owned(),
-            None if std::mem::take(&mut self.lost.has_settings) => "a computed setting".to_owned(),
+            None if self.lost.has_settings && catalog.may_read_settings(script) => {
+                self.lost.has_settings = false;
+                "a setting with a computed name".to_owned()
+            }
             None => return,
         };
         let message = format!("{what} belonged to an earlier request, and ended with it");

@@ -109,8 +109,8 @@ pub(crate) struct Core {
     pub(crate) begins: Mutex<HashMap<String, Arc<Outcome>>>,
     /// How often instances got each read after a vote, as the first operation of a request.
     pub(crate) reads: Mutex<HashMap<Digest, u8>>,
-    /// The database's default isolation level.
-    pub(crate) isolation: String,
+    /// The database's default modes of a transaction.
+    pub(crate) modes: Values,
     /// Each instance's key; empty where votes need no signatures.
     pub(crate) verifying: Vec<PublicKey>,
     pub(super) connected: Connected,

@@ -189,7 +189,10 @@ impl Core {
         let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
         let has_triggers =
             !catalog.settings.is_empty() && batch.has_form(&[Form::Write, Form::Copy]);
+        let computes = batch.any(|it| catalog.computes_settings(it));
+        slot.taken.upstream.is_spent |= computes;
         let may_change = risk >= Risk::Unknown && batch.has_form(&[Form::Query])
+            || computes
             || risk == Risk::Added
             || has_triggers
             || batch.has_form(&[Form::Session, Form::Cursor, Form::Other, Form::Unsure])
@@ -203,7 +206,7 @@ impl Core {
         let discards =
             batch.any(|it| it.statements.iter().any(|it| it.effect == Effect::DiscardAll));
         slot.has_unknown_setting &= !discards;
-        slot.has_unknown_setting |= batch.any(|it| it.sets_unknown || it.has(&["setseed"]));
+        slot.has_unknown_setting |= computes || batch.any(|it| it.has(&["setseed"]));
         if batch.any(|it| it.has(&["create", "alter", "drop"]) && it.has(&["function", "view"])) {
             self.expire_catalog();
         }

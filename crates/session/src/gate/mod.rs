@@ -16,7 +16,7 @@
 //! | `lexer`, `sql`, `catalog` | the forms and names that are harmless |
 //! | `plan`, `reply`, `format` | from its messages to an operation, and from the outcome back |
 //! | `operation` | what is voted on, and what comes of it |
-//! | `route` | where a batch runs |
+//! | `class`, `transaction`, `route` | the kind of a batch, its transaction, and where it runs |
 //! | `vote`, `requests` | the vote, without I/O; the requests that are remembered |
 //! | `execute`, `slots`, `state` | the one execution, on a connection that the request owns |
 //! | `private`, `watch` | work without a vote, and what keeps it out of the way |
@@ -29,6 +29,7 @@
 
 mod cancel;
 mod catalog;
+mod class;
 mod commit;
 mod connection;
 mod core;
@@ -55,6 +56,7 @@ mod slots;
 mod sql;
 mod state;
 mod tls;
+mod transaction;
 mod upstream;
 mod vote;
 mod watch;
@@ -204,7 +206,7 @@ impl GateError {
     }
 }
 
-/// See the module.
+/// A gate that listens for instances.
 pub struct Gate {
     core: Arc<Core>,
     listener: TcpListener,
@@ -232,8 +234,7 @@ impl Gate {
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
             return Err(GateError::Keys(options.keys.len()));
         }
-        let (isolation, reader_settings) =
-            check(&options.upstream, options.reader.as_ref()).await?;
+        let (modes, reader_settings) = check(&options.upstream, options.reader.as_ref()).await?;
         let (journal, summary) = Journal::open(&options.folder.join(AUDIT_LOG))?;
         let listen = |reason| GateError::Listen { address: options.listen, reason };
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
@@ -256,7 +257,7 @@ impl Gate {
             catalog: Mutex::new((Arc::default(), Instant::now())),
             begins: Mutex::default(),
             reads: Mutex::default(),
-            isolation,
+            modes,
             verifying: options.keys,
             connected: Default::default(),
             cancels: Arc::default(),
@@ -367,12 +368,12 @@ const WRITABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser'
     SELECT relname::text FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
     AND has_table_privilege(oid, 'INSERT, UPDATE, DELETE, TRUNCATE') LIMIT 1";
 
-/// Checks that the database can be behind a gate. Gives its isolation level, and the settings under
+/// Checks that the database can be behind a gate. Gives its default modes, and the settings under
 /// which the login for reads sees what the gate's sees.
 async fn check(
     database: &Database,
     reader: Option<&Database>,
-) -> Result<(String, Values), GateError> {
+) -> Result<(Values, Values), GateError> {
     let failed = |reason| GateError::Database { database: database.to_string(), reason };
     let mut upstream = Upstream::connect(database).await.map_err(failed)?;
     let version = upstream.text("SHOW server_version_num").await.map_err(failed)?;
@@ -382,7 +383,7 @@ async fn check(
     if upstream.parameters.get("is_superuser").is_some_and(|it| it == "on") {
         tracing::warn!("the gate is a superuser of the database: one instance can read everything");
     }
-    let Some(reader) = reader else { return Ok((upstream.isolation, Values::new())) };
+    let Some(reader) = reader else { return Ok((upstream.modes, Values::new())) };
     let rows = upstream.ask(OF_LOGIN, &[]).await.map_err(failed)?.into_iter();
     let mut settings: Values = rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
     // Policies would show this login other rows: an error is better.
@@ -394,7 +395,7 @@ async fn check(
     }
     match reading.text(WRITABLE).await.map_err(failed)? {
         Some(table) => Err(GateError::Reader(format!("{reader} can change {table}"))),
-        None => Ok((upstream.isolation, settings)),
+        None => Ok((upstream.modes, settings)),
     }
 }
 

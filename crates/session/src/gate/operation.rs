@@ -340,6 +340,9 @@ pub(crate) struct Operation {
     pub(crate) settings: Arc<Settings>,
     /// What the transaction did before its first vote, such as `BEGIN` and `SET LOCAL`.
     pub(crate) prelude: Vec<Arc<Batch>>,
+    /// Whether the prelude starts with a `BEGIN` that keeps the default modes. A driver writes that
+    /// in several ways, depending on what its pooled connection did before.
+    pub(crate) begins_plainly: bool,
     /// The transaction's status after the prelude.
     pub(crate) status: u8,
     /// The request's database connection that the driver's connection used last.
@@ -356,8 +359,16 @@ impl Operation {
         let mut hash = Sha256::new_with_prefix("quorate-context/1");
         self.settings.voted().for_each(|part| add(&mut hash, part.as_bytes()));
         hash.update(self.slot.filter(|_| self.is_pinned).unwrap_or(u64::MAX).to_be_bytes());
-        self.prelude.iter().for_each(|batch| hash.update(batch.digest().0));
+        self.voted_prelude().for_each(|(digest, _)| hash.update(digest.0));
         Digest(hash.finalize().into())
+    }
+
+    /// The batches of the prelude, each with what the vote covers of it.
+    fn voted_prelude(&self) -> impl Iterator<Item = (Digest, &Batch)> {
+        self.prelude.iter().enumerate().map(|(at, batch)| match at == 0 && self.begins_plainly {
+            true => (Digest([0; 32]), &**batch),
+            false => (batch.digest(), &**batch),
+        })
     }
 
     /// Keeps only what an equal operation of another voter has too.
@@ -376,9 +387,9 @@ impl Operation {
         if let Some(difference) = self.settings.difference(&other.settings) {
             return difference;
         }
-        let mut batches = self.prelude.iter().zip(&other.prelude);
-        match batches.find(|(ours, theirs)| ours.digest() != theirs.digest()) {
-            Some((ours, theirs)) => ours.difference(theirs),
+        let mut batches = self.voted_prelude().zip(other.voted_prelude());
+        match batches.find(|(ours, theirs)| ours.0 != theirs.0) {
+            Some((ours, theirs)) => ours.1.difference(theirs.1),
             None => self.batch.difference(&other.batch),
         }
     }

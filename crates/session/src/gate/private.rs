@@ -11,10 +11,10 @@
 
 use super::{
     catalog::{Catalog, Risk, may_read},
+    class::Class,
     connection::Connection,
     operation::{Action, Batch, Outcome, Phase},
     pool::Taken,
-    route::Class,
     sql::{Form, Script},
     upstream::Upstream,
     vote::Fate,
@@ -159,8 +159,15 @@ impl Connection {
     }
 
     /// Runs a batch on a new private connection, outside of the driver's transaction.
-    pub(super) async fn run_aside(&mut self, batch: &Arc<Batch>) -> io::Result<Outcome> {
+    pub(super) async fn run_aside(
+        &mut self,
+        batch: &Arc<Batch>,
+        before: &[Arc<Batch>],
+    ) -> io::Result<Outcome> {
         let mut taken = self.core.private(self.replica, false).take(&self.settings).await?;
+        for batch in before {
+            taken.upstream.run(batch, pending()).await?;
+        }
         let outcome = taken.upstream.run(&synced(batch), pending()).await?;
         taken.release().await;
         Ok(unsynced(outcome, batch))
@@ -292,11 +299,18 @@ impl Connection {
         });
         let is_pinned =
             needs_slot || self.leftovers.has_settings || transaction.is_opaque && fate.is_some();
+        // A description depends only on what names mean. The Bind that follows checks its columns.
+        let describes_alike =
+            batch.only_prepares() && !needs_slot && !transaction.has_changed_names;
         let is_lost = fate == Some(Fate::Lost) && transaction.has_changed && !class.is_lookup;
         let in_snapshot = transaction.is_isolated && !class.is_lookup && fate == Some(Fate::Open);
         let mut outcome = None;
         if is_pinned || in_snapshot {
             outcome = self.read_borrowed(batch, fate).await;
+        }
+        if outcome.is_none() && is_pinned && describes_alike {
+            let described = self.read_beside(batch, fate).await.ok().flatten();
+            outcome = described.filter(|it| it.failed.is_none());
         }
         if outcome.is_none() && !is_pinned && !is_lost {
             outcome = self.read_beside(batch, fate).await.ok().flatten();

@@ -3,6 +3,7 @@
 //! | the batch | where it runs |
 //! |---|---|
 //! | only names the request, or deallocates a driver's statement | aside: on a private connection |
+//! | is refused because the transaction has failed | on a private connection in a failed transaction |
 //! | only changes its connection, before the transaction's first vote | on a private connection; it becomes the prelude of that vote |
 //! | is harmless, outside of a request | on a private connection |
 //! | is a lookup or a Describe | on a private connection; if that fails, it is voted on |
@@ -10,16 +11,19 @@
 //! | is anything else | it is voted on; outside of a request it is refused |
 //!
 //! A read that is answered alone is outside its transaction's snapshot. At `REPEATABLE READ` and
-//! above the instance's later votes in that transaction therefore do not count.
+//! above the instance's later votes in that transaction therefore do not count. Nor do its later
+//! votes in a request whose own later changes the read may have seen.
 
 use super::{
     catalog::Risk,
+    class::Class,
     connection::{Connection, Ended},
     operation::{Action, Batch, Operation, Outcome, Phase},
     requests::Request,
     settings::APPLICATION,
     sql::{Effect, Form, Script},
-    vote::{Position, Ticket, Trouble, Verdict, Vote},
+    transaction::{Modes, failing},
+    vote::{Ballot, Position, Ticket, Trouble, Verdict, Vote},
     wire::{Parts, error, frames},
 };
 use bytes::Bytes;
@@ -29,136 +33,32 @@ use tokio::time::{Instant, sleep_until};
 /// After this time an instance that waits alone is compared with what the others do.
 const COMPARE_AFTER: Duration = Duration::from_secs(1);
 
-/// How many batches of a transaction, and how many bytes of them, are kept for running them again.
-const HISTORY_MAX: usize = 1_000;
-const HISTORY_BYTES_MAX: usize = 16 << 20;
-
 const AGREE: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
     come from a default of the database";
 
 /// An outcome and whether its connection is gone, or an error of the gate.
 pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, Ended>;
 
-/// The transaction of a driver's connection.
-#[derive(Debug)]
-pub(super) struct Transaction {
-    pub(super) status: u8,
-    pub(super) phase: Phase,
-    /// Its request and its next step, from its first vote on.
-    pub(super) voted: Option<(Arc<Request>, Position)>,
-    /// Its batches that only changed the connection: they give another one the same state.
-    pub(super) history: Vec<Arc<Batch>>,
-    /// Whether it did something to the connection or the schema that the history lacks.
-    pub(super) is_opaque: bool,
-    pub(super) is_isolated: bool,
-    pub(super) is_serializable: bool,
-    pub(super) has_changed: bool,
-    pub(super) has_failed: bool,
-    pub(super) has_voted_query: bool,
-    has_private_query: bool,
-    is_follower: bool,
-}
-
-impl Default for Transaction {
-    fn default() -> Self {
-        Self {
-            status: b'I',
-            phase: Phase::Ready,
-            voted: None,
-            history: Vec::new(),
-            is_opaque: false,
-            is_isolated: false,
-            is_serializable: false,
-            has_changed: false,
-            has_failed: false,
-            has_voted_query: false,
-            has_private_query: false,
-            is_follower: false,
-        }
-    }
-}
-
-impl Transaction {
-    pub(super) fn is_idle(&self) -> bool {
-        self.status == b'I' && self.phase == Phase::Ready
-    }
-
-    pub(super) fn remember(&mut self, batch: &Arc<Batch>) {
-        let bytes: usize = self.history.iter().chain([batch]).map(|it| it.size()).sum();
-        match self.history.len() < HISTORY_MAX && bytes <= HISTORY_BYTES_MAX && batch.is_closed() {
-            true => self.history.push(Arc::clone(batch)),
-            false => self.is_opaque = true,
-        }
-    }
-
-    fn note_isolation(&mut self, level: &str) {
-        self.is_serializable |= level.contains("serializable");
-        self.is_isolated |= self.is_serializable || level.contains("repeatable");
-    }
-}
-
-/// What a batch is, as far as the gate's copy of the catalog tells.
-#[derive(Clone, Copy)]
-pub(super) struct Class {
-    /// It only changes its connection.
-    pub(super) is_session: bool,
-    /// It has only queries.
-    is_query: bool,
-    pub(super) is_lookup: bool,
-    risk: Risk,
-}
-
-/// Whether a batch only prepares what PostgreSQL takes in a failed transaction too. An instance
-/// that has those statements in its cache sends no such batch, so it cannot be voted on.
-fn prepares_only_ends(batch: &Batch) -> bool {
-    let is_end = |script: &Script| match &script.statements[..] {
-        [it] => {
-            matches!(it.form, Form::Commit | Form::Rollback)
-                || matches!(it.effect, Effect::RollbackTo(_))
-        }
-        _ => false,
-    };
-    batch.only_prepares() && batch.0.iter().filter_map(Action::sql).all(|it| is_end(&it.script))
-}
-
 impl Connection {
     fn class(&self, batch: &Batch) -> Class {
-        use Form::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
-        let catalog = self.core.catalog();
-        let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
-        let all = |forms: &[Form]| {
-            !batch.any(|it| it.statements.iter().any(|it| !forms.contains(&it.form)))
-        };
-        let is_lookup = !batch.any(|it| it.has_form(&[Query]) && !catalog.is_lookup(it));
-        let is_plain = |it: &Action| !matches!(it, Action::Fail | Action::Define(_));
-        let is_query = all(&[Query, Show])
-            && batch.0.iter().all(is_plain)
-            && batch.0.iter().any(|it| it.sql().is_some())
-            && !batch.any(|it| it.sets || it.has(&["pg_advisory_unlock_all"]));
-        let is_session = all(&[Begin, Commit, Rollback, Savepoint, Session, Show, Query])
-            && !is_query
-            && is_lookup
-            && risk <= Risk::Session
-            && !batch.any(|it| it.reads_tables() || it.sets_unknown)
-            && !batch.0.iter().any(|it| matches!(it, Action::Copy { .. }));
-        Class { is_session, is_query, is_lookup, risk }
+        Class::of(batch, &self.core.catalog())
+    }
+
+    fn modes(&self) -> Modes {
+        Modes::new(&self.settings, &self.core.modes)
     }
 
     pub(super) async fn route(&mut self, batch: &Arc<Batch>) -> Routed {
         let class = self.class(batch);
-        self.note_modes(batch);
+        self.transaction.note_modes(&self.modes(), batch);
         if let Some(outcome) = self.known(batch, class).await {
             return Ok(outcome.map(|it| (it, true)));
         }
         let is_unvoted = self.transaction.voted.is_none();
-        let has_ends =
-            batch.has_form(&[Form::Commit, Form::Rollback, Form::Savepoint, Form::Unsure]);
-        // PostgreSQL refuses everything else in a failed transaction.
-        // Its status is known only after a Sync.
-        let is_ready = self.transaction.phase == Phase::Ready;
-        // A portal of an earlier batch could hold the ROLLBACK.
-        let is_refused =
-            self.transaction.status == b'E' && is_ready && !has_ends && batch.is_closed();
+        let is_refused = self.transaction.refuses(batch);
+        if is_refused && !is_unvoted {
+            return Ok(self.aside(batch, &failing()).await.map(|it| (it, true)));
+        }
         let is_own = class.is_session && batch.is_closed() && self.leftovers.is_empty();
         if is_unvoted && (is_own || is_refused || self.request.is_none()) {
             return self.route_private(batch, class, is_refused).await;
@@ -191,20 +91,6 @@ impl Connection {
         self.vote(batch, class, is_read).await
     }
 
-    fn note_modes(&mut self, batch: &Batch) {
-        let (transaction, settings) = (&mut self.transaction, &self.settings);
-        let name = "default_transaction_isolation";
-        let level = settings.values.get(name).or_else(|| settings.startup.get(name));
-        transaction.note_isolation(&level.unwrap_or(&self.core.isolation).to_ascii_lowercase());
-        for (script, _) in batch.bound().filter(|it| it.0.sets || it.0.sets_modes) {
-            transaction.note_isolation(&script.text.to_ascii_lowercase());
-        }
-        if batch.any(|it| it.sets_modes) && std::mem::take(&mut transaction.has_private_query) {
-            // PostgreSQL refuses to change the modes after a query.
-            transaction.remember(&Arc::new(Batch::query("SELECT")));
-        }
-    }
-
     /// Answers what needs neither the transaction's connection nor a wait.
     async fn known(
         &mut self,
@@ -226,9 +112,6 @@ impl Connection {
         {
             return Some(Ok(Arc::new(Outcome::completed(batch, tag))));
         }
-        if status == b'E' && is_ready && prepares_only_ends(batch) {
-            return Some(self.aside(batch).await);
-        }
         let is_naming = batch.bound().next().is_some_and(|it| it.0.is_naming(it.1));
         let deallocates =
             |it: &Script| it.statements.iter().any(|it| matches!(it.effect, Effect::Deallocate(_)));
@@ -248,12 +131,16 @@ impl Connection {
             let tag = if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" };
             return Some(Ok(self.in_own_status(Outcome::completed(batch, tag), batch)));
         }
-        Some(self.aside(batch).await)
+        Some(self.aside(batch, &[]).await)
     }
 
-    /// Runs a batch that does not depend on the transaction.
-    async fn aside(&mut self, batch: &Arc<Batch>) -> Result<Arc<Outcome>, Bytes> {
-        match self.run_aside(batch).await {
+    /// Runs a batch outside of the transaction, on a connection that has run `before`.
+    async fn aside(
+        &mut self,
+        batch: &Arc<Batch>,
+        before: &[Arc<Batch>],
+    ) -> Result<Arc<Outcome>, Bytes> {
+        match self.run_aside(batch, before).await {
             Ok(outcome) => Ok(self.in_own_status(outcome, batch)),
             Err(lost) => Err(self.fail(batch, &super::execute::lost(&lost)).await),
         }
@@ -392,8 +279,10 @@ impl Connection {
     fn operation(&self, batch: &Arc<Batch>, is_read: bool) -> Operation {
         let (batch, settings) = (Arc::clone(batch), Arc::clone(&self.settings));
         let is_first = self.transaction.voted.is_none();
+        let prelude = if is_first { self.transaction.history.clone() } else { Vec::new() };
         Operation {
-            prelude: if is_first { self.transaction.history.clone() } else { Vec::new() },
+            begins_plainly: prelude.first().is_some_and(|it| self.modes().are_kept_by(it)),
+            prelude,
             status: self.transaction.status,
             slot: self.slot.as_ref().map(|it| it.0),
             is_pinned: !self.leftovers.is_empty()
@@ -515,16 +404,9 @@ impl Connection {
                         failed = Some(outcome)
                     }
                     Some(outcome) => {
-                        // The instance chose when its own snapshot was taken, so others must not
-                        // get what it shows.
-                        let is_own = self.transaction.is_isolated
-                            && !self.transaction.is_idle()
-                            && outcome.slot.is_none();
-                        let is_answered = core.change(request, |ballot| match is_own {
-                            true => ballot.withdraw(ticket),
-                            false => ballot.answer(ticket, tick, &outcome),
-                        });
-                        if is_answered {
+                        let answer =
+                            |it: &mut Ballot| self.answer(it, ticket, tick, &outcome, class);
+                        if core.change(request, answer) {
                             return Ok((None, outcome));
                         }
                     }
@@ -552,6 +434,28 @@ impl Connection {
         }
     }
 
+    /// Ends a vote with a read that began at `tick`, unless the vote has another answer by now.
+    fn answer(
+        &self,
+        ballot: &mut Ballot,
+        ticket: Ticket,
+        tick: u64,
+        outcome: &Arc<Outcome>,
+        class: Class,
+    ) -> bool {
+        let catalog = self.core.catalog();
+        let is_seen = |change: &Batch| catalog.may_overlap(&outcome.batch, change);
+        if !class.is_lookup && ballot.changes_ahead(self.replica).any(is_seen) {
+            return ballot.answer_ahead(ticket);
+        }
+        // The instance chose when its own snapshot was taken, so others must not get what it shows.
+        let transaction = &self.transaction;
+        match transaction.is_isolated && !transaction.is_idle() && outcome.slot.is_none() {
+            true => ballot.withdraw(ticket),
+            false => ballot.answer(ticket, tick, outcome),
+        }
+    }
+
     /// Follows a step that ran after a vote.
     async fn voted(
         &mut self,
@@ -560,35 +464,14 @@ impl Connection {
         outcome: &Outcome,
         class: Class,
     ) {
-        use Form::{
-            Begin, Commit, Cursor, Other, Query, Rollback, Savepoint, Session, Unsure, Write,
-        };
         self.release_private().await;
-        let (transaction, batch) = (&mut self.transaction, &outcome.batch);
-        transaction.voted = Some((Arc::clone(request), Position { step: at.step + 1, ..at }));
-        transaction.has_voted_query |= outcome.failed.is_none() && batch.has_form(&[Query, Write]);
-        // A chained transaction has no snapshot yet.
-        transaction.has_voted_query &= !batch.has_form(&[Commit, Rollback, Unsure]);
-        let is_read = (class.is_query || class.is_session) && class.risk <= Risk::Session;
-        transaction.has_changed |= !is_read;
-        if class.is_session && batch.is_closed() && outcome.failed.is_none() {
-            transaction.remember(batch);
-        } else {
-            // A function can change any setting, also one whose name it computes.
-            transaction.is_opaque |= class.risk == Risk::Added
-                || batch.has_form(&[
-                    Begin, Commit, Rollback, Savepoint, Session, Cursor, Other, Unsure,
-                ])
-                || batch.any(|it| it.sets);
-        }
+        self.transaction.follow(request, at, outcome, class);
+        let is_read = class.changes_no_data();
         let has_state = outcome.state.as_ref().is_some_and(|it| !it.leftovers.is_empty());
         let is_other = self.slot.as_ref().map(|it| it.0) != outcome.slot;
         if is_other && (self.slot.is_none() || !is_read || has_state || !outcome.is_idle()) {
             self.leave_slot().await;
             self.slot = outcome.slot.map(|id| (id, Arc::clone(&request.name)));
-        }
-        if outcome.is_idle() {
-            self.transaction.voted = None;
         }
     }
 
@@ -600,19 +483,9 @@ impl Connection {
         }
     }
 
-    /// After an error of the gate, the program has a failed transaction that only it sees.
     async fn break_transaction(&mut self, batch: &Batch) {
         self.leave_transaction().await;
-        let ends = matches!(batch.forms()[..], [Form::Commit | Form::Rollback]);
-        let is_open = self.transaction.status != b'I' && !ends
-            || batch.forms().first() == Some(&Form::Begin) && !batch.has_form(&[Form::Commit]);
-        let phase = self.transaction.phase;
-        self.transaction = Transaction { phase, ..Transaction::default() };
-        if is_open {
-            let failed = [Batch::query("BEGIN"), Batch(vec![Action::Fail, Action::Sync])];
-            (self.transaction.status, self.transaction.history) =
-                (b'E', failed.map(Arc::new).into());
-        }
+        self.transaction.break_at(batch);
     }
 
     async fn fail(&mut self, batch: &Batch, trouble: &Trouble) -> Bytes {

@@ -67,6 +67,15 @@ pub(crate) struct Statement {
     pub(crate) effect: Effect,
 }
 
+impl Statement {
+    /// Whether PostgreSQL may execute it in a failed transaction.
+    pub(crate) fn may_end_failure(&self) -> bool {
+        matches!(self.form, Form::Commit | Form::Rollback | Form::Unsure)
+            || self.form == Form::Savepoint
+                && !matches!(self.effect, Effect::Savepoint(_) | Effect::Release(_))
+    }
+}
+
 /// What a name names. Cursors and portals share their names.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Space {
@@ -148,6 +157,7 @@ impl Script {
                 script.statements.push(statement);
             }
         }
+        script.sets_unknown |= script.has_code() && computes_setting(text);
         script.only_names &= script.statements.len() == 1;
         if script.calls.contains("pg_listening_channels") {
             script.refused = Some("pg_listening_channels(): another connection listens for yours");
@@ -161,6 +171,11 @@ impl Script {
 
     pub(crate) fn has_form(&self, forms: &[Form]) -> bool {
         self.statements.iter().any(|it| forms.contains(&it.form))
+    }
+
+    /// Whether it may hold statements that the gate does not see.
+    pub(crate) fn has_code(&self) -> bool {
+        self.has(&["do"]) && self.has_form(&[Form::Other]) || self.has_form(&[Form::Unsure])
     }
 
     /// Whether it may read a table.
@@ -186,7 +201,7 @@ impl Script {
     /// The custom settings that it may change. PostgreSQL lists these nowhere.
     pub(crate) fn custom_settings(&self, values: &[Value]) -> Vec<String> {
         let mut names: Vec<_> = self.settings.iter().filter_map(|it| it.0.text(values)).collect();
-        if self.has(&["do"]) || self.has_form(&[Form::Unsure]) {
+        if self.has_code() {
             let is_in_name = |it: char| it == '.' || !it.is_ascii() || is_in_word(it as u8);
             names.extend(self.text.split(|it| !is_in_name(it)).map(str::to_owned));
         }
@@ -216,6 +231,18 @@ impl Argument {
             }
         }
     }
+}
+
+/// Whether code may change a setting whose name is not written in it.
+fn computes_setting(code: &str) -> bool {
+    let code = code.to_ascii_lowercase().replace(char::is_whitespace, "");
+    let is_literal = |rest: &str| {
+        let name = rest.trim_start_matches('\'');
+        let after = name.trim_start_matches(|it: char| it.is_alphanumeric() || "_.".contains(it));
+        rest.starts_with('\'') && after.trim_start_matches('\'').starts_with(',')
+    };
+    ["execute'set", "executeformat('set"].iter().any(|it| code.contains(it))
+        || !code.split("set_config(").skip(1).all(is_literal)
 }
 
 fn marked(comment: &str) -> Option<String> {

@@ -7,6 +7,7 @@ use super::{
     database::Database,
     operation::{Action, Batch, Outcome, Phase, Sql},
     settings::{Settings, Values},
+    transaction::MODES,
     wire::{
         Frame, Frames, Parts, RESULT_BYTES_MAX, Value, error_fields, error_message, put, put_text,
     },
@@ -44,7 +45,7 @@ const PORTAL: &str = "quorate";
 
 const FACTS: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())\
     ::numeric(20, 3)::text, pg_catalog.current_setting('role'), \
-    pg_catalog.current_setting('default_transaction_isolation')";
+    pg_catalog.current_setting($1), pg_catalog.current_setting($2), pg_catalog.current_setting($3)";
 
 /// `RESET ALL` leaves out who the user is.
 pub(crate) const RESET_SETTINGS: &str = "RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE";
@@ -108,9 +109,9 @@ pub(crate) struct Upstream {
     pub(crate) is_spent: bool,
     /// When the server was started, in Unix seconds.
     pub(crate) started: String,
-    /// The role and the isolation level with which it began.
+    /// The role with which it began, and its default modes of a transaction.
     pub(crate) role: String,
-    pub(crate) isolation: String,
+    pub(crate) modes: Values,
 }
 
 impl Upstream {
@@ -122,8 +123,10 @@ impl Upstream {
     pub(crate) async fn connect_with(database: &Database, startup: &Values) -> io::Result<Self> {
         let connected = timeout(CONNECT_MAX, async {
             let mut it = Self::enter(database, startup).await?;
-            let row = it.ask(FACTS, &[]).await?.pop().unwrap_or_default();
-            [it.started, it.role, it.isolation] = row.try_into().unwrap_or_default();
+            let row = it.ask(FACTS, &MODES.map(Some)).await?.pop().unwrap_or_default();
+            let [started, role, modes @ ..]: [String; 5] = row.try_into().unwrap_or_default();
+            (it.started, it.role) = (started, role);
+            it.modes = MODES.map(str::to_owned).into_iter().zip(modes).collect();
             Ok(it)
         });
         connected.await.map_err(|_| io::Error::other("it does not answer"))?
@@ -150,7 +153,7 @@ impl Upstream {
             is_spent: false,
             started: String::new(),
             role: String::new(),
-            isolation: String::new(),
+            modes: Values::new(),
         };
         let own = [
             ("user", database.user.as_str()),

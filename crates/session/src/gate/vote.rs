@@ -19,9 +19,11 @@
 //! 7. **Once.** A vote for a change counts only if its instance took part in every equal change of
 //!    the request. Caches can put two correct instances into different transactions, and a
 //!    Byzantine one could otherwise complete the same change in both.
+//! 8. **Never from the future.** A lagging instance's own read may see later changes of the same
+//!    request. Its later votes then do not count, so no change is based on such a read.
 
 use super::{
-    operation::{Operation, Outcome},
+    operation::{Batch, Operation, Outcome},
     sql::Form,
 };
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
@@ -30,6 +32,9 @@ use std::{collections::BTreeMap, sync::Arc};
 /// How many transactions a request may have, and how many steps and unvoted reads in all.
 const TRANSACTIONS_MAX: usize = 10_000;
 const STEPS_MAX: usize = 200_000;
+
+/// The forms that may change data, unless their step is a read.
+const CHANGING: [Form; 5] = [Form::Query, Form::Write, Form::Copy, Form::Other, Form::Unsure];
 
 /// The position of a step in its request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -171,6 +176,8 @@ pub(crate) struct Ballot {
     waiting: BTreeMap<Ticket, Waiting>,
     seen: Vec<Seen>,
     changes: BTreeMap<Digest, Repeats>,
+    /// The instances of rule 8.
+    ahead: Tally,
     /// Orders the events of this request.
     clock: u64,
     steps: usize,
@@ -189,6 +196,7 @@ impl Ballot {
             waiting,
             seen,
             changes,
+            ahead: Tally::new(committee),
             clock: 0,
             steps: 0,
             size: 0,
@@ -288,12 +296,14 @@ impl Ballot {
         }
     }
 
-    /// Rule 7.
+    /// Rules 7 and 8.
     fn counts(&self, waiting: &Waiting) -> bool {
         let has_joined_all = |it: &Repeats| {
             it.joined.get(&waiting.vote.by).is_some_and(|count| *count >= it.decided)
         };
-        waiting.vote.counts && self.changes.get(&waiting.digest).is_none_or(has_joined_all)
+        waiting.vote.counts
+            && !self.ahead.contains(waiting.vote.by)
+            && self.changes.get(&waiting.digest).is_none_or(has_joined_all)
     }
 
     fn decide(&mut self, ticket: Ticket) -> Option<Task> {
@@ -339,8 +349,7 @@ impl Ballot {
             Step { digest, operation: kept, is_read, began, ended, outcome, takers, cancels };
         open.steps.push(step);
         (self.steps, self.size) = (self.steps + 1, self.size + operation.batch.size());
-        let forms = [Form::Query, Form::Write, Form::Copy, Form::Other, Form::Unsure];
-        if !is_read && operation.batch.has_form(&forms) {
+        if !is_read && operation.batch.has_form(&CHANGING) {
             self.changes.entry(digest).or_default().decided += 1;
         }
         tickets.into_iter().for_each(|ticket| self.join(ticket, position));
@@ -464,6 +473,25 @@ impl Ballot {
         self.unvoted.push(Unvoted { asked, began, ended, outcome: Arc::clone(outcome), takers });
         self.take_unvoted(ticket, by, self.unvoted.len() - 1);
         true
+    }
+
+    /// The decided changes that an instance has not asked for yet.
+    pub(crate) fn changes_ahead(&self, by: ReplicaId) -> impl Iterator<Item = &Batch> {
+        let steps = self.transactions.iter().flat_map(|it| &it.steps);
+        let is_awaited = move |step: &Step| {
+            self.waiting.values().any(|it| it.vote.by == by && it.digest == step.digest)
+        };
+        let ahead = steps.filter(move |it| !it.is_read && !it.takers.contains(by));
+        let batches = ahead.filter(move |it| !is_awaited(it)).map(|it| &*it.operation.batch);
+        batches.filter(|it| it.has_form(&CHANGING))
+    }
+
+    /// Rule 8: ends a vote whose read may have seen such a change, unless it is decided by now.
+    pub(crate) fn answer_ahead(&mut self, ticket: Ticket) -> bool {
+        let is_free = |it: &&Waiting| it.step.is_none() && self.shared(it).is_none();
+        let Some(asked) = self.waiting.get(&ticket).filter(is_free) else { return false };
+        self.ahead.add(asked.vote.by);
+        self.withdraw(ticket)
     }
 
     /// Whether an instance has no outcome of this request yet.

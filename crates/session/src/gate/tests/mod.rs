@@ -1,5 +1,6 @@
 //! The gate before a real database. Each numbered rule of its design has a test.
 
+mod caches;
 mod differential;
 mod drivers;
 mod faults;

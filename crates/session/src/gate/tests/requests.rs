@@ -138,17 +138,38 @@ async fn a_read_without_a_vote_runs_under_the_login_that_can_only_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_instance_may_prepare_its_rollback_only_when_the_transaction_has_failed() {
-    use postgres_protocol::message::frontend;
+async fn a_setting_with_a_computed_name_lasts_for_its_request_and_the_next_is_told() {
     let Some(stage) = Stage::new().await else { return };
-    let mut replicas = stage.replicas("cached").await;
-    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1); SAVEPOINT a").await;
-    all(&mut replicas, "INSERT INTO accounts VALUES (1)").await;
-    let [cold, ..] = &mut replicas;
-    frontend::parse("back", "ROLLBACK TO SAVEPOINT a", [], &mut cold.out).unwrap();
-    frontend::sync(&mut cold.out);
-    cold.send().await.unwrap();
-    assert_eq!(cold.read_text().await.unwrap(), None);
-    all(&mut replicas[..2], "ROLLBACK TO SAVEPOINT a; COMMIT").await;
-    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+    let function = |name: &str, body: &str| {
+        format!("CREATE FUNCTION {name}(k text) RETURNS void LANGUAGE plpgsql AS $${body}$$")
+    };
+    for (name, body) in [
+        ("put", "BEGIN PERFORM set_config('app.' || k, 'v', false); END"),
+        ("indirect", "BEGIN PERFORM put(k); END"),
+        ("dynamic", "BEGIN EXECUTE format('SET app.%I = v', k); END"),
+        ("local", "BEGIN PERFORM set_config('app.' || k, 'v', true); END"),
+    ] {
+        stage.direct(&function(name, body)).await;
+    }
+    stage.core.load_catalog().await.unwrap();
+    let block = "DO $$BEGIN PERFORM set_config('app.' || 'who', 'v', false); END$$";
+    let sets = ["SELECT put('who')", "SELECT indirect('who')", "SELECT dynamic('who')", block];
+    let read = "SELECT current_setting('app.who', true)";
+    let mut replicas = stage.replicas("").await;
+    for (at, set) in sets.into_iter().enumerate() {
+        // The second request sets it again, and so needs no warning.
+        for name in ["first", "second"] {
+            all(&mut replicas, &format!("SET quorate.session TO '{name}{at}'")).await;
+            assert!(all(&mut replicas, set).await.iter().all(Result::is_ok), "{set}");
+            assert_eq!(all(&mut replicas, read).await, good("v"), "{set}");
+        }
+        all(&mut replicas, &format!("SET quorate.session TO 'third{at}'")).await;
+        assert_eq!(all(&mut replicas, "SELECT count(*) FROM accounts").await, good("0"));
+        for answer in all(&mut replicas, read).await {
+            assert!(answer.unwrap_err().contains("belonged to an earlier request"), "{set}");
+        }
+    }
+    all(&mut replicas, "SELECT local('who')").await;
+    all(&mut replicas, "SET quorate.session TO 'last'").await;
+    assert_eq!(all(&mut replicas, read).await, good(""));
 }

@@ -1,6 +1,6 @@
 //! Every order in which two correct instances and a Byzantine one can reach the gate.
 
-use super::{super::operation::Batch, *};
+use super::*;
 use quorate_types::FaultModel;
 use std::collections::HashSet;
 

@@ -1,0 +1,46 @@
+//! What kind of work a batch is, as far as its forms and the gate's copy of the catalog tell.
+
+use super::{
+    catalog::{Catalog, Risk},
+    operation::{Action, Batch},
+    sql::Form,
+};
+
+/// The kind of a batch.
+#[derive(Clone, Copy)]
+pub(super) struct Class {
+    /// It only changes its connection.
+    pub(super) is_session: bool,
+    /// It has only queries.
+    pub(super) is_query: bool,
+    /// Its queries give every instance the same result, whenever it asks.
+    pub(super) is_lookup: bool,
+    pub(super) risk: Risk,
+}
+
+impl Class {
+    pub(super) fn of(batch: &Batch, catalog: &Catalog) -> Self {
+        use Form::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
+        let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
+        let all = |forms: &[Form]| {
+            !batch.any(|it| it.statements.iter().any(|it| !forms.contains(&it.form)))
+        };
+        let is_lookup = !batch.any(|it| it.has_form(&[Query]) && !catalog.is_lookup(it));
+        let is_plain = |it: &Action| !matches!(it, Action::Fail | Action::Define(_));
+        let is_query = all(&[Query, Show])
+            && batch.0.iter().all(is_plain)
+            && batch.0.iter().any(|it| it.sql().is_some())
+            && !batch.any(|it| it.sets || it.has(&["pg_advisory_unlock_all"]));
+        let is_session = all(&[Begin, Commit, Rollback, Savepoint, Session, Show, Query])
+            && !is_query
+            && is_lookup
+            && risk <= Risk::Session
+            && !batch.any(|it| it.reads_tables() || it.sets_unknown)
+            && !batch.0.iter().any(|it| matches!(it, Action::Copy { .. }));
+        Self { is_session, is_query, is_lookup, risk }
+    }
+
+    pub(super) fn changes_no_data(self) -> bool {
+        (self.is_query || self.is_session) && self.risk <= Risk::Session
+    }
+}

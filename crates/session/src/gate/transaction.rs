@@ -1,0 +1,183 @@
+//! The transaction of a driver's connection, as far as the gate has to follow it.
+
+use super::{
+    catalog::Risk,
+    class::Class,
+    operation::{Action, Batch, Outcome, Phase},
+    requests::Request,
+    settings::{Settings, Values},
+    sql::Form,
+    vote::Position,
+};
+use std::sync::Arc;
+
+/// How many batches of a transaction, and how many bytes of them, are kept for running them again.
+const HISTORY_MAX: usize = 1_000;
+const HISTORY_BYTES_MAX: usize = 16 << 20;
+
+/// The settings that give a transaction its modes, unless `BEGIN` names others.
+pub(super) const MODES: [&str; 3] = [
+    "default_transaction_isolation",
+    "default_transaction_read_only",
+    "default_transaction_deferrable",
+];
+
+/// The values of [`MODES`] on one connection, in lower case.
+pub(super) struct Modes([String; 3]);
+
+impl Modes {
+    /// A driver's own settings come before the defaults of the database.
+    pub(super) fn new(settings: &Settings, database: &Values) -> Self {
+        Self(MODES.map(|name| {
+            let sources = [&settings.values, &settings.startup, database];
+            let value = sources.into_iter().find_map(|it| it.get(name));
+            value.map(|it| it.to_ascii_lowercase()).unwrap_or_default()
+        }))
+    }
+
+    /// Whether a batch is a `BEGIN` that names no other modes than these.
+    pub(super) fn are_kept_by(&self, batch: &Batch) -> bool {
+        let Some(sql) = batch.single() else { return false };
+        let text = sql.core().to_ascii_lowercase().replace(',', " ");
+        let text = text.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+        let starts = ["start transaction", "begin transaction", "begin work", "begin"];
+        let Some(rest) = starts.iter().find_map(|it| text.strip_prefix(it)) else { return false };
+        let [isolation, read_only, deferrable] = &self.0;
+        let phrase = |value: &str, on, off| match value {
+            "on" => on,
+            "off" => off,
+            _ => "",
+        };
+        let rest = rest.replace(&format!("isolation level {isolation}"), "");
+        let rest = rest.replace(phrase(read_only, "read only", "read write"), "");
+        rest.replace(phrase(deferrable, "deferrable", "not deferrable"), "").trim().is_empty()
+    }
+}
+
+/// What a driver's connection has done since it was last idle.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    pub(super) status: u8,
+    pub(super) phase: Phase,
+    /// Its request and its next step, from its first vote on.
+    pub(super) voted: Option<(Arc<Request>, Position)>,
+    /// Its batches that only changed the connection: they give another one the same state.
+    pub(super) history: Vec<Arc<Batch>>,
+    /// Whether it did something to the connection or the schema that the history lacks.
+    pub(super) is_opaque: bool,
+    /// Whether that was a setting or DDL, after which a name may mean another object.
+    pub(super) has_changed_names: bool,
+    pub(super) is_isolated: bool,
+    pub(super) is_serializable: bool,
+    pub(super) has_changed: bool,
+    pub(super) has_failed: bool,
+    pub(super) has_voted_query: bool,
+    pub(super) has_private_query: bool,
+    /// Whether it read outside its snapshot, so that its votes no longer count.
+    pub(super) is_follower: bool,
+}
+
+impl Default for Transaction {
+    fn default() -> Self {
+        Self {
+            status: b'I',
+            phase: Phase::Ready,
+            voted: None,
+            history: Vec::new(),
+            is_opaque: false,
+            has_changed_names: false,
+            is_isolated: false,
+            is_serializable: false,
+            has_changed: false,
+            has_failed: false,
+            has_voted_query: false,
+            has_private_query: false,
+            is_follower: false,
+        }
+    }
+}
+
+/// The batches that leave a new connection in a failed transaction.
+pub(super) fn failing() -> [Arc<Batch>; 2] {
+    [Batch::query("BEGIN"), Batch(vec![Action::Fail, Action::Sync])].map(Arc::new)
+}
+
+impl Transaction {
+    pub(super) fn is_idle(&self) -> bool {
+        self.status == b'I' && self.phase == Phase::Ready
+    }
+
+    /// Whether the transaction has failed, so that PostgreSQL will execute nothing of a batch.
+    pub(super) fn refuses(&self, batch: &Batch) -> bool {
+        // The status is known only after a Sync. A portal of an earlier batch could hold a ROLLBACK.
+        self.status == b'E'
+            && self.phase == Phase::Ready
+            && batch.is_closed()
+            && !batch.any(|it| it.statements.iter().any(super::sql::Statement::may_end_failure))
+    }
+
+    pub(super) fn remember(&mut self, batch: &Arc<Batch>) {
+        let bytes: usize = self.history.iter().chain([batch]).map(|it| it.size()).sum();
+        match self.history.len() < HISTORY_MAX && bytes <= HISTORY_BYTES_MAX && batch.is_closed() {
+            true => self.history.push(Arc::clone(batch)),
+            false => (self.is_opaque, self.has_changed_names) = (true, true),
+        }
+    }
+
+    /// Notes the isolation level that the transaction may have once a batch has run.
+    pub(super) fn note_modes(&mut self, modes: &Modes, batch: &Batch) {
+        self.note_isolation(&modes.0[0]);
+        for (script, _) in batch.bound().filter(|it| it.0.sets || it.0.sets_modes) {
+            self.note_isolation(&script.text.to_ascii_lowercase());
+        }
+        if batch.any(|it| it.sets_modes) && std::mem::take(&mut self.has_private_query) {
+            // PostgreSQL refuses to change the modes after a query.
+            self.remember(&Arc::new(Batch::query("SELECT")));
+        }
+    }
+
+    fn note_isolation(&mut self, level: &str) {
+        self.is_serializable |= level.contains("serializable");
+        self.is_isolated |= self.is_serializable || level.contains("repeatable");
+    }
+
+    /// Follows a step that ran after a vote.
+    pub(super) fn follow(
+        &mut self,
+        request: &Arc<Request>,
+        at: Position,
+        outcome: &Outcome,
+        class: Class,
+    ) {
+        use Form::{
+            Begin, Commit, Cursor, Other, Query, Rollback, Savepoint, Session, Unsure, Write,
+        };
+        let batch = &outcome.batch;
+        let next = Position { step: at.step + 1, ..at };
+        self.voted = (!outcome.is_idle()).then(|| (Arc::clone(request), next));
+        self.has_voted_query |= outcome.failed.is_none() && batch.has_form(&[Query, Write]);
+        // A chained transaction has no snapshot yet.
+        self.has_voted_query &= !batch.has_form(&[Commit, Rollback, Unsure]);
+        self.has_changed |= !class.changes_no_data();
+        if class.is_session && batch.is_closed() && outcome.failed.is_none() {
+            return self.remember(batch);
+        }
+        self.has_changed_names |=
+            batch.has_form(&[Session, Other, Unsure]) || batch.any(|it| it.sets);
+        // A function can change any setting, also one whose name it computes.
+        self.is_opaque |= self.has_changed_names
+            || class.risk == Risk::Added
+            || batch.has_form(&[Begin, Commit, Rollback, Savepoint, Cursor]);
+    }
+
+    /// After an error of the gate, the program has a failed transaction that only it sees.
+    pub(super) fn break_at(&mut self, batch: &Batch) {
+        let ends = matches!(batch.forms()[..], [Form::Commit | Form::Rollback]);
+        let is_open = self.status != b'I' && !ends
+            || batch.forms().first() == Some(&Form::Begin) && !batch.has_form(&[Form::Commit]);
+        *self = Self { phase: self.phase, ..Self::default() };
+        if is_open {
+            (self.status, self.history) = (b'E', failing().into());
+        }
+    }
+}
