@@ -95,7 +95,9 @@ impl Private {
         interrupt: impl Future<Output = ()>,
     ) -> io::Result<Outcome> {
         let upstream = &mut self.taken.upstream;
-        if batch.any(|it| it.sets) {
+        // Pools reset each connection that comes back, and asking for the settings is slow.
+        let has_values = !upstream.settings.values.is_empty();
+        if batch.any(|it| it.assigns || it.sets && has_values) {
             upstream.note(batch, self.custom.get_or_insert_default());
         }
         upstream.run(batch, interrupt).await

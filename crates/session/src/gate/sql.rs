@@ -122,6 +122,8 @@ pub(crate) struct Script {
     pub(crate) operators: String,
     /// Whether it may change a setting.
     pub(crate) sets: bool,
+    /// Whether it may give a setting another value than its default.
+    pub(crate) assigns: bool,
     /// Whether it may change a setting whose name it computes.
     pub(crate) sets_unknown: bool,
     /// Whether it sets the modes of a transaction.
@@ -325,7 +327,7 @@ impl Reader<'_> {
     }
 
     fn set_config(&self, at: usize, script: &mut Script) {
-        script.sets = true;
+        (script.sets, script.assigns) = (true, true);
         let comma = at + if self.is(at + 3, ":") && self.is(at + 5, "text") { 6 } else { 3 };
         let is_plain = self.is(at + 1, "(") && self.is(comma, ",");
         let Some(name) = self.argument(at + 2).filter(|_| is_plain) else {
@@ -472,6 +474,8 @@ impl Reader<'_> {
 
     fn set(&self, script: &mut Script) -> Form {
         script.sets = true;
+        // The `RESET` of a custom setting defines its name.
+        script.assigns |= !(self.is(0, "reset") && self.is(1, "all"));
         script.sets_modes |= self.at(1).to_ascii_lowercase().starts_with("transaction")
             || self.at(2).to_ascii_lowercase().starts_with("transaction");
         let has_scope = (self.is(1, "session") || self.is(1, "local")) && !self.is(2, ".");
