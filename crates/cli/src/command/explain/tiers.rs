@@ -114,6 +114,36 @@ pub(super) const ALL: &[(&str, &str)] = &[
          superuser and can change no table.",
     ),
     (
+        "QU001",
+        "The gate got a statement that needs a vote and belongs to no request. Run migrations at \
+         the database itself. A program that Quorate does not start has to name its requests.",
+    ),
+    (
+        "QU002",
+        "The other instances asked the gate for something else, so it closed this connection. \
+         Times and ids that a program makes have to be agreed on, or come from the database.",
+    ),
+    (
+        "QU003",
+        "No f + 1 instances asked the gate for the same within `--vote-time`. Either too many are \
+         down, or they differ; the gate's output names the difference.",
+    ),
+    (
+        "QU004",
+        "The gate ended the transaction, and nothing of it is committed. The message names the \
+         reason, such as `--idle-time` or an audit log that cannot be written.",
+    ),
+    (
+        "QU005",
+        "The statement expects state that ended with an earlier request: a temporary table, a \
+         cursor, an advisory lock, or a setting with a computed name. Keep it in a table.",
+    ),
+    (
+        "QU006",
+        "An earlier request with the same `Idempotency-Key` changed the database, and its answer \
+         is lost. The gate refuses a second change. Read what the first request did.",
+    ),
+    (
         "dev-session",
         "The option belongs to a cluster that orders requests. With `--session` instances share \
          state only through a database, and nothing is ordered.",
