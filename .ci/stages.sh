@@ -321,13 +321,14 @@ stage_session() {
         cargo test --locked --workspace --lib gate::tests::drivers 2>&1 | tee "$LOGS/session-passed.log"
     REQUIRED=1 QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
         NODE_MODULES="$tools/node_modules" examples/session/check.sh
+    QUORATE="$BUILT/debug/quorate" NODE_MODULES="$tools/node_modules" examples/session/hosts/check.sh
     # They take minutes, and so run only before a release.
     if [ "${ALL:-no}" = yes ]; then
         "$tools/venv/bin/pip" install --quiet --requirement examples/session/applications/requirements.txt
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
             NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh
     fi
-    executed "$(passed "$LOGS/session-passed.log")" "tests of drivers, and 3 shops"
+    executed "$(passed "$LOGS/session-passed.log")" "tests of drivers, 3 shops, and hosts"
 }
 
 COMETBFT=$LOGS/comet/cometbft
@@ -446,7 +447,7 @@ stage_wasm() {
 # What the hot stages cost, beside what is on record.
 stage_instructions() {
     command -v valgrind > /dev/null || install_package valgrind
-    cargo xtask instructions | tee "$LOGS/instructions-counted.log"
+    cargo xtask instructions --built | tee "$LOGS/instructions-counted.log"
     executed "$(sed -n 's/^instructions: \([0-9]*\) stages$/\1/p' "$LOGS/instructions-counted.log")" \
         "stages counted"
 }

@@ -12,11 +12,12 @@ use std::{
 };
 
 const HELP: &str = "\
-cargo xtask instructions [--write]
+cargo xtask instructions [--write | --built]
 
 Counts instructions of the hot stages with valgrind, and fails where one takes 5 % more than on
 record (docs/instructions.tsv); --write puts what was counted on record. Fails also where another
-compiler made the record. Ends with 2 where valgrind is missing.";
+compiler made the record. --built uses the example `stages` of the last release build as it is.
+Ends with 2 where valgrind is missing.";
 
 const RECORD: &str = "docs/instructions.tsv";
 
@@ -28,15 +29,16 @@ const REPEATED: [u64; 2] = [1, 4];
 
 /// See [`HELP`].
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let write = match arguments {
-        [] => false,
-        [option] if option == "--write" => true,
+    let (write, is_built) = match arguments {
+        [] => (false, false),
+        [option] if option == "--write" => (true, false),
+        [option] if option == "--built" => (false, true),
         _ => {
             println!("{HELP}");
             return ExitCode::from(2);
         }
     };
-    match compare(write) {
+    match compare(write, is_built) {
         Ok(code) => code,
         Err(reason) => {
             eprintln!("instructions: {reason}");
@@ -45,12 +47,15 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn compare(write: bool) -> Result<ExitCode, String> {
+fn compare(write: bool, is_built: bool) -> Result<ExitCode, String> {
     if !crate::compare::system::is_on_path("valgrind") {
         println!("instructions: valgrind is not installed (Debian: valgrind)");
         return Ok(ExitCode::from(2));
     }
     let compiler = crate::output("rustc", &["--version"])?;
+    if !is_built {
+        build()?;
+    }
     let counts = count()?;
     if write {
         let rows = counts.iter().map(|(stage, count)| format!("{stage}\t{count}\n"));
@@ -103,8 +108,7 @@ fn read(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
     Some((first.strip_prefix("# ")?, rows.lines().map(row).collect::<Option<_>>()?))
 }
 
-/// Instructions of each stage, for one repetition.
-fn count() -> Result<BTreeMap<String, u64>, String> {
+fn build() -> Result<(), String> {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     // With the binary's package, so that the dependencies have the features that it ships with.
     let build = ["build", "--release", "--locked", "--quiet"];
@@ -114,6 +118,11 @@ fn count() -> Result<BTreeMap<String, u64>, String> {
     if !built.map_err(|error| error.to_string())?.success() {
         return Err("the stages do not build".to_owned());
     }
+    Ok(())
+}
+
+/// Instructions of each stage, for one repetition.
+fn count() -> Result<BTreeMap<String, u64>, String> {
     let binary = crate::target().join("release/examples/stages");
     let binary = binary.to_string_lossy();
     let stages = crate::output(&binary, &[])?;
