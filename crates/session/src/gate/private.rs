@@ -178,6 +178,7 @@ impl Connection {
     /// Holds a private connection in the state of the driver's transaction.
     async fn hold(&mut self, reads: bool) -> io::Result<Private> {
         let is_reader = reads && self.core.has_reader();
+        self.transaction.has_read_alone |= reads;
         if self
             .private
             .as_mut()

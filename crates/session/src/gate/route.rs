@@ -50,7 +50,9 @@ impl Connection {
 
     pub(super) async fn route(&mut self, batch: &Arc<Batch>) -> Routed {
         let class = self.class(batch);
-        self.transaction.note_modes(&self.modes(), batch);
+        if self.transaction.note_modes(&self.modes(), batch) {
+            self.release_private().await;
+        }
         if let Some(outcome) = self.known(batch, class).await {
             return Ok(outcome.map(|it| (it, true)));
         }
@@ -126,7 +128,9 @@ impl Connection {
             return None;
         }
         // DEALLOCATE takes the transaction's snapshot.
-        self.transaction.has_private_query |= is_driver && status == b'T';
+        if is_driver && status == b'T' {
+            self.transaction.note_private_query();
+        }
         if is_naming && is_simple && forms == [Form::Session] {
             let tag = if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" };
             return Some(Ok(self.in_own_status(Outcome::completed(batch, tag), batch)));
@@ -207,11 +211,11 @@ impl Connection {
         if class.is_session {
             self.transaction.remember(batch);
         } else if outcome.failed.is_some() && !is_refused {
-            let sync = outcome.batch.is_synced().then_some(Action::Sync);
-            self.transaction
-                .remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
+            self.transaction.remember_failure(&outcome.batch);
         } else if !is_refused {
-            self.transaction.has_private_query |= batch.takes_snapshot();
+            if batch.takes_snapshot() {
+                self.transaction.note_private_query();
+            }
             self.transaction.is_opaque |= !class.is_query || !batch.is_closed();
         }
         self.adopt(&outcome)?;
@@ -253,7 +257,9 @@ impl Connection {
         class: Class,
     ) -> (Arc<Outcome>, bool) {
         let transaction = &mut self.transaction;
-        transaction.has_private_query |= outcome.batch.takes_snapshot();
+        if outcome.batch.takes_snapshot() {
+            transaction.note_private_query();
+        }
         transaction.is_follower |=
             transaction.is_isolated && !class.is_lookup && outcome.slot.is_none();
         if outcome.failed.is_none() {

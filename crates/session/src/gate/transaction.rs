@@ -72,7 +72,10 @@ pub(super) struct Transaction {
     pub(super) has_changed: bool,
     pub(super) has_failed: bool,
     pub(super) has_voted_query: bool,
-    pub(super) has_private_query: bool,
+    /// Where in the history a query of this instance alone took the snapshot.
+    private_query: Option<usize>,
+    /// Whether its private connection has read tables.
+    pub(super) has_read_alone: bool,
     /// Whether it read outside its snapshot, so that its votes no longer count.
     pub(super) is_follower: bool,
 }
@@ -91,7 +94,8 @@ impl Default for Transaction {
             has_changed: false,
             has_failed: false,
             has_voted_query: false,
-            has_private_query: false,
+            private_query: None,
+            has_read_alone: false,
             is_follower: false,
         }
     }
@@ -124,16 +128,31 @@ impl Transaction {
         }
     }
 
-    /// Notes the isolation level that the transaction may have once a batch has run.
-    pub(super) fn note_modes(&mut self, modes: &Modes, batch: &Batch) {
+    /// A batch failed. That decides what a later `COMMIT AND CHAIN` keeps.
+    pub(super) fn remember_failure(&mut self, batch: &Batch) {
+        let sync = batch.is_synced().then_some(Action::Sync);
+        self.remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
+    }
+
+    /// Notes a query that the history lacks, since other instances may not have sent it.
+    pub(super) fn note_private_query(&mut self) {
+        self.private_query.get_or_insert(self.history.len());
+    }
+
+    /// Notes the isolation level that the transaction may have once a batch has run. Tells whether
+    /// the history has changed, so that a private connection has to run it again.
+    pub(super) fn note_modes(&mut self, modes: &Modes, batch: &Batch) -> bool {
         self.note_isolation(&modes.0[0]);
+        let may_keep_snapshot = self.is_isolated && self.has_read_alone;
         for (script, _) in batch.bound().filter(|it| it.0.sets || it.0.sets_modes) {
             self.note_isolation(&script.text.to_ascii_lowercase());
         }
-        if batch.any(|it| it.sets_modes) && std::mem::take(&mut self.has_private_query) {
-            // PostgreSQL refuses to change the modes after a query.
-            self.remember(&Arc::new(Batch::query("SELECT")));
-        }
+        let Some(at) = self.private_query.take_if(|_| batch.any(|it| it.sets_modes)) else {
+            return false;
+        };
+        // PostgreSQL refuses to change the modes after a query.
+        self.history.insert(at, Arc::new(Batch::query("SELECT")));
+        !may_keep_snapshot && !self.is_opaque
     }
 
     fn note_isolation(&mut self, level: &str) {
@@ -161,6 +180,9 @@ impl Transaction {
         self.has_changed |= !class.changes_no_data();
         if class.is_session && batch.is_closed() && outcome.failed.is_none() {
             return self.remember(batch);
+        }
+        if outcome.failed.is_some() {
+            self.remember_failure(batch);
         }
         self.has_changed_names |=
             batch.has_form(&[Session, Other, Unsure]) || batch.any(|it| it.sets);

@@ -225,6 +225,9 @@ async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<S
     replies
 }
 
+/// Seeds that once showed a difference.
+const ONCE_WRONG: [u64; 3] = [2_604, 5_303, 101_839];
+
 fn seeds(cases: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
     let first = number("QUORATE_GATE_SEED").unwrap_or(0);
@@ -249,8 +252,8 @@ async fn any_messages_get_the_same_replies_and_leave_the_same_tables_as_directly
     for upstream in [&mut direct, &mut r0, &mut r1, &mut r2] {
         upstream.text("SET app.who = ''").await.unwrap();
     }
-    for seed in seeds(500) {
-        let (case, name) = (Random(seed).case(), format!("case-{seed}"));
+    for (number, seed) in ONCE_WRONG.into_iter().chain(seeds(500)).enumerate() {
+        let (case, name) = (Random(seed).case(), format!("case-{number}"));
         let expected = replies(&mut direct, &case, "x").await;
         let left = owner.text(&tables).await.unwrap();
         let gated = async |upstream: &mut Upstream, letter| {
