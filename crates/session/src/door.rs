@@ -174,6 +174,7 @@ impl Shared {
             tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
             return refused(StatusCode::CONFLICT, reason);
         }
+        let method = head.method.clone();
         let is_signed = head.headers.remove(SIGN).is_some();
         head.headers.remove(MAC);
         let retry = head.headers.get(RETRY).and_then(|it| it.to_str().ok()).map(str::to_owned);
@@ -198,7 +199,7 @@ impl Shared {
             return response;
         }
         let (mut head, body) = response.into_parts();
-        let answered = answered_digest(&asked, &Reply::new(&head, body.clone()));
+        let answered = answered_digest(&asked, &Reply::new(method.as_str(), &head, body.clone()));
         let mut seals = vec![(MAC, self.key.seal(&answered))];
         if is_signed {
             seals.push((SIGNATURE, self.key.sign(&answered)));

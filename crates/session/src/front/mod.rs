@@ -307,11 +307,11 @@ impl Shared {
         if self.tls.is_some() {
             head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         }
-        let Some(retry) = identify(&head, &body) else { return self.send(&head, body, None).await };
-        let shared = Arc::clone(self);
-        // The answer is kept for the retry even if this client goes away.
+        let (retry, shared) = (identify(&head, &body), Arc::clone(self));
+        // If this client goes away, its request still counts for `at_once` while instances work on
+        // it, and its answer is kept for a retry.
         let answering = tokio::spawn(async move {
-            shared.answers.once(Some(&retry), shared.send(&head, body, Some(&retry))).await
+            shared.answers.once(retry.as_deref(), shared.send(&head, body, retry.as_deref())).await
         });
         match answering.await {
             Ok(Ok(response)) => response,

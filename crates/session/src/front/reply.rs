@@ -24,15 +24,19 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Of an answer in HTTP: fields of the connection, and those that differ by nature, are left
-    /// out.
-    pub(crate) fn new(head: &Parts, body: Bytes) -> Self {
+    /// Takes a response without the headers of the connection, and those that differ by nature.
+    pub(crate) fn new(method: &str, head: &Parts, body: Bytes) -> Self {
+        // Unlike a replica's gateway, the client side has no rules for origins and encodes nothing.
+        let passes = |name: &str| {
+            response_field_passes(name)
+                || name.starts_with("access-control-")
+                || matches!(name, "set-cookie" | "content-encoding")
+                || name == "content-length" && method == "HEAD"
+        };
         let mut fields: Vec<_> = head
             .headers
             .iter()
-            .filter(|(name, _)| {
-                response_field_passes(name.as_str()) || **name == header::SET_COOKIE
-            })
+            .filter(|(name, _)| passes(name.as_str()))
             .map(|(name, value)| (name.as_str().to_owned(), value.as_bytes().to_vec()))
             .collect();
         fields.sort_by(|a, b| a.0.cmp(&b.0));
@@ -190,7 +194,18 @@ mod tests {
             .body(())
             .unwrap()
             .into_parts();
-        Reply::new(&parts.0, Bytes::from_static(body.as_bytes()))
+        Reply::new("GET", &parts.0, Bytes::from_static(body.as_bytes()))
+    }
+
+    #[test]
+    fn clients_get_the_headers_for_origins_the_encoding_and_the_length_after_head() {
+        let names = ["access-control-allow-origin", "content-encoding", "content-length", "date"];
+        let response = names.iter().fold(http::Response::builder(), |it, name| it.header(*name, 1));
+        let head = response.body(()).unwrap().into_parts().0;
+        for (method, count) in [("GET", 2), ("HEAD", 3)] {
+            let reply = Reply::new(method, &head, Bytes::new());
+            assert!(reply.fields.iter().map(|it| &it.0).eq(&names[..count]), "{reply:?}");
+        }
     }
 
     #[test]

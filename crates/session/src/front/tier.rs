@@ -106,7 +106,7 @@ impl Tier {
         let (head, body) = response.into_parts();
         let body = Limited::new(body, self.body_bytes_max).collect().await;
         let body = body.map_err(|_| "its reply broke off, or is too long")?;
-        let reply = Reply::new(&head, body.to_bytes());
+        let reply = Reply::new(&request.asked.method, &head, body.to_bytes());
         let Some(key) = &self.key else { return Ok(Answer { reply, signed: None }) };
         let answered = answered_digest(&request.digest, &reply);
         let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());

@@ -85,6 +85,10 @@ pub(crate) struct Catalog {
     pub(crate) settings: BTreeSet<String>,
     /// Functions that change a setting whose name they compute, and all that calls them.
     computing: HashSet<String>,
+    /// Functions that run `LISTEN`, and all that calls them.
+    listening: HashSet<String>,
+    /// Whether some function may change the schema or a setting.
+    pub(crate) has_hidden_changes: bool,
     /// Relations that reach others: by a rule, policy, trigger, child table or cascade.
     linked: HashSet<String>,
 }
@@ -98,6 +102,12 @@ pub(super) fn may_read(script: &Script) -> bool {
     let is_constant = |name: &String| is_in(CONSTANT, name) || is_in(KEYWORDS, name);
     script.reads_tables()
         || script.has_form(&[Form::Query]) && !script.calls.iter().all(is_constant)
+}
+
+/// Whether a text has one of these names, also in code that the gate does not read.
+fn uses(script: &Script, names: &HashSet<String>) -> bool {
+    let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };
+    names.iter().any(|it| script.words.contains(it) || code.contains(&it.to_lowercase()))
 }
 
 impl Catalog {
@@ -123,6 +133,8 @@ impl Catalog {
                 "t" => drop(catalog.tables.insert(name)),
                 "s" => drop(catalog.settings.insert(name)),
                 "x" => drop(catalog.computing.insert(name)),
+                "e" => drop(catalog.listening.insert(name)),
+                "n" => catalog.has_hidden_changes = true,
                 "l" => drop(catalog.linked.insert(name)),
                 "o" => catalog.operators.push(name),
                 _ => catalog.has_risky_cast = true,
@@ -158,9 +170,12 @@ impl Catalog {
 
     /// Whether a text may change a setting whose name the gate cannot know.
     pub(crate) fn computes_settings(&self, script: &Script) -> bool {
-        let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };
-        let is_used = |it: &String| script.words.contains(it) || code.contains(&it.to_lowercase());
-        script.sets_unknown || self.computing.iter().any(is_used)
+        script.sets_unknown || uses(script, &self.computing)
+    }
+
+    /// Whether a text calls a function that runs `LISTEN`.
+    pub(crate) fn listens(&self, script: &Script) -> bool {
+        !script.has(&["create", "alter", "drop"]) && uses(script, &self.listening)
     }
 
     /// Whether a text may run code, or use relations, that it does not name.

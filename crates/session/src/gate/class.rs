@@ -16,6 +16,8 @@ pub(super) struct Class {
     /// Its queries give every instance the same result, whenever it asks.
     pub(super) is_lookup: bool,
     pub(super) risk: Risk,
+    /// It calls a function that may change the schema or a setting.
+    pub(super) hides_change: bool,
 }
 
 impl Class {
@@ -37,7 +39,8 @@ impl Class {
             && risk <= Risk::Session
             && !batch.any(|it| it.reads_tables() || it.sets_unknown)
             && !batch.0.iter().any(|it| matches!(it, Action::Copy { .. }));
-        Self { is_session, is_query, is_lookup, risk }
+        let hides_change = risk == Risk::Added && catalog.has_hidden_changes;
+        Self { is_session, is_query, is_lookup, risk, hides_change }
     }
 
     pub(super) fn changes_no_data(self) -> bool {

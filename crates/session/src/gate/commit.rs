@@ -50,7 +50,7 @@ pub(crate) struct Audit {
     has_changed: bool,
     /// The line `changes` that has no outcome yet; its number is empty if the id is not known.
     open: Option<Xid>,
-    /// Whether this transaction was the first of its request to claim the key.
+    /// Whether this transaction has claimed its request's key.
     has_claimed: bool,
     /// Whether the gate's question for the id began a transaction that commits by itself.
     is_implicit: bool,
@@ -143,8 +143,9 @@ impl Core {
             self.take_xid(slot, batch, changes).await?;
         }
         let commits = may_commit && slot.audit.open.is_some();
-        if commits {
-            slot.audit.has_claimed |= self.keys.claim(&slot.audit.request)?;
+        if commits && !slot.audit.has_claimed {
+            self.keys.claim(&slot.audit.request)?;
+            slot.audit.has_claimed = true;
         }
         match commits || calls {
             true => self.journal.sync().await.map_err(unlogged)?,

@@ -13,7 +13,7 @@ use super::{
     private::Private,
     settings::{Defaults, Settings},
     signed::{Chunks, Claims},
-    sql::{Effect, Form, Script, Space},
+    sql::{Effect, Form, HIDDEN_LISTEN, Script, Space},
     state::Leftovers,
     transaction::Transaction,
     wire::{Asked, Frames, MESSAGE_BYTES_MAX, Value, error, frames, put_ready},
@@ -193,6 +193,7 @@ impl Connection {
             plan.push(Action::Sync, &Edits::default());
         }
         let batch = Arc::new(std::mem::take(&mut plan.batch));
+        self.listen_early(&batch).await?;
         let outcome = if batch.0.is_empty() || is_empty && is_ready {
             let (status, phase) = (self.transaction.status, self.transaction.phase);
             let mut ready = BytesMut::new();
@@ -237,6 +238,15 @@ impl Connection {
         self.is_skipping |= has_failed && !is_synced;
         self.end_batch(has_failed).await?;
         self.flush().await
+    }
+
+    async fn listen_early(&mut self, batch: &Batch) -> Result<(), Ended> {
+        let is_in_block = self.transaction.status != b'I';
+        let listening = self.listening.anticipate(&self.core, self.replica, batch, is_in_block);
+        listening.await.map_err(|reason| {
+            let hint = "use one connection for all channels";
+            Ended::fatal("08006", &format!("LISTEN failed: {reason}"), hint)
+        })
     }
 
     /// Keeps the settings that a Sync of the gate's own reported, until the driver sends its Sync.
@@ -314,6 +324,10 @@ impl Connection {
             self.request = Some(name).filter(|it| !it.is_empty());
             self.follow_request().await;
         }
+        let catalog = self.core.catalog();
+        if catalog.listens(script) {
+            return plan.refuse_feature(HIDDEN_LISTEN);
+        }
         if self.lost.is_empty() || script.is_naming(values) {
             return;
         }
@@ -321,7 +335,6 @@ impl Connection {
             self.lost = Leftovers::default();
         }
         self.lost.has_locks &= !script.has(&["pg_advisory_unlock_all"]);
-        let catalog = self.core.catalog();
         let resets = script.has(&["reset"]) && script.has(&["all"]);
         self.lost.has_settings &= !resets && !catalog.computes_settings(script);
         let creates = script.has(&["create", "declare"])

@@ -6,6 +6,9 @@
 use super::{
     connection::{Connection, Ended},
     operation::{Action, Batch, Outcome, Sql},
+    private::synced,
+    sql::Form,
+    upstream::Upstream,
     wire::{Frame, Malformed, Parts, Value, error_message, frames, put},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -14,6 +17,9 @@ use std::{future::pending, io, sync::Arc};
 /// How much is converted at once, unless one row has more. A query may have 1,664 columns.
 const VALUES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
+
+/// The types whose text depends on no setting: booleans, integers, texts, numeric, JSON and UUIDs.
+const PLAIN_TYPES: [u32; 13] = [16, 19, 20, 21, 23, 25, 26, 114, 1042, 1043, 1700, 2950, 3802];
 
 /// The values of a row; `None` is NULL.
 type Row = Vec<Option<Bytes>>;
@@ -78,10 +84,29 @@ impl Connection {
         })
     }
 
+    /// Gives a connection the settings of the driver's transaction, such as a local `DateStyle`.
+    async fn repeat_settings(&self, upstream: &mut Upstream) -> io::Result<()> {
+        let history = &self.transaction.history;
+        let sets = history.iter().any(|it| it.any(|it| it.sets));
+        let has_ended = history.iter().any(|it| it.has_form(&[Form::Commit, Form::Rollback]));
+        if self.transaction.has_hidden_change || sets && has_ended {
+            return Err(io::Error::other("the settings of its transaction are not known"));
+        }
+        // No reset removes the name of a custom setting.
+        upstream.is_spent |= sets;
+        for batch in history.iter().filter(|it| sets && !it.forms().is_empty()) {
+            upstream.run(&synced(batch), pending()).await?;
+        }
+        Ok(())
+    }
+
     async fn convert_rows(&self, reply: &Bytes, changes: &[Change]) -> io::Result<Bytes> {
         let (mut rest, mut out) = (frames(reply).peekable(), BytesMut::new());
         let rows_max = (VALUES_MAX / changes.len()).max(1);
         let mut taken = self.core.private(self.replica, false).take(&self.settings).await?;
+        if !changes.iter().all(|it| PLAIN_TYPES.contains(&it.kind)) {
+            self.repeat_settings(&mut taken.upstream).await?;
+        }
         loop {
             let (mut bytes, mut rows) = (0, Vec::new());
             while let Some(row) =
@@ -134,6 +159,7 @@ fn echo(rows: &[Row], changes: &[Change]) -> Arc<Batch> {
         text: format!("SELECT {}", list.join(",")),
         core: 0..0,
         types,
+        inferred: None,
         script: Arc::default(),
     };
     let execute = Action::Execute { portal: String::new(), rows: 0, script: Arc::default() };
@@ -142,6 +168,12 @@ fn echo(rows: &[Row], changes: &[Change]) -> Arc<Batch> {
         execute,
         Action::Sync,
     ]))
+}
+
+/// The types of the parameters in a statement's description.
+pub(super) fn parameter_types(description: &Bytes) -> Option<Vec<u32>> {
+    let parameters = frames(description).find(|it| it.tag() == b't')?;
+    Parts(parameters.body()).list(|it| Ok(it.long()?.cast_unsigned())).ok()
 }
 
 /// The types of the columns in a statement's description.

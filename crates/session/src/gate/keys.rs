@@ -6,16 +6,24 @@
 use super::{core::locked, vote::Trouble};
 use crate::chain::key_of;
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, VecDeque, hash_map::Entry},
     sync::Mutex,
 };
 
 /// How many keys are remembered.
 const KEYS_MAX: usize = 1 << 20;
 
-/// The request that has each key, from the oldest key on.
+/// The request that has a key.
+#[derive(Debug)]
+struct Owner {
+    request: u128,
+    /// How many of its transactions have committed, or are about to.
+    claims: u32,
+}
+
+/// The owner of each key, and the keys from the oldest on.
 #[derive(Debug, Default)]
-pub(crate) struct Keys(Mutex<(HashMap<u64, u128>, VecDeque<u64>)>);
+pub(crate) struct Keys(Mutex<(HashMap<u64, Owner>, VecDeque<u64>)>);
 
 fn read(request: &str) -> Option<(u64, u128)> {
     Some((key_of(request)?, u128::from_str_radix(request, 16).ok()?))
@@ -24,27 +32,36 @@ fn read(request: &str) -> Option<(u64, u128)> {
 impl Keys {
     /// Whether another request has this one's key.
     pub(crate) fn is_taken(&self, request: &str) -> bool {
-        read(request)
-            .is_some_and(|(key, own)| locked(&self.0).0.get(&key).is_some_and(|it| *it != own))
+        read(request).is_some_and(|(key, own)| {
+            locked(&self.0).0.get(&key).is_some_and(|it| it.request != own)
+        })
     }
 
-    /// Gives a request its key, and tells whether it did not have it before.
-    pub(crate) fn claim(&self, request: &str) -> Result<bool, Trouble> {
-        let Some((key, own)) = read(request) else { return Ok(false) };
+    /// Gives a request its key, for one more transaction.
+    pub(crate) fn claim(&self, request: &str) -> Result<(), Trouble> {
+        let Some((key, own)) = read(request) else { return Ok(()) };
         let (owners, order) = &mut *locked(&self.0);
-        if let Some(owner) = owners.get(&key) {
-            return if *owner == own { Ok(false) } else { Err(Trouble::Repeated) };
+        if let Some(owner) = owners.get_mut(&key) {
+            (owner.request == own).then_some(()).ok_or(Trouble::Repeated)?;
+            owner.claims = owner.claims.saturating_add(1);
+            return Ok(());
         }
-        owners.insert(key, own);
+        owners.insert(key, Owner { request: own, claims: 1 });
         order.push_back(key);
         if order.len() > KEYS_MAX {
             order.pop_front().map(|oldest| owners.remove(&oldest));
         }
-        Ok(true)
+        Ok(())
     }
 
-    /// The commit for which a request claimed its key failed.
+    /// A commit for which a request claimed its key failed. The key is free if that was the only one.
     pub(crate) fn release(&self, request: &str) {
-        read(request).map(|(key, _)| locked(&self.0).0.remove(&key));
+        let Some((key, _)) = read(request) else { return };
+        if let Entry::Occupied(mut owner) = locked(&self.0).0.entry(key) {
+            owner.get_mut().claims -= 1;
+            if owner.get().claims == 0 {
+                owner.remove();
+            }
+        }
     }
 }

@@ -3,7 +3,14 @@
 //! PostgreSQL runs `LISTEN` and `UNLISTEN` like other statements. The gate follows those that were
 //! committed, and listens to the same channels. `NOTIFY` is an operation like any other.
 
-use super::{core::Core, pool::Taken, settings::Settings, sql::Effect};
+use super::{
+    core::Core,
+    operation::Batch,
+    pool::Taken,
+    settings::Settings,
+    sql::{Effect, Form},
+    wire::Parts,
+};
 use bytes::Bytes;
 use quorate_types::ReplicaId;
 use std::{collections::BTreeSet, io};
@@ -34,7 +41,14 @@ impl Listening {
     /// The next notification; `None` where some are lost.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         match &mut self.relay {
-            Some((_, notifications)) => notifications.recv().await,
+            Some((_, notifications)) => loop {
+                let heard = notifications.recv().await?;
+                // The channel follows the message's tag and length, and the sender's process id.
+                let channel = Parts(heard.slice(heard.len().min(9)..)).text();
+                if channel.is_ok_and(|it| self.wanted.contains(&it)) {
+                    return Some(heard);
+                }
+            },
             None => std::future::pending().await,
         }
     }
@@ -74,20 +88,51 @@ impl Listening {
         }
     }
 
+    /// Listens before a batch that may commit a `LISTEN`, so that the connection hears what the
+    /// same transaction notifies.
+    pub(super) async fn anticipate(
+        &mut self,
+        core: &Core,
+        by: ReplicaId,
+        batch: &Batch,
+        is_in_block: bool,
+    ) -> io::Result<()> {
+        let own = batch.bound().flat_map(|it| &it.0.statements).map(|it| &it.effect);
+        let listened = self.pending.iter().chain(own).filter_map(|it| match it {
+            Effect::Listen(channel) => Some(channel.clone()),
+            _ => None,
+        });
+        let mut channels: BTreeSet<_> = listened.take(FOLLOWED_MAX).collect();
+        if channels.is_empty() || is_in_block && !batch.has_form(&[Form::Commit]) {
+            return Ok(());
+        }
+        channels.extend(self.wanted.iter().cloned());
+        self.listen_to(channels, core, by).await
+    }
+
     /// Listens to the channels that were committed.
     pub(super) async fn apply(&mut self, core: &Core, by: ReplicaId) -> io::Result<()> {
         if self.has_lost || self.wanted.len() > FOLLOWED_MAX {
             return Err(io::Error::other("it has too many channels"));
         }
-        if self.wanted == self.channels {
-            return Ok(());
+        match self.wanted == self.channels {
+            true => Ok(()),
+            false => self.listen_to(self.wanted.clone(), core, by).await,
         }
+    }
+
+    async fn listen_to(
+        &mut self,
+        channels: BTreeSet<String>,
+        core: &Core,
+        by: ReplicaId,
+    ) -> io::Result<()> {
         let sql = |verb: &str, it: &String| format!("{verb} \"{}\";", it.replace('"', "\"\""));
-        let added = self.wanted.difference(&self.channels).map(|it| sql("LISTEN", it));
-        let removed = self.channels.difference(&self.wanted).map(|it| sql("UNLISTEN", it));
+        let added = channels.difference(&self.channels).map(|it| sql("LISTEN", it));
+        let removed = self.channels.difference(&channels).map(|it| sql("UNLISTEN", it));
         let sql: String = added.chain(removed).collect();
-        self.channels.clone_from(&self.wanted);
-        if self.wanted.is_empty() {
+        self.channels = channels;
+        if self.channels.is_empty() {
             self.relay = None;
         } else if self.relay.is_none() {
             let pool = core.listeners.get(by.position()).ok_or(io::ErrorKind::NotFound)?;

@@ -31,6 +31,8 @@ pub(crate) struct Sql {
     /// The part that is voted on: the comments around it may differ between instances.
     pub(crate) core: Range<usize>,
     pub(crate) types: Vec<u32>,
+    /// The types that PostgreSQL inferred when the driver prepared it. They outlast a migration.
+    pub(crate) inferred: Option<Vec<u32>>,
     pub(crate) script: Arc<Script>,
 }
 
@@ -142,10 +144,13 @@ impl Action {
             formats.clear();
         }
         if let Self::Query(sql) | Self::Prepare(sql) | Self::Bind { sql, .. } = self
-            && other.sql().is_some_and(|it| it.text != sql.text)
+            && let Some(theirs) = other.sql()
         {
-            sql.text = sql.core().to_owned();
-            sql.core = 0..sql.text.len();
+            sql.inferred.take_if(|it| Some(&*it) != theirs.inferred.as_ref());
+            if sql.text != theirs.text {
+                sql.text = sql.core().to_owned();
+                sql.core = 0..sql.text.len();
+            }
         }
     }
 }
@@ -158,7 +163,7 @@ impl Batch {
     pub(crate) fn query(text: &str) -> Self {
         let script = Arc::new(Script::read(text));
         let (text, core) = (text.to_owned(), script.core.clone());
-        Self(vec![Action::Query(Sql { text, core, types: Vec::new(), script })])
+        Self(vec![Action::Query(Sql { text, core, types: Vec::new(), inferred: None, script })])
     }
 
     /// The texts that it binds or runs, with their values.
@@ -248,7 +253,7 @@ impl Batch {
         Digest(hash.finalize().into())
     }
 
-    /// Whether an equal batch also has the same comments and formats.
+    /// Whether an equal batch also has the same comments, formats and inferred types.
     pub(crate) fn is_identical(&self, other: &Self) -> bool {
         self.0.len() == other.0.len()
             && self.0.iter().zip(&other.0).all(|pair| {
@@ -258,7 +263,9 @@ impl Batch {
                     }
                     _ => true,
                 };
-                has_formats && pair.0.sql().map(|it| &it.text) == pair.1.sql().map(|it| &it.text)
+                let [ours, theirs] =
+                    [pair.0, pair.1].map(|it| it.sql().map(|it| (&it.text, &it.inferred)));
+                has_formats && ours == theirs
             })
     }
 

@@ -4,6 +4,7 @@
 //! caches say so. Savepoints, portals, cursors and statements of SQL get the gate's names.
 
 use super::{
+    format::parameter_types,
     operation::{Action, Batch, Sql},
     sql::{Effect, Form, Script, Space, truncated},
     wire::{Asked, Value, error},
@@ -160,6 +161,10 @@ impl Plan {
         }
     }
 
+    pub(super) fn refuse_feature(&mut self, what: &str) {
+        self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"));
+    }
+
     fn statement(&self, names: &Names, name: &str) -> Option<Prepared> {
         let name = truncated(name);
         self.statements.get(name).cloned().unwrap_or_else(|| names.statements.get(name).cloned())
@@ -201,14 +206,16 @@ impl Plan {
         }
         text.push_str(&script.text[at..]);
         let core = script.core.start..text.len() - (script.text.len() - script.core.end);
-        (Sql { text, core, types: prepared.types.clone(), script: Arc::clone(script) }, edits)
+        let (types, script) = (prepared.types.clone(), Arc::clone(script));
+        let inferred = prepared.description.as_ref().and_then(parameter_types);
+        (Sql { text, core, inferred: inferred.filter(|it| *it != types), types, script }, edits)
     }
 
     pub(super) fn query(&mut self, names: &mut Names, script: Script) {
         names.statements.remove("");
         let refused = script.refused;
         if let Some(what) = refused {
-            self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"));
+            self.refuse_feature(what);
         }
         if self.is_refused {
             return self.push_plain(Action::Sync, Kind::Plain);
@@ -295,11 +302,7 @@ impl Plan {
     fn parse(&mut self, names: &mut Names, name: &str, text: &str, types: Vec<u32>) {
         let script = Arc::new(Script::read(text));
         if let Some(what) = script.refused {
-            return self.refuse(
-                "0A000",
-                "the gate does not do this",
-                &format!("it refuses {what}"),
-            );
+            return self.refuse_feature(what);
         }
         let is_full = names.statements.len() + self.statements.len() >= KEPT_MAX
             || text.len() > KEPT_BYTES_MAX / KEPT_MAX

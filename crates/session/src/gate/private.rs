@@ -303,8 +303,10 @@ impl Connection {
         let is_pinned =
             needs_slot || self.leftovers.has_settings || transaction.is_opaque && fate.is_some();
         // A description depends only on what names mean. The Bind that follows checks its columns.
-        let describes_alike =
-            batch.only_prepares() && !needs_slot && !transaction.has_changed_names;
+        let describes_alike = batch.only_prepares()
+            && !needs_slot
+            && !self.leftovers.has_settings
+            && !transaction.has_hidden_change;
         let is_lost = fate == Some(Fate::Lost) && transaction.has_changed && !class.is_lookup;
         let in_snapshot = transaction.is_isolated && !class.is_lookup && fate == Some(Fate::Open);
         let mut outcome = None;
@@ -424,7 +426,8 @@ impl Connection {
     }
 }
 
-fn synced(batch: &Arc<Batch>) -> Arc<Batch> {
+/// The batch, with a Sync at its end.
+pub(super) fn synced(batch: &Arc<Batch>) -> Arc<Batch> {
     match batch.is_synced() {
         true => Arc::clone(batch),
         false => Arc::new(Batch(batch.0.iter().cloned().chain([Action::Sync]).collect())),

@@ -3,7 +3,7 @@
 
 use super::{
     connection::{Connection, Ended},
-    format::{column_types, described_as},
+    format::{column_types, described_as, parameter_types},
     operation::{Outcome, Phase},
     plan::{Kind, Plan, Portal, Step},
     sql::{Effect, Form, Script, Space},
@@ -88,16 +88,17 @@ impl Connection {
         Ok(Some(described_as(columns, formats).map_err(wrong)?).filter(|it| !it.1.is_empty()))
     }
 
-    /// The driver would misread rows whose columns changed since it prepared their statement.
+    /// The driver would misread rows whose types changed since it prepared their statement.
     fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), Ended> {
         let then = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
-        match then.is_none_or(|then| then == now || column_types(then) == column_types(now)) {
+        let types = |it| (parameter_types(it), column_types(it));
+        match then.is_none_or(|then| then == now || types(then) == types(now)) {
             true => Ok(()),
             false => Err(Ended::Told(error(
                 "FATAL",
                 "0A000",
                 "cached plan must not change result type",
-                "the statement ran, but its columns changed since it was prepared: connect again",
+                "the statement ran, but its types changed since it was prepared: connect again",
             ))),
         }
     }

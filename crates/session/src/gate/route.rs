@@ -102,7 +102,11 @@ impl Connection {
         let (status, forms) = (self.transaction.status, batch.forms());
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_simple = matches!(batch.0[..], [Action::Query(_)]);
-        if is_simple && forms == [Form::Begin] && self.transaction.is_idle() {
+        if is_simple
+            && forms == [Form::Begin]
+            && self.transaction.is_idle()
+            && self.private.is_none()
+        {
             let outcome = self.core.known_begin(batch)?;
             self.transaction.status = outcome.status;
             self.transaction.remember(batch);
@@ -211,7 +215,7 @@ impl Connection {
         if class.is_session {
             self.transaction.remember(batch);
         } else if outcome.failed.is_some() && !is_refused {
-            self.transaction.remember_failure(&outcome.batch);
+            self.transaction.remember_failure(&outcome);
         } else if !is_refused {
             if batch.takes_snapshot() {
                 self.transaction.note_private_query();
@@ -384,7 +388,7 @@ impl Connection {
         let may_compare = read.is_none();
         loop {
             let changed = request.changed.notified();
-            let (verdict, now) = (request.ballot().poll(ticket), Instant::now());
+            let (verdict, now) = (self.poll(&mut request.ballot(), ticket, batch), Instant::now());
             let mut trouble = match verdict {
                 Verdict::Done(position, outcome) => {
                     if is_first && !may_compare && position.is_some() {
@@ -438,6 +442,17 @@ impl Connection {
                 return failed.map(|it| (None, it)).ok_or(trouble);
             }
         }
+    }
+
+    /// Tells how a vote stands, and applies rule 8 of the vote to a read that others asked for.
+    fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> Verdict {
+        let verdict = ballot.poll(ticket);
+        let is_seen = |change: &Batch| self.core.catalog().may_overlap(batch, change);
+        if matches!(verdict, Verdict::Done(..)) && ballot.changes_passed(self.replica).any(is_seen)
+        {
+            ballot.discount(self.replica);
+        }
+        verdict
     }
 
     /// Ends a vote with a read that began at `tick`, unless the vote has another answer by now.

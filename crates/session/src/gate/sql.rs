@@ -16,6 +16,9 @@ pub(crate) const SESSION: &str = "quorate.session";
 /// How a comment names the request: directly, or by the trace id that tracing libraries write.
 const MARKS: [(&str, char); 2] = [("quorate.session='", '\''), ("traceparent='00-", '-')];
 
+/// Why a `LISTEN` in code is refused.
+pub(crate) const HIDDEN_LISTEN: &str = "LISTEN inside a function or DO: send it as a statement";
+
 /// PostgreSQL cuts names to this many bytes.
 const NAME_BYTES_MAX: usize = 63;
 
@@ -164,6 +167,9 @@ impl Script {
         if script.calls.contains("pg_listening_channels") {
             script.refused = Some("pg_listening_channels(): another connection listens for yours");
         }
+        if script.has(&["do"]) && script.has_code() && listens(text) {
+            script.refused = Some(HIDDEN_LISTEN);
+        }
         script
     }
 
@@ -245,6 +251,14 @@ fn computes_setting(code: &str) -> bool {
     };
     ["execute'set", "executeformat('set"].iter().any(|it| code.contains(it))
         || !code.split("set_config(").skip(1).all(is_literal)
+}
+
+/// Whether code has a `LISTEN` statement.
+fn listens(code: &str) -> bool {
+    let code = code.to_ascii_lowercase();
+    let starts = [";", "begin", "then", "else", "loop", "execute '"];
+    let mut before = code.match_indices("listen ").map(|(at, _)| code[..at].trim_end());
+    before.any(|text| starts.iter().any(|it| text.ends_with(it)))
 }
 
 fn marked(comment: &str) -> Option<String> {
@@ -354,6 +368,8 @@ impl Reader<'_> {
             true if is_dml || self.is(0, "insert") => Form::Write,
             _ => Form::Unsure,
         };
+        let modes = ["isolation", "write", "deferrable", "snapshot", "transaction_"];
+        script.sets_modes |= form == Form::Unsure && modes.iter().any(|it| lower.contains(it));
         // The words after the unsure token are unknown, so any function may be called.
         script.calls.insert(String::new());
         script.statements.push(Statement { form, effect: Effect::None });

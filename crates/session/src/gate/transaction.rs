@@ -65,8 +65,8 @@ pub(super) struct Transaction {
     pub(super) history: Vec<Arc<Batch>>,
     /// Whether it did something to the connection or the schema that the history lacks.
     pub(super) is_opaque: bool,
-    /// Whether that was a setting or DDL, after which a name may mean another object.
-    pub(super) has_changed_names: bool,
+    /// Whether that may be a setting or DDL, which changes what names and texts of values mean.
+    pub(super) has_hidden_change: bool,
     pub(super) is_isolated: bool,
     pub(super) is_serializable: bool,
     pub(super) has_changed: bool,
@@ -88,7 +88,7 @@ impl Default for Transaction {
             voted: None,
             history: Vec::new(),
             is_opaque: false,
-            has_changed_names: false,
+            has_hidden_change: false,
             is_isolated: false,
             is_serializable: false,
             has_changed: false,
@@ -124,13 +124,13 @@ impl Transaction {
         let bytes: usize = self.history.iter().chain([batch]).map(|it| it.size()).sum();
         match self.history.len() < HISTORY_MAX && bytes <= HISTORY_BYTES_MAX && batch.is_closed() {
             true => self.history.push(Arc::clone(batch)),
-            false => (self.is_opaque, self.has_changed_names) = (true, true),
+            false => (self.is_opaque, self.has_hidden_change) = (true, true),
         }
     }
 
     /// A batch failed. That decides what a later `COMMIT AND CHAIN` keeps.
-    pub(super) fn remember_failure(&mut self, batch: &Batch) {
-        let sync = batch.is_synced().then_some(Action::Sync);
+    pub(super) fn remember_failure(&mut self, outcome: &Outcome) {
+        let sync = (outcome.phase == Phase::Ready).then_some(Action::Sync);
         self.remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
     }
 
@@ -182,12 +182,13 @@ impl Transaction {
             return self.remember(batch);
         }
         if outcome.failed.is_some() {
-            self.remember_failure(batch);
+            self.remember_failure(outcome);
         }
-        self.has_changed_names |=
-            batch.has_form(&[Session, Other, Unsure]) || batch.any(|it| it.sets);
+        self.has_hidden_change |= class.hides_change
+            || batch.has_form(&[Session, Other, Unsure])
+            || batch.any(|it| it.sets);
         // A function can change any setting, also one whose name it computes.
-        self.is_opaque |= self.has_changed_names
+        self.is_opaque |= self.has_hidden_change
             || class.risk == Risk::Added
             || batch.has_form(&[Begin, Commit, Rollback, Savepoint, Cursor]);
     }

@@ -356,7 +356,8 @@ impl Upstream {
     pub(crate) fn put_batch(&mut self, batch: &Batch) -> io::Result<()> {
         let out = &mut self.out;
         let prepare = |sql: &Sql, out: &mut BytesMut| {
-            frontend::parse("", &sql.text, sql.types.iter().copied(), out)?;
+            let types = sql.inferred.as_ref().unwrap_or(&sql.types);
+            frontend::parse("", &sql.text, types.iter().copied(), out)?;
             frontend::describe(b'S', "", out)
         };
         for action in &batch.0 {

@@ -19,7 +19,7 @@
 //! 7. **Once.** A vote for a change counts only if its instance took part in every equal change of
 //!    the request. Caches can put two correct instances into different transactions, and a
 //!    Byzantine one could otherwise complete the same change in both.
-//! 8. **Never from the future.** A lagging instance's own read may see later changes of the same
+//! 8. **Never from the future.** A lagging instance's read may see later changes of the same
 //!    request. Its later votes then do not count, so no change is based on such a read.
 
 use super::{
@@ -149,6 +149,8 @@ struct Unvoted {
 struct Seen {
     change: u64,
     any: u64,
+    /// When the last of its operations began, if that was a read.
+    read: u64,
 }
 
 /// How often a change was decided, and how often each instance took part.
@@ -180,6 +182,8 @@ pub(crate) struct Ballot {
     ahead: Tally,
     /// Orders the events of this request.
     clock: u64,
+    /// When the last change ended.
+    changed: u64,
     steps: usize,
     /// The bytes of operations and outcomes that are kept.
     pub(crate) size: usize,
@@ -198,6 +202,7 @@ impl Ballot {
             changes,
             ahead: Tally::new(committee),
             clock: 0,
+            changed: 0,
             steps: 0,
             size: 0,
         }
@@ -387,6 +392,7 @@ impl Ballot {
             }
             Err(trouble) => transaction.aborted = Some(trouble.clone()),
         }
+        self.changed = if step.is_read { self.changed } else { now };
         (step.ended, step.outcome) = (now, Some(outcome));
     }
 
@@ -405,6 +411,7 @@ impl Ballot {
         step.takers.add(by);
         if let Some(seen) = self.seen.get_mut(by.position()) {
             seen.any = seen.any.max(step.ended);
+            seen.read = if step.is_read { step.began } else { 0 };
             seen.change = seen.change.max(if step.is_read { 0 } else { step.ended });
         }
         self.waiting.remove(&ticket);
@@ -455,7 +462,7 @@ impl Ballot {
         let unvoted = &mut self.unvoted[at];
         unvoted.takers.add(by);
         if let Some(seen) = self.seen.get_mut(by.position()) {
-            seen.any = seen.any.max(unvoted.ended);
+            (seen.any, seen.read) = (seen.any.max(unvoted.ended), unvoted.began);
         }
         Arc::clone(&unvoted.outcome)
     }
@@ -476,21 +483,40 @@ impl Ballot {
     }
 
     /// The decided changes that an instance has not asked for yet.
-    pub(crate) fn changes_ahead(&self, by: ReplicaId) -> impl Iterator<Item = &Batch> {
-        let steps = self.transactions.iter().flat_map(|it| &it.steps);
+    fn steps_ahead(&self, by: ReplicaId) -> impl Iterator<Item = &Step> {
         let is_awaited = move |step: &Step| {
             self.waiting.values().any(|it| it.vote.by == by && it.digest == step.digest)
         };
+        let steps = self.transactions.iter().flat_map(|it| &it.steps);
         let ahead = steps.filter(move |it| !it.is_read && !it.takers.contains(by));
-        let batches = ahead.filter(move |it| !is_awaited(it)).map(|it| &*it.operation.batch);
-        batches.filter(|it| it.has_form(&CHANGING))
+        ahead.filter(move |it| !is_awaited(it) && it.operation.batch.has_form(&CHANGING))
+    }
+
+    /// The changes that an instance's own read may see too early.
+    pub(crate) fn changes_ahead(&self, by: ReplicaId) -> impl Iterator<Item = &Batch> {
+        self.steps_ahead(by).map(|it| &*it.operation.batch)
+    }
+
+    /// Those of them that had ended before the read whose outcome the instance just got.
+    pub(crate) fn changes_passed(&self, by: ReplicaId) -> impl Iterator<Item = &Batch> {
+        let seen =
+            self.seen.get(by.position()).filter(|it| it.read > 0 && it.change < self.changed);
+        let passed = seen.into_iter().flat_map(move |seen| {
+            self.steps_ahead(by).filter(|it| it.outcome.is_some() && it.ended < seen.read)
+        });
+        passed.map(|it| &*it.operation.batch)
+    }
+
+    /// Rule 8: an instance's later votes do not count.
+    pub(crate) fn discount(&mut self, by: ReplicaId) {
+        self.ahead.add(by);
     }
 
     /// Rule 8: ends a vote whose read may have seen such a change, unless it is decided by now.
     pub(crate) fn answer_ahead(&mut self, ticket: Ticket) -> bool {
         let is_free = |it: &&Waiting| it.step.is_none() && self.shared(it).is_none();
         let Some(asked) = self.waiting.get(&ticket).filter(is_free) else { return false };
-        self.ahead.add(asked.vote.by);
+        self.discount(asked.vote.by);
         self.withdraw(ticket)
     }
 

@@ -1,6 +1,9 @@
 //! Correct instances count although their caches, pools and speeds differ.
 
-use super::*;
+use super::{
+    super::{upstream::put_bind, wire::Value},
+    *,
+};
 use postgres_protocol::message::frontend;
 
 /// Prepares a statement, as a driver does that does not have it in its cache.
@@ -65,18 +68,73 @@ async fn a_begin_that_names_the_default_modes_equals_one_that_names_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_change_is_based_on_a_read_that_saw_later_changes_of_its_request() {
-    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(3)).await else {
+    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(2)).await else {
         return;
     };
     stage.direct("CREATE TABLE prices AS SELECT 7; CREATE TABLE orders (id int)").await;
     stage.direct("CREATE VIEW sums AS SELECT sum(id) FROM orders").await;
     stage.core.load_catalog().await.unwrap();
-    for (read, counts) in [("prices", true), ("orders", false), ("sums", false)] {
+    // In the last case the read is also a later one of the others, whose outcome it then gets.
+    let cases = [("prices", true), ("orders", false), ("sums", false), ("public.orders", false)];
+    for (read, counts) in cases {
         let mut replicas = stage.replicas(read).await;
         all(&mut replicas[..2], "INSERT INTO orders VALUES (1)").await;
+        all(&mut replicas[..2], "TABLE public.orders").await;
         replicas[2].text(&format!("TABLE {read}")).await.unwrap();
         replicas[2].text("INSERT INTO orders VALUES (1)").await.unwrap();
         let next = all(&mut replicas[1..], "INSERT INTO orders VALUES (2)").await;
         assert_eq!(next.iter().all(Result::is_ok), counts, "{read}: {next:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prepared_statement_keeps_the_types_of_its_parameters_after_a_migration() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("migrated").await;
+    for upstream in &mut replicas {
+        prepare(upstream, "INSERT INTO accounts VALUES (1, 'a', $1)").await.unwrap();
+    }
+    stage.direct("ALTER TABLE accounts ALTER balance TYPE real").await;
+    for upstream in &mut replicas {
+        let seven = Value { format: 1, bytes: Some(vec![0, 0, 0, 7].into()) };
+        put_bind(&mut upstream.out, ("", ""), &[seven], &[]);
+        frontend::execute("", 0, &mut upstream.out).unwrap();
+        frontend::sync(&mut upstream.out);
+        upstream.send().await.unwrap();
+    }
+    replicas[0].rows().await.unwrap();
+    assert_eq!(stage.direct("SELECT balance FROM accounts").await.as_deref(), Some("7"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_instance_gets_no_description_under_another_search_path() {
+    let Some(stage) = Stage::new().await else { return };
+    let switch = "CREATE FUNCTION switch() RETURNS text LANGUAGE sql \
+                  AS $$SELECT set_config('search_path', 'other', true)$$";
+    stage.direct(switch).await;
+    stage.core.load_catalog().await.unwrap();
+    let mut replicas = stage.replicas("switched").await;
+    for sql in ["BEGIN", "SELECT switch()", "SELECT txid_current()", "COMMIT"] {
+        all(&mut replicas[..2], sql).await;
+    }
+    for sql in ["BEGIN", "SELECT switch()"] {
+        replicas[2].text(sql).await.unwrap();
+    }
+    assert!(prepare(&mut replicas[2], "TABLE accounts").await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_is_converted_under_the_settings_of_its_transaction() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("dates").await;
+    all(&mut replicas, "BEGIN").await;
+    all(&mut replicas, "SET LOCAL DateStyle = 'SQL, DMY'").await;
+    let sql = "SELECT make_date(2000, 1, 2), count(*) FROM accounts";
+    assert_eq!(all(&mut replicas[..2], sql).await, good("02/01/2000")[..2]);
+    let out = &mut replicas[2].out;
+    frontend::parse("", sql, [], out).unwrap();
+    put_bind(out, ("", ""), &[], &[1]);
+    frontend::execute("", 0, out).unwrap();
+    // In binary, a date is the number of days since 1 January 2000.
+    assert_eq!(replicas[2].sync().await.unwrap()[0][0], "\0\0\0\x01");
 }

@@ -147,6 +147,7 @@ async fn a_setting_with_a_computed_name_lasts_for_its_request_and_the_next_is_to
         ("put", "BEGIN PERFORM set_config('app.' || k, 'v', false); END"),
         ("indirect", "BEGIN PERFORM put(k); END"),
         ("dynamic", "BEGIN EXECUTE format('SET app.%I = v', k); END"),
+        ("literal", "DECLARE s text := 'SET app.kept = ' || k; BEGIN EXECUTE s; END"),
         ("local", "BEGIN PERFORM set_config('app.' || k, 'v', true); END"),
     ] {
         stage.direct(&function(name, body)).await;
@@ -172,4 +173,51 @@ async fn a_setting_with_a_computed_name_lasts_for_its_request_and_the_next_is_to
     all(&mut replicas, "SELECT local('who')").await;
     all(&mut replicas, "SET quorate.session TO 'last'").await;
     assert_eq!(all(&mut replicas, read).await, good(""));
+    all(&mut replicas, "SELECT literal('v')").await;
+    all(&mut replicas, "SET quorate.session TO 'next'").await;
+    assert_eq!(all(&mut replicas, "SELECT current_setting('app.kept')").await, good("v"));
+}
+
+#[test]
+fn a_key_stays_taken_if_one_of_two_commits_of_its_request_fails() {
+    let name = |attempt| {
+        let hash = quorate_types::Digest([attempt; 32]);
+        crate::chain::derived(1, &hash, Some("00000000000000ab"))[0].1.clone()
+    };
+    let keys = keys::Keys::default();
+    (0..2).for_each(|_| keys.claim(&name(0)).unwrap());
+    keys.release(&name(0));
+    assert_eq!(keys.claim(&name(1)), Err(vote::Trouble::Repeated));
+    keys.release(&name(0));
+    assert_eq!(keys.claim(&name(1)), Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_hears_its_own_notification_and_a_hidden_listen_is_refused() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut replicas = stage.replicas("hears").await;
+    for sql in ["BEGIN", "LISTEN news", "NOTIFY news, 'own'", "COMMIT"] {
+        all(&mut replicas[..2], sql).await;
+    }
+    let heard = timeout(TIMEOUT, replicas[0].next()).await.unwrap().unwrap();
+    assert_eq!(heard.body().slice(4..), "news\0own\0");
+    stage.direct("CREATE FUNCTION hear() RETURNS void LANGUAGE sql AS 'LISTEN hidden'").await;
+    stage.core.load_catalog().await.unwrap();
+    for sql in ["SELECT hear()", "DO $$BEGIN LISTEN hidden; END$$"] {
+        let mut replicas = stage.replicas(&sql[..2]).await;
+        assert!(
+            all(&mut replicas, sql).await[0].as_ref().unwrap_err().contains("does not do this")
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn begin_opens_a_transaction_also_beside_a_cursor_outside_of_requests() {
+    let Some(stage) = Stage::new().await else { return };
+    let mut alone = stage.replica(0, "").await;
+    let declare = "DECLARE c CURSOR WITH HOLD FOR TABLE accounts";
+    for sql in ["BEGIN", "COMMIT", declare, "BEGIN", "TABLE accounts"] {
+        alone.text(sql).await.unwrap();
+    }
+    assert_eq!(alone.status, b'T');
 }
