@@ -4,6 +4,7 @@
 use crate::{
     Tls,
     chain::{Heads, Link, RETRY},
+    exchange::{Client, PROGRAM_IDLE_MAX},
     front::Reply,
     retry::Answers,
     seal::{MAC, SIGN, SIGNATURE, TierKey, answered_digest, request_digest, sealed_fields},
@@ -13,8 +14,8 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, header, uri::PathAnd
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    client::legacy::connect::HttpConnector,
+    rt::{TokioIo, TokioTimer},
 };
 use quorate_client::Endpoint;
 use std::{
@@ -37,7 +38,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3600);
 /// How many requests are remembered, so that none is passed on twice.
 const SEEN_MAX: usize = 1 << 20;
 
-/// See the module.
+/// The sidecar before one instance.
 pub struct Door {
     shared: Arc<Shared>,
     listener: TcpListener,
@@ -48,7 +49,7 @@ pub struct Door {
 struct Shared {
     program: RwLock<Endpoint>,
     key: TierKey,
-    client: Client<HttpConnector, Full<Bytes>>,
+    client: Client<HttpConnector>,
     body_bytes_max: usize,
     heads: Mutex<Heads>,
     answers: Answers,
@@ -70,7 +71,7 @@ impl Door {
         let address = listener.local_addr()?;
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        let client = Client::builder(TokioExecutor::new()).build(connector);
+        let client = Client::new(connector, PROGRAM_IDLE_MAX, body_bytes_max);
         let program = RwLock::new(program);
         let (heads, answers, seen) = Default::default();
         let shared = Shared { program, key, client, body_bytes_max, heads, answers, seen };
@@ -120,8 +121,8 @@ impl Door {
     }
 }
 
-fn refused(status: StatusCode, reason: &'static str) -> Response<Bytes> {
-    let mut response = Response::new(Bytes::from_static(reason.as_bytes()));
+fn refused(status: StatusCode, reason: impl Into<Bytes>) -> Response<Bytes> {
+    let mut response = Response::new(reason.into());
     *response.status_mut() = status;
     response
 }
@@ -130,7 +131,7 @@ fn refused(status: StatusCode, reason: &'static str) -> Response<Bytes> {
 #[derive(Clone)]
 struct Silent;
 
-fn silent(reason: &'static str) -> Response<Bytes> {
+fn silent(reason: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = refused(StatusCode::BAD_GATEWAY, reason);
     response.extensions_mut().insert(Silent);
     response
@@ -221,11 +222,8 @@ impl Shared {
             return silent("the path makes no sense\n");
         };
         *request.uri_mut() = uri;
-        let asked = tokio::time::timeout(ANSWER_MAX, async {
-            let (head, body) = self.client.request(request).await.ok()?.into_parts();
-            let body = Limited::new(body, self.body_bytes_max).collect().await.ok()?;
-            Some(Response::from_parts(head, body.to_bytes()))
-        });
-        asked.await.ok().flatten().unwrap_or_else(|| silent("the program does not answer\n"))
+        let asked = tokio::time::timeout(ANSWER_MAX, self.client.send(request)).await;
+        let asked = asked.unwrap_or_else(|_| Err("its time is over".to_owned()));
+        asked.unwrap_or_else(|reason| silent(format!("the program: {reason}\n")))
     }
 }

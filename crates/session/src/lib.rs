@@ -19,12 +19,14 @@
 //! | [`saved`] | an exchange that f + 1 middle tiers signed, to be checked by anybody |
 //! | [`metrics`] | figures, in the text form that Prometheus reads |
 //! | `chain` | the hash chain over a session's requests |
+//! | `exchange` | one HTTP exchange with a program or a sidecar |
 //! | `retry` | one answer per `Idempotency-Key` |
 //! | `tls` | TLS for the listeners |
 //! | `incident` | what is told of a replica that does what the others do not |
 
 mod chain;
 pub mod door;
+mod exchange;
 pub mod front;
 pub mod gate;
 mod incident;

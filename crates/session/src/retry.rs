@@ -13,6 +13,9 @@ use std::{
 };
 use tokio::sync::Mutex as Turn;
 
+/// The header that marks an answer as the one that an earlier attempt got.
+pub(crate) const REPEATED: &str = "quorate-repeated";
+
 /// How many bytes of answers are kept, and what an answer counts for beside its body.
 const BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 1 << 10;
@@ -99,15 +102,17 @@ impl Answers {
         let response = answer.await;
         if !response.status().is_server_error() {
             self.entry(key, response.body().len());
-            *kept = Some((request.to_owned(), without_session(&response)));
+            *kept = Some((request.to_owned(), repeated(&response)));
         }
         Ok(response)
     }
 }
 
-/// Another client may choose the same key, and must not join the first one's session.
-fn without_session(response: &Response<Bytes>) -> Response<Bytes> {
+/// The answer for a retry. Another client may choose the same key, and must not join the first
+/// one's session.
+fn repeated(response: &Response<Bytes>) -> Response<Bytes> {
     let mut kept = response.clone();
+    kept.headers_mut().insert(REPEATED, http::HeaderValue::from_static("1"));
     kept.headers_mut().remove(header::SET_COOKIE);
     for cookie in response.headers().get_all(header::SET_COOKIE) {
         if !cookie.as_bytes().starts_with(COOKIE.as_bytes()) {

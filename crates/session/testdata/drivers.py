@@ -22,7 +22,7 @@ SEEN = {}
 def bind(session: str) -> None:
     """Begins a request as a web server would. The modules that `--run` loads tell the gate."""
     lease = request.Lease(0)
-    lease.request = f"{DRIVER}-{session}"
+    lease.request = session and f"{DRIVER}-{session}"
     request.current.set(request.Stream(0, b"", lease))
 
 
@@ -279,8 +279,17 @@ async def asyncpg():
             bind("prepared")
             ask = await c.prepare("SELECT balance + $1 FROM accounts WHERE id = 1")
             SEEN["prepared"] = [await ask.fetchval(n) for n in range(10)]
-            many = [(10 + n, "many") for n in range(3)]
-            await c.executemany("INSERT INTO accounts VALUES ($1, $2)", many)
+            insert = "INSERT INTO accounts VALUES ($1, 'many')"
+            await c.executemany(insert, [(10,)])
+            # Outside of a request the gate would refuse these two.
+            bind("")
+            prepared = await c.prepare(insert)
+            bind("statement")
+            await prepared.fetch(11)
+            bind("")
+            await c.execute("SELECT 1")
+            bind("copy")
+            await c.copy_records_to_table("accounts", records=[(12, "many", 0)])
 
         async def one(n):
             async with pool.acquire() as c:

@@ -153,13 +153,16 @@ fn check_log(
     keys: &[PublicKey],
     console: &Console,
 ) -> Result<Exit, Failure> {
-    let summary = Summary::check(path, keys).map_err(|error| {
-        let error = GateError::Journal(error);
-        match error.code() {
-            code @ ("gate-log-changed" | "gate-log-unsigned") => Failure::not_verified(code, error),
-            code => Failure::usage(code, error),
-        }
-    })?;
+    let summary = Summary::check(path, &Vec::from_iter((!keys.is_empty()).then(|| keys.to_vec())))
+        .map_err(|error| {
+            let error = GateError::Journal(error);
+            match error.code() {
+                code @ ("gate-log-changed" | "gate-log-unsigned") => {
+                    Failure::not_verified(code, error)
+                }
+                code => Failure::usage(code, error),
+            }
+        })?;
     let Summary { lines, operations, committed, deviations, head, signed, .. } = &summary;
     if !keys.is_empty() && *operations > 0 && *signed == 0 {
         let message = format!("{}: no operation is signed", path.display());

@@ -31,7 +31,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_client::{Authorities, Endpoint};
-use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId};
+use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId, Tally};
 use reply::{Ballot, Standing};
 use request::Agreed;
 use sessions::{COOKIE, Lanes, Sessions, random_name, shown};
@@ -380,12 +380,15 @@ impl Shared {
                 if let (Err(reason), false) = (&reply, was_silent) {
                     shared.tell(Some(by.0), &request, format!("it gives no answer: {reason}"));
                 }
-                let _ = replies.send((by, reply.ok())).await;
+                let _ = replies.send((by, reply)).await;
             });
         }
         drop(replies);
         let (mut ballot, mut signed) = (Ballot::new(self.committee), Vec::new());
+        let (mut repeated, mut silence) = (Tally::new(self.committee), String::new());
         while let Some((by, answer)) = coming.recv().await {
+            let answer = answer.map_err(|it| silence = format!(" (r{}: {it})", by.0)).ok();
+            repeated.extend(answer.as_ref().filter(|it| it.is_repeated).map(|_| by));
             let (reply, word) = answer.map(|it| (it.reply, it.signed)).unzip();
             signed.extend(word.flatten().map(|word| (by, word)));
             match ballot.add(by, reply) {
@@ -397,9 +400,12 @@ impl Shared {
                     let shared = Arc::clone(self);
                     tokio::spawn(async move {
                         while let Some((by, answer)) = coming.recv().await {
-                            ballot.add(by, answer.map(|it| it.reply));
+                            ballot.add(by, answer.ok().map(|it| it.reply));
                         }
-                        shared.accuse(&ballot, &request);
+                        // An instance that has lost the first answer runs alone, and has to fail.
+                        if !repeated.has_one_correct() {
+                            shared.accuse(&ballot, &request);
+                        }
                     });
                     return response;
                 }
@@ -407,7 +413,7 @@ impl Shared {
             }
         }
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
-        let reason = ballot.dispute();
+        let reason = ballot.dispute() + &silence;
         self.tell(None, &request, reason.clone());
         problem(StatusCode::BAD_GATEWAY, "session-no-agreement", &reason)
     }

@@ -1,17 +1,17 @@
 //! One middle tier.
 
 use super::{Reply, request::Agreed};
-use crate::seal::{ClientKey, MAC, SIGN, SIGNATURE, answered_digest};
+use crate::{
+    exchange::{Client, PROGRAM_IDLE_MAX, SIDECAR_IDLE_MAX},
+    retry::REPEATED,
+    seal::{ClientKey, MAC, SIGN, SIGNATURE, answered_digest},
+};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Uri};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::{
-    client::legacy::Client,
-    rt::{TokioExecutor, TokioIo},
-};
+use http_body_util::Full;
+use hyper_util::rt::TokioIo;
 use quorate_client::{Authorities, Endpoint, Stream, Url, connect};
 use std::{
-    error::Error,
     io,
     pin::Pin,
     sync::{Arc, PoisonError, RwLock, atomic::AtomicBool},
@@ -28,6 +28,8 @@ pub(super) struct Answer {
     pub(super) reply: Reply,
     /// Its signature, where it was to sign.
     pub(super) signed: Option<String>,
+    /// Whether its sidecar repeated an earlier answer, so that the program did not run.
+    pub(super) is_repeated: bool,
 }
 
 /// Connects to middle tiers, with TLS where their URLs say so.
@@ -52,16 +54,15 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-/// See the module.
+/// The way to one instance.
 pub(super) struct Tier {
     at: RwLock<Endpoint>,
     /// What requests and replies are sealed with, where the middle tier has a door.
     key: Option<ClientKey>,
     /// Whether replies are to be signed.
     signs: bool,
-    client: Client<Connector, Full<Bytes>>,
+    client: Client<Connector>,
     waiting: Arc<Semaphore>,
-    body_bytes_max: usize,
     /// Whether its last request got no answer.
     pub(super) is_silent: AtomicBool,
 }
@@ -75,17 +76,10 @@ impl Tier {
         authorities: &Authorities,
     ) -> Self {
         let connector = Connector(authorities.clone());
-        let client = Client::builder(TokioExecutor::new()).build(connector);
+        let idle_max = if key.is_some() { SIDECAR_IDLE_MAX } else { PROGRAM_IDLE_MAX };
+        let client = Client::new(connector, idle_max, body_bytes_max);
         let waiting = Arc::new(Semaphore::new(WAITING_MAX));
-        Self {
-            at: RwLock::new(at),
-            key,
-            signs,
-            client,
-            waiting,
-            body_bytes_max,
-            is_silent: false.into(),
-        }
+        Self { at: RwLock::new(at), key, signs, client, waiting, is_silent: false.into() }
     }
 
     /// It was started anew, elsewhere.
@@ -97,17 +91,10 @@ impl Tier {
     pub(super) async fn ask(&self, request: &Agreed) -> Result<Answer, String> {
         let _permit = self.waiting.try_acquire().map_err(|_| "too many requests wait for it")?;
         let message = self.message(request).map_err(|error| error.to_string())?;
-        let response = self.client.request(message).await.map_err(|error| {
-            match error.source().filter(|_| error.is_connect()) {
-                Some(reason) => format!("it takes no connection: {reason}"),
-                None => "its connection broke".to_owned(),
-            }
-        })?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, self.body_bytes_max).collect().await;
-        let body = body.map_err(|_| "its reply broke off, or is too long")?;
-        let reply = Reply::new(&request.asked.method, &head, body.to_bytes());
-        let Some(key) = &self.key else { return Ok(Answer { reply, signed: None }) };
+        let (head, body) = self.client.send(message).await?.into_parts();
+        let reply = Reply::new(&request.asked.method, &head, body);
+        let is_repeated = head.headers.contains_key(REPEATED);
+        let Some(key) = &self.key else { return Ok(Answer { reply, signed: None, is_repeated }) };
         let answered = answered_digest(&request.digest, &reply);
         let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
         if !text(MAC).is_some_and(|mac| key.check_reply(mac, &answered)) {
@@ -119,7 +106,7 @@ impl Tier {
             // As a vote it would leave a saved exchange with too few signatures.
             return Err("its reply is not signed".to_owned());
         }
-        Ok(Answer { reply, signed: signed.map(str::to_owned) })
+        Ok(Answer { reply, signed: signed.map(str::to_owned), is_repeated })
     }
 
     /// The request as the middle tier gets it.

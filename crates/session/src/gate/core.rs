@@ -37,6 +37,9 @@ const SQL_SHOWN_MAX: usize = 1000;
 /// How long the copy of the catalog is used.
 const CATALOG_KEPT: Duration = Duration::from_secs(10);
 
+/// Anybody can send a wrong password, so the gate warns of that at most once in this time.
+const WARNING_PERIOD: Duration = Duration::from_secs(10);
+
 /// How many reads are counted, and how many outcomes of its votes make a read a common one.
 const READS_MAX: usize = 100_000;
 const COMMON: u8 = 8;
@@ -114,6 +117,8 @@ pub(crate) struct Core {
     /// Each instance's key; empty where votes need no signatures.
     pub(crate) verifying: Vec<PublicKey>,
     pub(super) connected: Connected,
+    /// When the gate last warned of a wrong password.
+    pub(super) warned: Mutex<Option<Instant>>,
     pub(super) cancels: Arc<Cancels>,
     pub(crate) vote_timeout: Duration,
     /// How long a read waits for a vote.
@@ -207,6 +212,14 @@ impl Core {
             matches!(&outcome.parts[..], [part] if frames(part).map(|it| it.tag()).eq(*b"CZ"));
         if is_plain && begins.len() < BEGINS_MAX && outcome.batch.size() < SQL_SHOWN_MAX {
             begins.insert(title.to_owned(), Arc::clone(outcome));
+        }
+    }
+
+    pub(crate) fn warn_of_password(&self, by: ReplicaId) {
+        let mut warned = locked(&self.warned);
+        if warned.is_none_or(|it| it.elapsed() > WARNING_PERIOD) {
+            *warned = Some(Instant::now());
+            tracing::warn!(replica = by.0, "wrong password: its --database needs this gate's URL");
         }
     }
 

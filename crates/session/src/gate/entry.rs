@@ -298,7 +298,10 @@ async fn authenticate(
         out.put_slice(challenge.as_bytes());
     });
     let last = String::from_utf8(answer(frames, socket, out).await?.into());
-    let proof = exchange.finish(&last.map_err(|_| Malformed)?).ok_or_else(denied)?;
+    let Some(proof) = exchange.finish(&last.map_err(|_| Malformed)?) else {
+        core.warn_of_password(ReplicaId(number));
+        return Err(denied());
+    };
     put(out, b'R', |out| {
         out.put_i32(12);
         out.put_slice(proof.as_bytes());

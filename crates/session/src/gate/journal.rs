@@ -17,6 +17,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     fs::{File, OpenOptions, TryLockError},
     io::{self, BufRead as _, BufReader, Write},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
@@ -116,11 +117,12 @@ impl Summary {
     }
 
     /// The same, and with keys it checks the signatures of every operation from the first signed
-    /// one on. Earlier ones are from before the gate had keys.
+    /// one on. Earlier ones are from before the gate had keys. `keys` has each set of keys that the
+    /// gate has used, from the oldest on; no set counts once a later one has signed.
     ///
     /// # Errors
     /// [`JournalError`].
-    pub fn check(path: &Path, keys: &[PublicKey]) -> Result<Self, JournalError> {
+    pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, JournalError> {
         let mut nonces = HashSet::new();
         let failed = |reason| JournalError::File { path: path.to_owned(), reason };
         let mut reader = BufReader::new(File::open(path).map_err(failed)?);
@@ -140,7 +142,9 @@ impl Summary {
                 if nonces.len() > NONCES_MAX {
                     nonces.clear();
                 }
-                let used = check_line(&value, keys);
+                let check = |(at, set): (_, &Vec<_>)| Some((at, check_line(&value, set)?));
+                let (at, used) = keys.iter().enumerate().find_map(check).unzip();
+                keys = &keys[at.unwrap_or(0)..];
                 if !used.is_some_and(|used| used.into_iter().all(|it| nonces.insert(it))) {
                     let (path, line) = (path.to_owned(), summary.lines);
                     return Err(JournalError::Unsigned { path, line });
@@ -204,6 +208,10 @@ impl Journal {
             return Err(failed(io::Error::other("another gate writes to it: name another --dir")));
         }
         let summary = Summary::read(path)?;
+        if summary.lines == 0 {
+            let path = path.display();
+            tracing::info!(%path, "the audit log is new: no earlier Idempotency-Key is known");
+        }
         // What a crash cut off is not part of the log.
         file.set_len(summary.end).map_err(failed)?;
         File::open(path.with_file_name(".")).and_then(|it| it.sync_all()).map_err(failed)?;
@@ -244,9 +252,17 @@ impl Journal {
         drain_into(&*self.file, &mut unwritten).map_err(|error| error.to_string())
     }
 
+    /// The system goes on writing to a deleted file, and drops it when the gate ends.
+    fn is_deleted(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+    }
+
     /// Waits until everything that was written before is on disk.
     pub(crate) async fn sync(&self) -> Result<(), String> {
         self.check()?;
+        if self.is_deleted() {
+            return Err("it was deleted; restore it, and restart the gate".to_owned());
+        }
         let (done, waiting) = oneshot::channel();
         let _ = self.syncs.send(done).await;
         waiting.await.unwrap_or_else(|_| Err("its thread ended".to_owned()))
@@ -343,6 +359,15 @@ mod tests {
         journal.check().unwrap();
         let summary = Summary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.operations, summary.committed), (2, 1, 1));
+    }
+
+    #[tokio::test]
+    async fn nothing_commits_once_the_log_is_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let (journal, _) = Journal::open(&folder.path().join(AUDIT_LOG)).unwrap();
+        journal.sync().await.unwrap();
+        folder.close().unwrap();
+        assert!(journal.sync().await.unwrap_err().contains("it was deleted"));
     }
 
     #[test]

@@ -260,6 +260,7 @@ impl Gate {
             modes,
             verifying: options.keys,
             connected: Default::default(),
+            warned: Mutex::default(),
             cancels: Arc::default(),
             vote_timeout: options.vote_timeout,
             alone_after: options.vote_timeout / ALONE_PART,

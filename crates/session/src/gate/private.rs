@@ -15,7 +15,7 @@ use super::{
     connection::Connection,
     operation::{Action, Batch, Outcome, Phase},
     pool::Taken,
-    sql::{Form, Script},
+    sql::{Form, Script, Space},
     upstream::Upstream,
     vote::Fate,
 };
@@ -303,7 +303,9 @@ impl Connection {
         let is_pinned =
             needs_slot || self.leftovers.has_settings || transaction.is_opaque && fate.is_some();
         // A description depends only on what names mean. The Bind that follows checks its columns.
+        let mut names = batch.0.iter().filter_map(Action::sql).flat_map(|it| &it.script.names);
         let describes_alike = batch.only_prepares()
+            && names.all(|it| it.space == Space::Savepoint)
             && !needs_slot
             && !self.leftovers.has_settings
             && !transaction.has_hidden_change;

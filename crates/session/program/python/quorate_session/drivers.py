@@ -19,11 +19,12 @@ def install() -> None:
     }
     wrap_when_imported("psycopg._connection_base", psycopg)
     when_imported("psycopg2", _change_psycopg2)
-    asyncpg = {"Connection.execute": _bound, "Connection._do_execute": _bound}
-    asyncpg["Connection.prepare"] = _bound
+    asyncpg = {"Connection.execute": _bound, "Connection._get_statement": _bound}
     asyncpg["Connection._copy_in"] = asyncpg["Connection._copy_out"] = _bound
     asyncpg["_detect_server_capabilities"] = _without_jit
     wrap_when_imported("asyncpg.connection", asyncpg)
+    prepared = {"PreparedStatement._PreparedStatement__do_execute": _bound}
+    wrap_when_imported("asyncpg.prepared_stmt", prepared)
 
 
 def _renamed(connection: Any) -> Optional[str]:
@@ -132,9 +133,11 @@ def _bound(real: Function) -> Function:
     @functools.wraps(real)
     async def call(self: Any, *args: Any, **named: Any) -> Any:
         name = current()
-        if _names.get(self, "") != name and not self.is_closed() and not self.is_in_transaction():
-            await self._protocol.query(f"SET quorate.session TO '{name}'", None)
-            _names[self] = name
+        # A prepared statement may outlive the request that prepared it.
+        it = getattr(self, "_connection", self)
+        if _names.get(it, "") != name and not it.is_closed() and not it.is_in_transaction():
+            await it._protocol.query(f"SET quorate.session TO '{name}'", None)
+            _names[it] = name
         return await real(self, *args, **named)
 
     return call

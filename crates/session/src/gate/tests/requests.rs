@@ -82,6 +82,9 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     assert_eq!(all(&mut signing, insert).await, good("1"));
     assert!(value(&mut stage.replica(0, "").await, insert).await.contains("only signed votes"));
     let path = stage.folder.path().join(AUDIT_LOG);
+    let earlier = keys.iter().rev().copied().collect::<Vec<_>>();
+    assert!(Summary::check(&path, std::slice::from_ref(&earlier)).is_err());
+    let keys = [earlier, keys];
     assert_eq!(Summary::check(&path, &keys).unwrap().signed, 1);
     let first = fs::read_to_string(&path).unwrap().lines().next().unwrap().replace("(1)", "(2)");
     let forged = folder.path().join(AUDIT_LOG);

@@ -1,0 +1,95 @@
+//! One HTTP exchange with a program or a sidecar, over connections that are used again.
+//!
+//! A request that meets a closing connection cannot be sent again, since the program may have read
+//! it. So a connection is not reused where its server is likely to close it: after an error of the
+//! server, and after a pause.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper_util::{
+    client::legacy::{
+        self,
+        connect::{Connect, capture_connection},
+    },
+    rt::{TokioExecutor, TokioTimer},
+};
+use std::{error::Error as _, time::Duration};
+
+/// How long a connection may be idle. Gunicorn closes one after 2 s, a sidecar after 30 s.
+pub(crate) const PROGRAM_IDLE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SIDECAR_IDLE_MAX: Duration = Duration::from_secs(20);
+
+/// A client that reads whole responses.
+pub(crate) struct Client<C> {
+    inner: legacy::Client<C, Full<Bytes>>,
+    body_bytes_max: usize,
+}
+
+impl<C: Connect + Clone + Send + Sync + 'static> Client<C> {
+    pub(crate) fn new(connector: C, idle_max: Duration, body_bytes_max: usize) -> Self {
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_max);
+        Self { inner: builder.build(connector), body_bytes_max }
+    }
+
+    /// Gives the response, or says why there is none.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, String> {
+        let connection = capture_connection(&mut request);
+        let response = self.inner.request(request).await.map_err(|error| {
+            match error.source().filter(|_| error.is_connect()) {
+                Some(reason) => format!("it takes no connection: {reason}"),
+                None => "its connection broke".to_owned(),
+            }
+        })?;
+        let (head, body) = response.into_parts();
+        if head.status.is_server_error()
+            && let Some(connected) = &*connection.connection_metadata()
+        {
+            connected.poison();
+        }
+        match Limited::new(body, self.body_bytes_max).collect().await {
+            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => {
+                Err(format!("its reply is longer than {} bytes", self.body_bytes_max))
+            }
+            Err(_) => Err("its reply broke off".to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    #[tokio::test]
+    async fn a_connection_is_not_reused_after_an_error_and_a_long_reply_is_named() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            // It answers once per connection, and closes that when the next request comes.
+            for answer in
+                ["500 \r\ncontent-length: 2\r\n\r\nno", "200 \r\ncontent-length: 3\r\n\r\nyes"]
+            {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                tokio::spawn(async move {
+                    assert!(socket.read(&mut [0; 1000]).await.unwrap() > 0);
+                    socket.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
+                    let _ = socket.read_u8().await;
+                });
+            }
+        });
+        let client = Client::new(legacy::connect::HttpConnector::new(), SIDECAR_IDLE_MAX, 2);
+        let send = || client.send(Request::get(&url).body(Full::default()).unwrap());
+        assert_eq!(send().await.unwrap().status(), 500);
+        tokio::task::yield_now().await;
+        assert_eq!(send().await.unwrap_err(), "its reply is longer than 2 bytes");
+    }
+}
