@@ -207,6 +207,15 @@ impl Connection {
 
     /// Asks the catalog about the names in a batch, as it is now.
     async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
+        let is_lowered = self.transaction.is_serializable
+            && (self.transaction.has_read_alone || batch.any(may_read));
+        let shows_level = |it: &Script| {
+            it.has_form(&[Form::Query, Form::Show]) && it.text.to_lowercase().contains("isolation")
+        };
+        // It would show the level of the gate's own transaction.
+        if is_lowered && batch.any(shows_level) {
+            return Ok(false);
+        }
         let known = self.core.catalog();
         let is_plain = |it: &Script| !it.reads_tables() && known.risk(it) <= Risk::Session;
         // The copy knows the names in a read that f + 1 instances have sent before.
