@@ -72,9 +72,9 @@ stage_documentation() {
 }
 
 # Sources in Python and JavaScript that have types: a folder each.
-TYPED_PYTHON="crates/node/agreed/python crates/session/program/python examples/services/git
+TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
     examples/clients/python/quorate_receipt.py examples/session/statements.py"
-TYPED_JAVASCRIPT="crates/node/agreed/node crates/session/program/node examples/clients/javascript"
+TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node examples/clients/javascript"
 
 # Linters read every script, tests too; type checkers read the sources above.
 stage_scripts() {
@@ -86,7 +86,7 @@ stage_scripts() {
     git ls-files -z '*.py' | xargs -0 "$tools/venv/bin/ruff" check --no-cache
     for folder in $TYPED_PYTHON; do
         # Programs have both of the first two on their path.
-        MYPYPATH=crates/node/agreed/python \
+        MYPYPATH=crates/host/agreed/python \
             "$tools/venv/bin/mypy" --strict --follow-imports silent --cache-dir "$tools/mypy" \
             "$folder"
         count=$((count + $(git ls-files "$folder" | grep -c '\.py$')))
@@ -145,7 +145,8 @@ stage_mounts() {
 # crates take half of that build, and no stage measures them: only --all optimises them.
 stage_release() {
     local quicker=() name
-    for name in quorate-{cli,node,session} clap_builder h2 proptest regex-{automata,syntax}; do
+    for name in quorate-{cli,config,host,node,session,system} \
+        clap_builder h2 proptest regex-{automata,syntax}; do
         [ "${ALL:-}" = yes ] || quicker+=(--config "profile.release.package.$name.opt-level=0")
     done
     built build --locked --release --package quorate-cli --package quorate-sim \

@@ -39,7 +39,10 @@ const PARTS: [(&str, &[&str]); 13] = [
     ("pipeline", &["quorate_replica"]),
     ("service", &["quorate_service"]),
     ("ledger", &["quorate_ledger", "crc32fast", "redb"]),
-    ("driver", &["quorate_node", "tokio", "parking_lot", "mio", "std::sync", "crossbeam"]),
+    (
+        "driver",
+        &["quorate_node", "quorate_host", "tokio", "parking_lot", "mio", "std::sync", "crossbeam"],
+    ),
 ];
 
 /// See [`HELP`].

@@ -65,10 +65,10 @@ impl Failure {
     }
 
     /// A replica's configuration cannot be used: exit 2.
-    pub(crate) fn config(path: &std::path::Path, error: &quorate_node::ConfigError) -> Self {
+    pub(crate) fn config(path: &std::path::Path, error: &quorate_config::ConfigError) -> Self {
         match error {
             // It names the file itself.
-            quorate_node::ConfigError::Unreadable { .. } => Self::usage(error.code(), error),
+            quorate_config::ConfigError::Unreadable { .. } => Self::usage(error.code(), error),
             _ => Self::usage(error.code(), format_args!("{}: {error}", path.display())),
         }
     }

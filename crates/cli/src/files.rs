@@ -1,7 +1,7 @@
 //! Files that commands are given or write, and paths that are mistaken for URLs.
 
 use crate::failure::Failure;
-use quorate_node::files::{self, Staging};
+use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! Every error code that this crate makes, explained for `quorate explain CODE`.
+//! Explains the error codes of a replica, its configuration and its instance for `quorate explain`.
 
 /// Code and explanation: what happened, and what to do about it.
 pub const EXPLANATIONS: &[(&str, &str)] = &[

@@ -24,6 +24,7 @@ pub use server::{serve, serve_alone};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use launch::Handles;
+use quorate_config::{Config, counter_lock_beside};
 use quorate_crypto::counter::{Backend, Certified, CounterError, Request};
 use quorate_types::{Digest, PublicKey, Signature, Wire};
 use std::{
@@ -83,11 +84,6 @@ fn socket_in(folder: &File) -> PathBuf {
     format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into()
 }
 
-/// The `counter.lock` of the counter that listens at a socket.
-pub(crate) fn lock_beside(socket: &Path) -> PathBuf {
-    socket.with_extension("lock")
-}
-
 /// Whether an error shows that no counter runs.
 fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
@@ -105,7 +101,7 @@ fn write(stream: &mut UnixStream, value: &impl Wire) -> io::Result<()> {
 
 /// Connects to a counter. Also opens its lock, which shows that this is not a confined program.
 fn connect(socket: &Path) -> io::Result<(UnixStream, File)> {
-    let lock = File::open(lock_beside(socket))?;
+    let lock = File::open(counter_lock_beside(socket))?;
     Ok((UnixStream::connect(socket)?, lock))
 }
 
@@ -132,6 +128,15 @@ pub struct CounterProcess {
 }
 
 impl CounterProcess {
+    /// Connects to a replica's counter. Starts it first, unless a service manager runs it.
+    pub(crate) fn of(config: &Config) -> Result<Self, String> {
+        let (origin, user) = (config.policy().origin_text(), config.file().counter_user.as_deref());
+        match &config.file().counter_socket {
+            Some(socket) => Self::reach(&config.folder().join(socket), origin, user),
+            None => Self::open(&config.data(), origin, user),
+        }
+    }
+
     /// Connects to the counter of a data folder. If none runs, one is started, as this user.
     ///
     /// # Errors

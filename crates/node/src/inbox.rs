@@ -5,10 +5,10 @@
 //! full, its link is not read. The gateway's share is counted in requests; above it, a request is
 //! refused. The driver sleeps on a condition variable, and is woken only while it sleeps.
 
-use crate::cometbft;
 use quorate_crypto::counter::{Certified, CounterError, Request as AttestRequest};
-use quorate_replica::Ticket;
-use quorate_types::{Refusal, ReplicaId, Request, Response, Slot};
+use quorate_protocol::{Engine, Protocol};
+use quorate_replica::{Message, Ticket};
+use quorate_types::{Batch, Refusal, ReplicaId, Request, Response, Slot, UnixMillis};
 use std::{
     collections::VecDeque,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -16,8 +16,11 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// A message between replicas.
+pub(crate) type Exchanged = Message<<Engine as Protocol>::Message>;
+
 /// How many bytes of one peer may wait.
-pub(crate) const PEER_BYTES_MAX: usize = 2 * crate::link::FRAME_BYTES_MAX;
+pub(crate) const PEER_BYTES_MAX: usize = 2 * quorate_config::FRAME_BYTES_MAX;
 
 /// What a message costs at least, whatever its size: it takes memory to hold and time to handle.
 const MESSAGE_BYTES_MIN: usize = 512;
@@ -49,9 +52,29 @@ pub(crate) enum Notice {
     /// What the trusted counter says.
     Attested { request: AttestRequest, answer: Result<Certified, CounterError> },
     /// The program that orders in the engine's place said something.
-    CometBft(cometbft::Notice),
+    CometBft(CometBftNotice),
     /// The process ends.
     Stop,
+}
+
+/// What CometBFT reports to the driver.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum CometBftNotice {
+    /// Whether CometBFT accepts batches now.
+    Works(bool),
+    /// CometBFT has decided a block.
+    Decided(Decided),
+}
+
+/// A decided block whose signatures are not checked yet.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Decided {
+    /// The block's height.
+    pub(crate) number: u64,
+    /// The proposer's time, or the validators' time before the block if that is later.
+    pub(crate) time: UnixMillis,
+    /// The batch of each transaction, or `None` for a transaction that does not parse.
+    pub(crate) batches: Vec<Option<Batch>>,
 }
 
 /// A message with its share of the peer's bytes, which is given back when this is dropped.

@@ -1,39 +1,46 @@
 //! One replica, from its configuration to its end.
 
+mod descriptors;
+
 use crate::{
-    backend::{self, Node},
-    barrier::{Barrier, BarrierFigures},
-    carrier::{self, Carrier},
-    checkpoints::Checkpoints,
+    api::{
+        backend::{self, Node},
+        published::Published,
+    },
     cometbft::{CometBft, Figures},
-    config::{Config, is_development_name},
     counter::CounterProcess,
-    data::DataFolder,
-    descriptors,
-    driver::{self, Driver},
-    edge::PbftEdge,
-    evidence::Evidence,
-    fatal::{Fatal, Reason},
-    faults::Faults,
-    host::{self, Host, Past, Reset, Saves, ServiceInstance},
-    inbox::{Inbox, Notice},
+    driver::{
+        barrier::Barrier,
+        edge::PbftEdge,
+        outlet::{Attested, Outlet},
+        replies::Replies,
+        thread::{Driver, Parts},
+    },
+    error::{RunError, fatal::Fatal},
+    inbox::{Exchanged, Inbox, Notice},
     link::{Links, Peer, tls::Identity},
-    outlet::{Attested, LogWriter, Outlet},
-    pages::{PageSender, Pages},
-    peers::FromPeers,
-    pruning::Pruner,
-    published::Published,
-    reach::Reach,
-    recovery::{self, Opened},
-    replies::Replies,
-    shared::SharedSettings,
-    snapshots::SnapshotSaver,
-    standing::NodeStatus,
+    peers::{
+        carrier::{self, Carrier},
+        checkpoints::Checkpoints,
+        dispatch::FromPeers,
+        faults::Faults,
+        pages::{PageSender, Pages},
+    },
+    status::{BarrierFigures, NodeStatus, evidence::Evidence, reach::Reach},
+    storage::{
+        keys::{load_keys, verifier},
+        log_writer::LogWriter,
+        pruning::Pruner,
+        recovery::{self, Opened},
+        snapshots::SnapshotSaver,
+    },
 };
+use quorate_config::{Config, data::DataFolder, is_development_name, settings::SharedSettings};
 use quorate_crypto::{
-    CounterKeys, Domain, KeyLock, ReplicaKeys, Verifier, VoteSigner, counter::Backend as _,
+    CounterKeys, Domain, KeyLock, ReplicaKeys, VoteSigner, counter::Backend as _,
 };
 use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
+use quorate_host::{Host, Past, Reset, Saves, ServiceInstance, Unbatcher};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::PbftConfig};
@@ -41,7 +48,6 @@ use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
 use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
 use std::{
-    fmt,
     io::Read as _,
     net::SocketAddr,
     sync::Arc,
@@ -58,9 +64,6 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// What replicas exchange under the engine `pbft`.
-pub(crate) type Exchanged = Message<<Engine as Protocol>::Message>;
-
 /// How long the gateway may take to end beyond its own grace, and the driver to write what waits.
 const LAST_WORDS: Duration = Duration::from_millis(1_500);
 
@@ -72,35 +75,6 @@ const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 pub struct RunOptions {
     /// End when standard input ends, and when the parent process dies.
     pub with_parent: bool,
-}
-
-/// Why a replica does not run, or no longer: `error[CODE]: message`.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct RunError {
-    /// A stable code that `quorate explain` knows.
-    pub code: &'static str,
-    /// One sentence, without a full stop.
-    pub message: String,
-}
-
-impl RunError {
-    pub(crate) fn new(code: &'static str, message: impl fmt::Display) -> Self {
-        Self { code, message: message.to_string() }
-    }
-}
-
-impl fmt::Display for RunError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for RunError {}
-
-impl From<Reason> for RunError {
-    fn from(Reason { code, message }: Reason) -> Self {
-        Self { code, message }
-    }
 }
 
 /// Runs one replica until SIGTERM or SIGINT (or, with a parent, the parent's end). SIGHUP is for
@@ -197,7 +171,7 @@ impl Running {
         node.count(gateway.counters());
         tokio::spawn(node.clone().refuse_without_quorum());
         tokio::spawn(node.clone().tell_first_start());
-        tokio::spawn(crate::ticks::order_ticks(node.clone()));
+        tokio::spawn(crate::api::ticks::order_ticks(node.clone()));
         if let Some(tls) = &tls {
             tokio::spawn(tls.clone().watch(CERTIFICATE_PERIOD));
         }
@@ -305,7 +279,7 @@ impl Assembled {
             outlet.note_vote();
         }
         let barrier = Barrier::start(wal, Arc::new(outlet), figures).map_err(thread_failed)?;
-        let driver = Driver::new(driver::Parts {
+        let driver = Driver::new(Parts {
             me,
             replica,
             inbox: Arc::clone(&inbox),
@@ -388,22 +362,6 @@ fn thread_failed(error: std::io::Error) -> RunError {
     RunError::new("runtime", format!("no thread could be started: {error}"))
 }
 
-/// The replica's keys, which nobody else uses on this host as long as the lock is held.
-pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
-    let (keys, lock) =
-        ReplicaKeys::load(&config.keys()).map_err(|error| RunError::new(error.code(), error))?;
-    let listed = config.members().get(config.me().position()).map(|member| member.keys);
-    if listed != Some(keys.public()) {
-        let message = format!(
-            "the keys in {} are not those that the configuration lists for {}",
-            config.keys().display(),
-            config.me()
-        );
-        return Err(RunError::new("key-not-listed", message));
-    }
-    Ok((keys, lock))
-}
-
 async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => {
@@ -459,13 +417,13 @@ fn start_host(
             .map_err(|error| RunError::new(error.code(), error))?;
         Ok(Saves::new(plan, disk, config.owner(), config.committee().n()))
     });
-    let host = Host::start(host::Parts {
+    let host = Host::start(quorate_host::Parts {
         instance: ServiceInstance::new(instance.at.clone(), rules),
-        layer2: host::Unbatcher::of(config.policy(), coverage),
+        layer2: Unbatcher::of(config.policy(), coverage),
         past: Past { reader: reader.clone(), rules: replica_rules },
         reset: instance.reset.clone(),
         saves: saves.transpose()?,
-        review: host::ReviewPlan::of(config),
+        review: config.review_plan(),
         fresh,
         answered: Arc::new(move |slot, answers| inbox.notify(Notice::Answered { slot, answers })),
     });
@@ -488,19 +446,13 @@ fn check_confinement(config: &Config) -> Result<(), RunError> {
     Ok(())
 }
 
-pub(crate) fn verifier(config: &Config) -> Result<Verifier, RunError> {
-    let votes: Vec<_> = config.members().iter().map(|member| member.keys.vote).collect();
-    Verifier::new(config.committee(), &votes, config.policy().clone())
-        .map_err(|error| RunError::new("config-policy", error))
-}
-
 /// How long requests wait for others, before and while a batch is ordered. CometBFT puts all that
 /// waits into one block, so that what comes sooner costs nothing, and is in time for the next one.
 const COMETBFT_GATHER: Duration = Duration::from_millis(4);
 
 fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Config {
     let (ordering, snapshots) = (&config.file().ordering, &config.file().snapshots);
-    let usual = crate::config::chain_limits(config.policy(), config.rules());
+    let usual = quorate_config::chain_limits(config.policy(), config.rules());
     let (gather_max, linger) = match config.engine() {
         EngineKind::CometBft => (COMETBFT_GATHER, COMETBFT_GATHER),
         _ => (usual.gather_max, usual.linger),
@@ -555,7 +507,7 @@ impl Trust {
             let message = format!("the trusted counter does not start: {reason}");
             RunError::new("counter-start", message)
         };
-        let mut counter = config.counter().map_err(failed)?;
+        let mut counter = CounterProcess::of(config).map_err(failed)?;
         let key = counter.public().map_err(|error| failed(error.to_string()))?;
         info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
         let endorsement = Self::endorsement(config, &counter).map_err(failed)?;
@@ -627,7 +579,8 @@ fn links(
     let peers: Vec<_> = others
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
-    let (shares, checkpoints) = (crate::common::Shares::open(config), Checkpoints::open(config));
+    let (shares, checkpoints) =
+        (crate::peers::secret_shares::Shares::open(config), Checkpoints::open(config));
     let carrier = Carrier::new(carrier::Parts {
         me: config.me(),
         committee: config.committee(),

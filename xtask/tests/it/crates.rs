@@ -9,9 +9,10 @@ use std::{
 };
 
 /// What each crate may use; `types` may be used by all. ARCHITECTURE.md shows the same table.
-const ROOMS: [(&str, &[&str]); 17] = [
+const ROOMS: [(&str, &[&str]); 20] = [
     ("types", &[]),
     ("proof", &[]),
+    ("system", &[]),
     ("crypto", &["proof"]),
     ("protocol", &["crypto"]),
     ("service", &[]),
@@ -21,7 +22,21 @@ const ROOMS: [(&str, &[&str]); 17] = [
     ("client", &["proof"]),
     ("rollup", &["client", "replica", "service", "ledger", "proof", "crypto"]),
     ("session", &["client", "proof"]),
-    ("node", EVERY),
+    ("host", &["system", "client", "gateway", "ledger", "replica", "rollup", "proof", "crypto"]),
+    (
+        "config",
+        &[
+            "host", "system", "client", "gateway", "ledger", "replica", "protocol", "service",
+            "rollup", "proof", "crypto",
+        ],
+    ),
+    (
+        "node",
+        &[
+            "config", "host", "system", "client", "gateway", "ledger", "replica", "protocol",
+            "service", "rollup", "proof", "crypto",
+        ],
+    ),
     ("cli", EVERY),
     ("sim", &["replica", "protocol", "service", "ledger", "proof", "crypto"]),
     ("quorate", &["cli", "service"]),
@@ -32,7 +47,7 @@ const ROOMS: [(&str, &[&str]); 17] = [
 /// All crates but the two at the top.
 const EVERY: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
-    "session", "node", "sim",
+    "session", "system", "host", "config", "node", "sim",
 ];
 
 /// What touches sockets, threads or clocks; these crates do not reach it, through whatever crate.
@@ -122,6 +137,7 @@ fn the_table_would_have_noticed() {
     assert!(forbidden("protocol", "proof") && reaches("protocol", "proof"));
     assert!(!reaches("protocol", "ledger") && !reaches("client", "crypto"));
     assert!(!forbidden("sim", "ledger"));
+    assert!(!reaches("node", "sim") && !reaches("node", "session") && !reaches("host", "config"));
 }
 
 #[test]

@@ -6,5 +6,6 @@ mod dashboard;
 mod deploy;
 mod documents;
 mod faults;
+mod modules;
 mod sources;
 mod tree;

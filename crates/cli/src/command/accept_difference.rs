@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DifferenceStatus, NewAcceptance, RecordedAcceptance, Status};
-use quorate_node::host::sign_acceptance;
+use quorate_node::sign_acceptance;
 use quorate_replica::difference::Parts;
 use serde_json::json;
 use std::{

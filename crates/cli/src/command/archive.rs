@@ -5,11 +5,11 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
+use quorate_config::Config;
 use quorate_ledger::{
     FileDisk, Log, LogError, LogReader,
     archive::{self, ArchiveError, Archived},
 };
-use quorate_node::Config;
 use serde::Serialize;
 use std::{
     path::{Path, PathBuf},

@@ -334,7 +334,7 @@ async fn bundle(
 fn rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
     // Rules that are not known were refused when the audit began.
     let version = ChainRules::of_policy(policy.text()).unwrap_or_default();
-    let limits = quorate_node::config::chain_limits(policy, version);
+    let limits = quorate_config::chain_limits(policy, version);
     Rules {
         authority: policy.origin().name.clone(),
         chain: policy.origin().chain,

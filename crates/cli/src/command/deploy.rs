@@ -8,8 +8,9 @@ use crate::{
     trust::{CacertArgument, way_out},
 };
 use quorate_client::{Authorities, Endpoint, plain};
+use quorate_config::Config;
 use quorate_gateway::{DeploymentStatus, NewVersion, Status, TakenVersion};
-use quorate_node::{Config, sign_version};
+use quorate_node::sign_version;
 use quorate_types::{Committee, FaultModel};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;

@@ -25,12 +25,13 @@ use crate::{
 };
 use cluster::{Cluster, Event, Replica};
 use quorate_client::{HeldPin, Pins, Url};
-use quorate_node::{
-    AnswerRules, Config, Plan, cometbft,
-    files::Staging,
+use quorate_config::{
+    AnswerRules, Config, Plan,
     init::{NUMBER, STAGING},
 };
+use quorate_node::cometbft;
 use quorate_protocol::EngineKind;
+use quorate_system::files::Staging;
 use quorate_types::FaultModel;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
@@ -202,7 +203,7 @@ impl Dev {
             answers: self.answers.rules(),
         };
         let layer2 = self.layer2.make_keys(dir)?;
-        let made = quorate_node::init_with_layer2(&plan, &layer2);
+        let made = quorate_config::init_with_layer2(&plan, &layer2);
         made.map(drop).map_err(|error| init::failure(&error))
     }
 

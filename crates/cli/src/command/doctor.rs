@@ -21,7 +21,8 @@ use crate::{
     failure::{Exit, Failure},
 };
 use instances::{Service, Surroundings};
-use quorate_node::{Config, host::Rules};
+use quorate_config::Config;
+use quorate_host::Rules;
 use quorate_types::{Request, UnixMillis};
 use report::Report;
 use std::{

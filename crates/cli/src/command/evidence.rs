@@ -7,7 +7,8 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
-use quorate_node::{Config, EvidenceFile, evidence_in};
+use quorate_config::Config;
+use quorate_node::{EvidenceFile, evidence_in};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 

@@ -5,12 +5,11 @@ use crate::{
     failure::{Exit, Failure},
     program::Program,
 };
-use quorate_node::{
-    AnswerRules, InitError, Joined, Made, Plan,
-    config::{InstanceTable, is_outside, service_named},
-    host::program::Readiness,
-    init::ProgramChoice,
+use quorate_config::{
+    AnswerRules, InitError, InstanceTable, Joined, Made, Plan, init::ProgramChoice, is_outside,
+    service_named,
 };
+use quorate_host::program::Readiness;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -168,11 +167,11 @@ impl Init {
         };
         if !self.member.is_empty() {
             let joined =
-                quorate_node::join(&plan, &self.member).map_err(|error| failure(&error))?;
+                quorate_config::join(&plan, &self.member).map_err(|error| failure(&error))?;
             report_joined(program, console, &joined);
             return Ok(Exit::Done);
         }
-        let made = quorate_node::init(&plan).map_err(|error| failure(&error))?;
+        let made = quorate_config::init(&plan).map_err(|error| failure(&error))?;
         report(program, console, &made);
         Ok(Exit::Done)
     }

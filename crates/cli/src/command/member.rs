@@ -6,7 +6,7 @@ use crate::{
     failure::{Exit, Failure},
     program::Program,
 };
-use quorate_node::NewMember;
+use quorate_config::NewMember;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -57,7 +57,7 @@ impl MemberCommand {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let What::New(New { name, host, port, gateway, address, dir }) = self.what;
         let member = NewMember { name, host, port, gateway, address, dir };
-        let file = quorate_node::new_member(&member).map_err(|error| failure(&error))?;
+        let file = quorate_config::new_member(&member).map_err(|error| failure(&error))?;
         if console.is_json() {
             console.json(&json!({ "member": file }));
             return Ok(Exit::Done);

@@ -8,8 +8,8 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Ground, Pins};
+use quorate_config::AnswerRules;
 use quorate_gateway::AnswerStatus;
-use quorate_node::AnswerRules;
 use quorate_proof::{Policy, digest_value};
 use serde::Serialize;
 use std::path::PathBuf;

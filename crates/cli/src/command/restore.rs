@@ -10,8 +10,9 @@ use crate::{
     files,
     program::Program,
 };
+use quorate_config::Config;
 use quorate_ledger::Owner;
-use quorate_node::{Config, backup};
+use quorate_node::backup;
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
 

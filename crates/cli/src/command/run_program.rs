@@ -4,7 +4,7 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
-use quorate_node::host::program::run_program;
+use quorate_host::program::run_program;
 
 /// Arguments.
 #[derive(clap::Args)]

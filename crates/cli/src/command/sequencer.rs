@@ -19,9 +19,10 @@ use crate::{
 };
 use front::Front;
 use quorate_client::Authorities;
+use quorate_config::{Config, service_named};
 use quorate_crypto::{Role, SecretKey};
 use quorate_gateway::{GatewayConfig, Limits, Sequenced};
-use quorate_node::{Config, config::service_named, host::serve_sequencer};
+use quorate_host::serve_sequencer;
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_rollup::{
     execute::Executor,

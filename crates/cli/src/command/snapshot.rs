@@ -24,9 +24,9 @@ use crate::{
     program::Program,
 };
 use manifest::{FORMAT, Manifest, file_names};
+use quorate_config::Config;
 use quorate_ledger::FileDisk;
 use quorate_node::{
-    Config,
     backup::{self, BackupError, Folders},
     changed_settings,
 };

@@ -6,7 +6,8 @@ use crate::{
     log::LogArgument,
     program::Program,
 };
-use quorate_node::{Config, RunOptions, changed_settings};
+use quorate_config::Config;
+use quorate_node::{RunOptions, changed_settings};
 use std::path::PathBuf;
 
 /// Arguments.

@@ -10,10 +10,10 @@ use crate::{
     trust::CacertArgument,
 };
 use quorate_client::{Authorities, Endpoint};
+use quorate_config::AnswerRules;
 use quorate_gateway::{
     DeploymentStatus, InstanceStatus, Lane, Layer2Status, LogStatus, SequencerStatus, Status,
 };
-use quorate_node::AnswerRules;
 use quorate_types::FaultModel;
 use serde_json::Value;
 use std::fmt::Write as _;

@@ -8,7 +8,7 @@ use crate::{
 };
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
-const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/agreed/tests");
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/agreed/tests");
 
 /// Runs a command in the folder of the tests, which must succeed.
 fn passes(command: &[&str]) {

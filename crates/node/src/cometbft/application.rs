@@ -14,21 +14,11 @@ use super::{
     },
     transaction::{OVERHEAD, Transaction},
 };
+use crate::inbox::Decided;
 use bytes::Bytes;
 use quorate_replica::bodies::Outline;
-use quorate_types::{Batch, UnixMillis};
+use quorate_types::UnixMillis;
 use std::collections::BTreeSet;
-
-/// A block that was decided, its signatures not checked.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Decided {
-    /// Its height.
-    pub(crate) number: u64,
-    /// What the proposer's clock said, or the validators' before it, if that is later.
-    pub(crate) time: UnixMillis,
-    /// What its transactions hold; `None` for what cannot be read.
-    pub(crate) batches: Vec<Option<Batch>>,
-}
 
 /// What is the same in every answer: the chain's policy. The order needs no hash here, since the
 /// headers of the blocks are one chain already; and a hash that changed with each block would make
@@ -164,6 +154,7 @@ fn stated_time(txs: &[Bytes]) -> (Option<UnixMillis>, &[Bytes]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_types::Batch;
 
     fn batch(time: u64) -> (Batch, Bytes) {
         let batch = Batch { time: UnixMillis(time), items: Vec::new() };

@@ -19,7 +19,7 @@ use super::{
     shelf::Shelf,
     transaction::{Transaction, weight},
 };
-use crate::{carrier::Carrier, outlet::LogWriter, run::Exchanged};
+use crate::{inbox::Exchanged, peers::carrier::Carrier, storage::log_writer::LogWriter};
 use bytes::Bytes;
 use quorate_replica::bodies::{
     BODY_BYTES_MAX, Body, Encoded, MESSAGE_BYTES_MAX, Name, Outline, Whole,

@@ -7,10 +7,10 @@ use super::{
     rpc::Rpc,
 };
 use crate::{
-    carrier::{Carrier, locked},
-    config::Config,
-    run::Exchanged,
+    inbox::Exchanged,
+    peers::carrier::{Carrier, locked},
 };
+use quorate_config::Config;
 use quorate_types::{ReplicaId, Time, Wire as _};
 use std::{
     collections::BTreeMap,

@@ -13,10 +13,11 @@ use super::{
     pool::{QUOTA_BYTES, QUOTA_TXS},
     wal,
 };
-use crate::{config::Config, files};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_config::Config;
 use quorate_crypto::{ReplicaKeys, SecretKey};
 use quorate_proof::sha256;
+use quorate_system::files;
 use quorate_types::PublicKey;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
@@ -382,8 +383,8 @@ mod tests {
 
     /// The keys are loaded once: another test's child process may hold their lock for a moment.
     fn home(folder: &Path) -> (Home, Config, ReplicaKeys) {
-        let plan = crate::Plan::example(folder);
-        let made = crate::init(&plan).unwrap();
+        let plan = quorate_config::Plan::example(folder);
+        let made = quorate_config::init(&plan).unwrap();
         let config = Config::load(&made.configs[1]).unwrap();
         let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
         (Home::make(&config, &keys).unwrap(), config, keys)

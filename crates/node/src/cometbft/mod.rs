@@ -51,13 +51,11 @@ mod watchdog;
 
 pub use program::{INSTALL, MissingProgram, VARIABLE, find};
 
-pub(crate) use application::Decided;
-
 use crate::{
-    carrier::{Carrier, locked},
-    config::Config,
-    outlet::LogWriter,
-    run::{Exchanged, RunError, verifier},
+    error::RunError,
+    inbox::{CometBftNotice, Exchanged},
+    peers::carrier::{Carrier, locked},
+    storage::{keys::verifier, log_writer::LogWriter},
 };
 use application::Application;
 use bodies::BlockBodies;
@@ -65,6 +63,7 @@ use bytes::Bytes;
 use envelope::Sealer;
 use exchange::Exchange;
 use home::{ABCI_SOCKET, Home, RPC_SOCKET};
+use quorate_config::Config;
 use quorate_crypto::{Domain, ReplicaKeys};
 use quorate_proof::SoundKey;
 use quorate_protocol::{
@@ -90,17 +89,8 @@ use tracing::warn;
 /// How many batches may wait to be handed over. The engine hands over again what was lost.
 const ORDERS_MAX: usize = 1_024;
 
-/// What it says.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Notice {
-    /// Whether it takes batches now.
-    Works(bool),
-    /// It decided on a block.
-    Decided(Decided),
-}
-
 /// Who is told.
-pub(super) type Notices = Arc<dyn Fn(Notice) + Send + Sync>;
+pub(super) type Notices = Arc<dyn Fn(CometBftNotice) + Send + Sync>;
 
 /// The replica's handle.
 pub(crate) struct CometBft {
@@ -161,7 +151,7 @@ impl CometBft {
         config: &Config,
         keys: &ReplicaKeys,
         (carrier, log): (Arc<Carrier<Exchanged>>, Arc<LogWriter>),
-        notices: impl Fn(Notice) + Send + Sync + 'static,
+        notices: impl Fn(CometBftNotice) + Send + Sync + 'static,
     ) -> Result<(Self, Arc<Figures>), RunError> {
         let program = find(None).map_err(|error| RunError::new(error.code(), error))?;
         let failed = |error: io::Error| RunError::new("cometbft-folder", error);

@@ -1,7 +1,7 @@
 //! The sockets through which one CometBFT process asks its application.
 
 use super::{
-    Notice, Notices,
+    Notices,
     abci::{
         Answer, Ask, CheckTx, Coded, Committed, FinalizeBlock, Judged, PrepareProposal,
         ProcessProposal, Request, Response,
@@ -17,13 +17,15 @@ use super::{
     room::Room,
     timeliness::Timeliness,
 };
-use crate::{carrier::locked, driver::wall_clock, host::program::parent_of};
+use crate::{inbox::CometBftNotice, peers::carrier::locked};
 use bytes::BytesMut;
 use prost::Message as _;
 use quorate_crypto::{Domain, Inbound, Verifier, verify_one};
+use quorate_host::program::parent_of;
 use quorate_proof::SoundKey;
 use quorate_protocol::orderer::Backlog;
 use quorate_replica::outcome;
+use quorate_system::clock::wall_clock;
 use quorate_types::{Batch, Committee, Item, ReplicaId};
 use std::{
     convert::Infallible,
@@ -283,7 +285,7 @@ impl Server {
         // Old blocks, and the proposals of earlier releases, may hold evidence.
         let ends_evidence = exchange
             .peers(|it, now| it.is_quorum_upgraded(now) && it.committed(now) <= block.number);
-        notices(Notice::Decided(block));
+        notices(CometBftNotice::Decided(block));
         Ok(application.finalized(ask, ends_evidence))
     }
 

@@ -1,7 +1,8 @@
 //! Large bodies on disk: a file each, named `BLOCK-NAME` after the last block that needs it.
 
-use crate::{carrier::locked, files};
+use crate::peers::carrier::locked;
 use quorate_replica::bodies::{Body, Name};
+use quorate_system::files;
 use quorate_types::Wire as _;
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Mutex};
 

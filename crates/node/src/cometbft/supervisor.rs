@@ -1,14 +1,14 @@
 //! The process: started, watched, and started again when it ends or hangs.
 //!
-//! It runs behind the guard that the program of a service has, too ([`crate::host::program`]): when
-//! the replica dies, however that happens, the guard ends CometBFT.
+//! It runs behind the same guard as a service's program ([`quorate_host::program`]): when the
+//! replica dies, however that happens, the guard ends CometBFT.
 //!
 //! A CometBFT whose next block is pruned, or whose stores are damaged, *rejoins*: the replica gets
 //! an [`Anchor`] from its peers, removes the stores, and has CometBFT continue from the anchor. The
 //! record of its signatures stays, so it never signs twice for one round.
 
 use super::{
-    Figures, Notice,
+    Figures,
     anchor::Anchor,
     failure,
     home::{ANCHOR_SOCKET, RPC_SOCKET, RUNNING_LOCK},
@@ -16,7 +16,8 @@ use super::{
     server::{Parts, Server},
     watchdog::{HANG_TIMEOUT, Observation, Verdict, Watchdog},
 };
-use crate::host::program::{Output, guarded};
+use crate::inbox::CometBftNotice;
+use quorate_host::program::{Output, guarded};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 use tokio::{
@@ -221,7 +222,7 @@ impl Supervisor {
                 Some(trouble) => info!("CometBFT {trouble}"),
                 None => info!("CometBFT works"),
             }
-            (self.parts.notices)(Notice::Works(works));
+            (self.parts.notices)(CometBftNotice::Works(works));
         }
         self.figures.set_trouble(trouble);
     }

@@ -3,9 +3,10 @@
 use super::{
     Answer, LINGER, Order, TIMEOUT,
     launch::{self, Handles},
-    lock_beside, peer, read, write,
+    peer, read, write,
 };
-use crate::run::RunError;
+use crate::error::RunError;
+use quorate_config::counter_lock_beside;
 use quorate_crypto::{Counter, Domain, Role, SecretKey, counter::Backend as _};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
@@ -97,7 +98,7 @@ fn listen(socket: &Path) -> io::Result<(UnixListener, File)> {
     }
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, Permissions::from_mode(0o666))?;
-    let lock = File::create(lock_beside(socket))?;
+    let lock = File::create(counter_lock_beside(socket))?;
     lock.set_permissions(Permissions::from_mode(0o644))?;
     Ok((listener, lock))
 }

@@ -1,11 +1,9 @@
 //! Frames: four bytes of length, big-endian, then as many bytes. An empty frame is a heartbeat.
 
 use bytes::Bytes;
+use quorate_config::FRAME_BYTES_MAX;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-/// The most bytes of one frame.
-pub(crate) const FRAME_BYTES_MAX: usize = 24 << 20;
 
 /// How much is set aside for a frame before its bytes arrive: a peer that only announces much
 /// costs little.

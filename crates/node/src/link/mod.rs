@@ -22,12 +22,11 @@ mod settings;
 pub(crate) mod tls;
 mod twins;
 
-pub(crate) use frame::FRAME_BYTES_MAX;
-
 use bytes::Bytes;
 use frame::{put_frame, read_bytes, read_length};
 use handshakes::Handshakes;
 use queue::SendQueue;
+use quorate_config::FRAME_BYTES_MAX;
 use quorate_gateway::codes::KEY_FORM;
 use quorate_proof::idempotency::has_bare_key;
 use quorate_types::{PublicKey, Refusal, ReplicaId, Request};

@@ -7,7 +7,7 @@ use super::{
     frame::{put_frame, read_bytes, read_length},
     tls::OtherPolicy,
 };
-use crate::shared::{Difference, SharedSettings};
+use quorate_config::settings::{Difference, SharedSettings};
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tracing::warn;

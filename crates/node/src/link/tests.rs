@@ -1,5 +1,5 @@
 use super::*;
-use crate::shared::SharedSettings;
+use quorate_config::settings::SharedSettings;
 use quorate_crypto::{Role, SecretKey};
 use quorate_types::{Chain, Digest};
 use tokio::{

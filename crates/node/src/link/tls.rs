@@ -15,7 +15,7 @@
 //! and that this replica orders requests whose `Idempotency-Key` has no quotes.
 
 use super::settings::{self, POLICY_FIELD, SettingsDiffer};
-use crate::shared::{Difference, SharedSettings};
+use quorate_config::settings::{Difference, SharedSettings};
 use quorate_crypto::SecretKey;
 use quorate_types::{Chain, Digest, PublicKey, ReplicaId};
 use rustls::{

@@ -9,10 +9,8 @@ use crate::{
     failure::Failure,
 };
 use quorate_client::Endpoint;
-use quorate_node::{
-    AnswerRules, Config,
-    host::{NoAnswer, Rules, ServiceInstance, Unbatcher, program::Program},
-};
+use quorate_config::{AnswerRules, Config};
+use quorate_host::{NoAnswer, Rules, ServiceInstance, Unbatcher, program::Program};
 use quorate_proof::{ChainRules, Entry, Policy};
 use quorate_replica::{
     Limits, departure, deploy,

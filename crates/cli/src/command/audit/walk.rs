@@ -6,7 +6,7 @@ use super::{
     tiles::Tiles,
 };
 use crate::failure::Failure;
-use quorate_node::AnswerRules;
+use quorate_config::AnswerRules;
 use quorate_proof::{
     Coverage, Entry, EntryKind, Frontier, Policy, Strict, digest_value, engine_digest,
     exchange_base, exchange_digest, receipt::layer_members, verify_proof_text,
@@ -99,7 +99,7 @@ impl<'a> Walk<'a> {
         }
         let not_executed = if from > 1 {
             Some(format!("the state before entry {from} is not known"))
-        } else if name == quorate_node::config::PROGRAM || name.contains("://") {
+        } else if name == quorate_config::PROGRAM || name.contains("://") {
             Some(OUTSIDE.to_owned())
         } else if service.is_none() {
             Some(format!("this program has no service `{name}`"))

@@ -5,7 +5,8 @@ use super::{
     probe,
 };
 use crate::failure::Failure;
-use quorate_node::{Config, cometbft};
+use quorate_config::Config;
+use quorate_node::cometbft;
 use std::{
     fs::{File, OpenOptions},
     os::unix::process::ExitStatusExt as _,

@@ -3,8 +3,8 @@
 use super::cluster::Replica;
 use crate::{console::Console, http};
 use quorate_client::{Endpoint, Url};
+use quorate_config::PROGRAM;
 use quorate_gateway::InstanceStatus;
-use quorate_node::config::PROGRAM;
 use serde_json::{Value, json};
 use std::{
     net::{SocketAddr, TcpStream, ToSocketAddrs as _},

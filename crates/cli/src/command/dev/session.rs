@@ -11,8 +11,9 @@ use crate::{
     failure::{Exit, Failure},
 };
 use quorate_client::Endpoint;
+use quorate_config::init::ProgramChoice;
 use quorate_crypto::{CommonSecret, Share};
-use quorate_node::{host::agreed::Agreed, init::ProgramChoice};
+use quorate_host::agreed::Agreed;
 use quorate_session::{
     door::Door,
     front::Front,

@@ -2,8 +2,8 @@
 //! start. It holds nothing, so a run with other options makes a new one instead of refusing.
 
 use crate::{command::audit, failure::Failure, files};
+use quorate_config::Config;
 use quorate_ledger::Log;
-use quorate_node::Config;
 use std::{
     fs,
     io::ErrorKind,

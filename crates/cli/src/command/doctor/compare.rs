@@ -1,7 +1,7 @@
 //! Two answers that should be equal, field by field.
 
 use super::cause::Cause;
-use quorate_node::host::canonical;
+use quorate_host::canonical;
 use quorate_types::Response;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt};

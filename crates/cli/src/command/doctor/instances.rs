@@ -9,15 +9,15 @@ use crate::{
     failure::Failure,
 };
 use quorate_client::Endpoint;
-use quorate_crypto::{CommonSecret, Share};
-use quorate_node::{
-    config::InstanceTable,
-    host::{
-        Rules, ServiceInstance,
-        agreed::Agreed,
-        program::{Exceptions, Port, Program as Own, ProgramPlan},
-    },
+use quorate_config::{
+    InstanceTable,
     init::{PROGRAM_CALL_TIMEOUT_MS, ProgramChoice},
+};
+use quorate_crypto::{CommonSecret, Share};
+use quorate_host::{
+    Rules, ServiceInstance,
+    agreed::Agreed,
+    program::{Exceptions, Port, Program as Own, ProgramPlan},
 };
 use quorate_proof::Coverage;
 use quorate_types::{Call, Digest, Index, Request, UnixMillis};

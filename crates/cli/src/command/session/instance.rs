@@ -2,12 +2,10 @@
 
 use crate::{console::Console, failure::Failure};
 use quorate_client::Endpoint;
-use quorate_node::{
-    host::{
-        agreed::Agreed,
-        program::{Exceptions, POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan},
-    },
-    init::ProgramChoice,
+use quorate_config::init::ProgramChoice;
+use quorate_host::{
+    agreed::Agreed,
+    program::{Exceptions, POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan},
 };
 use serde_json::json;
 use std::{

@@ -12,8 +12,9 @@ use crate::{
     files,
 };
 use quorate_client::Endpoint;
+use quorate_config::init::ProgramChoice;
 use quorate_crypto::{CommonSecret, Share};
-use quorate_node::{host::agreed::Agreed, init::ProgramChoice};
+use quorate_host::agreed::Agreed;
 use quorate_session::{
     door::Door,
     gate::{Database, Relay},

@@ -13,8 +13,8 @@ use crate::{
     failure::{Exit, Failure},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_config::Config;
 use quorate_crypto::{Domain, Verifier};
-use quorate_node::Config;
 use quorate_proof::{Policy, Strict};
 use quorate_protocol::{
     Accusation,

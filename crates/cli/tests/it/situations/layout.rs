@@ -6,8 +6,8 @@ use super::{
     site::Site,
     thresholds,
 };
+use quorate_config::Config;
 use quorate_crypto::{Role, SecretKey};
-use quorate_node::Config;
 use std::{fs, path::Path, process::Command};
 use toml::{Table, Value};
 

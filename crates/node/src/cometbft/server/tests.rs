@@ -10,12 +10,11 @@ use super::{
     *,
 };
 use crate::{
-    carrier::{self, Carrier},
-    config::Config,
-    inbox::Inbox,
-    run::Exchanged,
+    inbox::{Exchanged, Inbox},
+    peers::carrier::{self, Carrier},
 };
 use bytes::Bytes;
+use quorate_config::Config;
 use quorate_crypto::ReplicaKeys;
 use quorate_replica::bodies::{BODY_BYTES_MAX, Encoded};
 use quorate_types::{Asked, Batch, Index, Item, ReplicaId, Salt, UnixMillis};
@@ -63,7 +62,7 @@ fn the_parent_of_a_process_is_known() {
 struct Rig {
     server: Arc<Server>,
     carrier: Arc<Carrier<Exchanged>>,
-    said: Arc<Mutex<Vec<Notice>>>,
+    said: Arc<Mutex<Vec<CometBftNotice>>>,
     passed: watch::Sender<Option<u64>>,
     certified: watch::Sender<u64>,
     /// Whether the log can be synced.
@@ -166,7 +165,7 @@ impl Rig {
         let block = FinalizeBlock { height: 1, txs: txs.to_vec(), time: None };
         self.server.answer(Some(Ask::FinalizeBlock(block)), &mut 0).await.unwrap();
         match self.said.lock().unwrap().pop() {
-            Some(Notice::Decided(block)) => block.batches,
+            Some(CometBftNotice::Decided(block)) => block.batches,
             other => panic!("{other:?}"),
         }
     }
@@ -174,7 +173,7 @@ impl Rig {
 
 fn cluster() -> (TempDir, Vec<Config>) {
     let folder = tempfile::tempdir().unwrap();
-    let made = crate::init(&crate::Plan::example(folder.path())).unwrap();
+    let made = quorate_config::init(&quorate_config::Plan::example(folder.path())).unwrap();
     (folder, made.configs.iter().map(|path| Config::load(path).unwrap()).collect())
 }
 
@@ -310,7 +309,7 @@ async fn a_block_is_passed_on_at_once_and_committed_when_the_replica_has_it() {
     let block = FinalizeBlock { height: 1, ..FinalizeBlock::default() };
     mock.ask(&[Ask::FinalizeBlock(block), Ask::Commit(Nothing {})]).await;
     assert!(matches!(mock.hear().await, Some(Answer::FinalizeBlock(_))));
-    let blocks = |said: &Mutex<Vec<Notice>>| said.lock().unwrap().len();
+    let blocks = |said: &Mutex<Vec<CometBftNotice>>| said.lock().unwrap().len();
     assert_eq!((mock.hear().await, blocks(said)), (None, 1));
     passed.send_replace(Some(1));
     assert_eq!(mock.hear().await, Some(Answer::Commit(Committed::default())));

@@ -18,7 +18,7 @@ fn command(driver: &str, url: &str) -> Option<Command> {
     } else {
         let mut command = Command::new(&python);
         command.arg(folder.join("drivers.py")).args([driver, url]);
-        let modules = ["../program/python", "../../node/agreed/python"].map(|it| folder.join(it));
+        let modules = ["../program/python", "../../host/agreed/python"].map(|it| folder.join(it));
         command
             .env("PYTHONPATH", env::join_paths(modules).unwrap())
             .env("PYTHONDONTWRITEBYTECODE", "1");

@@ -1,6 +1,6 @@
 use super::*;
+use quorate_config::{Config, Plan};
 use quorate_crypto::{ReplicaKeys, VoteSigner, report_statement};
-use quorate_node::{Config, Plan};
 use quorate_proof::{
     Entry, EntryKind, Frontier, cosignature_message, engine_digest, head_text, state_digest,
 };
@@ -34,9 +34,9 @@ impl Cluster {
             port: 7400,
             hosts: Vec::new(),
             name: "dev.localhost".into(),
-            answers: quorate_node::AnswerRules::default(),
+            answers: quorate_config::AnswerRules::default(),
         };
-        quorate_node::init(&plan).unwrap();
+        quorate_config::init(&plan).unwrap();
         let at = |i: usize| -> PathBuf { dir.join(format!("r{i}")) };
         let keys = (0..4).map(|i| ReplicaKeys::load(&at(i).join("keys")).unwrap().0).collect();
         let config = Config::load(&at(0).join("quorate.toml")).unwrap();

@@ -1,0 +1,52 @@
+//! What the configuration says of trusted counters.
+
+use super::{Config, ConfigError, ConfigFile, value};
+use crate::member::parse_key;
+use quorate_protocol::EngineKind;
+use quorate_types::{FaultModel, PublicKey};
+use std::path::{Path, PathBuf};
+
+impl Config {
+    /// The key file of this replica's counter, if that has an identity.
+    pub fn counter_identity(&self) -> Option<PathBuf> {
+        self.file.counter_identity.as_ref().map(|path| self.folder.join(path))
+    }
+
+    /// The identities of all counters, by replica; or none.
+    pub fn counter_identities(&self) -> &[PublicKey] {
+        &self.counter_identities
+    }
+}
+
+/// Returns the path of the `counter.lock` of the counter that listens on `socket`.
+#[must_use]
+pub fn counter_lock_beside(socket: &Path) -> PathBuf {
+    socket.with_extension("lock")
+}
+
+/// Reads `counter_identities`.
+pub(super) fn identities(
+    file: &ConfigFile,
+    engine: EngineKind,
+) -> Result<Vec<PublicKey>, ConfigError> {
+    let texts = &file.counter_identities;
+    let wrong = |text: &str, reason| value("counter_identities", text, reason);
+    let key = |text: &String| parse_key(text.trim()).ok_or_else(|| wrong(text, "64 hex digits"));
+    let keys = texts.iter().map(key).collect::<Result<Vec<_>, _>>()?;
+    let reason = match engine.fault_model() {
+        _ if keys.is_empty() => return Ok(keys),
+        FaultModel::Bft => "none, where the engine has no trusted counters",
+        _ if keys.len() != file.members.len() => "one key for each member",
+        _ if file.counter_identity.is_none() => "none, unless `counter_identity` names the own key",
+        FaultModel::Hybrid => return Ok(keys),
+    };
+    Err(wrong(&texts.join(", "), reason))
+}
+
+/// The widest window. A counter gives a vote out again for seven of them, and more.
+pub(super) fn window_max(engine: EngineKind) -> u64 {
+    match engine.fault_model() {
+        FaultModel::Bft => u64::MAX,
+        FaultModel::Hybrid => quorate_crypto::counter::ISSUED_MAX as u64 / 8,
+    }
+}

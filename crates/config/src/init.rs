@@ -1,0 +1,508 @@
+//! Makes a cluster's files: keys, configurations, the policy, and an empty vote log a replica.
+//!
+//! ```text
+//! DIR/policy.txt            what clients check answers by; written last
+//! DIR/rK/quorate.toml       the configuration of replica K
+//! DIR/rK/policy.txt         the policy again: what the replica was made for
+//! DIR/rK/keys/              its private keys, and the secret of all instances, mode 0600
+//! DIR/rK/data/              everything else that it keeps
+//! ```
+//!
+//! Each `rK` is whole in itself: it is what the organisation that runs replica K takes along. The
+//! vote log is made here, and nowhere else, because a replica that finds none has lost its disk.
+
+use crate::{
+    answers::AnswerRules,
+    config::{self, Config, ConfigError, ConfigFile, InstanceTable, Listen, Ordering, Snapshots},
+    data::DataFolder,
+    joint::JointError,
+    member::MemberFile,
+    secrets::{Secrets, save_common_secret},
+};
+use quorate_crypto::{CommonSecret, KeyError};
+use quorate_gateway::Limits;
+use quorate_host::program::{FilesError, Readiness, copy_files};
+use quorate_ledger::{DiskError, WalError};
+use quorate_proof::{ChainRules, sha256};
+use quorate_protocol::EngineKind;
+use quorate_system::files::{self, Staging};
+use quorate_types::{Chain, ReplicaId};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// Ports of operations listeners and of replica links lie so far above those of gateways.
+pub const PORT_STEP: u16 = 100;
+
+/// The policy's file, in the cluster's folder and in each replica's.
+pub(crate) const POLICY: &str = "policy.txt";
+
+/// The label under which a cluster's files are staged.
+pub const STAGING: &str = "cluster";
+
+/// What stands for the replica's number in the address of its instance of the service.
+pub const NUMBER: &str = "{i}";
+
+/// The folder of a program's files in a replica's folder.
+pub(crate) const FILES: &str = "program";
+
+/// `copy.call_timeout_ms` of a program that the replicas run. Where all of them share a machine, a
+/// log in that checks a password by a slow hash takes seconds, and none of them would answer.
+pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
+
+/// A program of which each replica runs an instance.
+#[derive(Clone, Debug, Default)]
+pub struct ProgramChoice {
+    /// The command line that starts it, with `{port}`, `{i}` and `{dir}`.
+    pub run: String,
+    /// The folder of its files.
+    pub files: Option<PathBuf>,
+    /// Whether each replica's folder gets a copy of the files, to be whole in itself. Else the
+    /// configuration names them where they are, so that a change counts from the next start on.
+    pub with_files: bool,
+    /// After how many entries it is started anew with the files that it wrote; none for a program
+    /// that keeps anything in memory.
+    pub checkpoint_entries: Option<u64>,
+    /// When it is ready for requests.
+    pub readiness: Readiness,
+}
+
+/// The cluster to make.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// How many replicas.
+    pub replicas: u16,
+    /// The folder, made if it is not there.
+    pub dir: PathBuf,
+    /// The ordering engine.
+    pub engine: String,
+    /// The service. Where it runs outside, `{i}` in its address stands for the replica's number.
+    pub service: String,
+    /// The program, where the replicas run the service themselves; `service` does not count then.
+    pub program: Option<ProgramChoice>,
+    /// The port of the first gateway; replica i has this plus i, its operations listener 100 more,
+    /// its replica links 200 more.
+    pub port: u16,
+    /// The host of each replica, or one for all; none for 127.0.0.1.
+    pub hosts: Vec<String>,
+    /// NAME.
+    pub name: String,
+    /// What proofs cover of the answers of a service that runs outside.
+    pub answers: AnswerRules,
+}
+
+impl Plan {
+    /// Four replicas of the key-value store, for tests.
+    #[must_use]
+    pub fn example(folder: &Path) -> Self {
+        Self {
+            replicas: 4,
+            dir: folder.join("cluster"),
+            engine: "pbft".to_owned(),
+            service: "kv".to_owned(),
+            program: None,
+            port: 7400,
+            hosts: Vec::new(),
+            name: "dev.localhost".to_owned(),
+            answers: AnswerRules::default(),
+        }
+    }
+}
+
+/// What was made.
+#[derive(Clone, Debug)]
+pub struct Made {
+    /// The policy file.
+    pub policy: PathBuf,
+    /// The configuration file of each replica.
+    pub configs: Vec<PathBuf>,
+    /// Those whose gateways can be reached from elsewhere: they start with a certificate only.
+    pub exposed: Vec<PathBuf>,
+}
+
+/// Why no cluster was made.
+#[derive(Debug, thiserror::Error)]
+pub enum InitError {
+    /// Something of a cluster is there already.
+    #[error("{} is there already; init never overwrites", .0.display())]
+    Exists(PathBuf),
+    /// The ports of so many replicas overlap, or end above 65,535.
+    #[error(
+        "{replicas} replicas do not fit at port {port}: at most {PORT_STEP}, the last port at most \
+         65535"
+    )]
+    Ports {
+        /// How many were asked for.
+        replicas: u16,
+        /// The first port.
+        port: u16,
+    },
+    /// The number of hosts fits neither one nor all replicas.
+    #[error("{hosts} hosts for {replicas} replicas: name none, one for all, or one for each")]
+    Hosts {
+        /// How many were named.
+        hosts: usize,
+        /// How many replicas there are to be.
+        replicas: u16,
+    },
+    /// All replicas would have one instance of the service.
+    #[error("{0} is one instance of the service for all replicas: write {NUMBER} for the number")]
+    OneInstance(String),
+    /// The program's files cannot be copied.
+    #[error(transparent)]
+    Files(#[from] FilesError),
+    /// The cluster cannot work.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The member files make no cluster.
+    #[error(transparent)]
+    Joint(#[from] JointError),
+    /// A key could not be made.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The vote log could not be made.
+    #[error(transparent)]
+    Ledger(#[from] WalError),
+    /// A file could not be written.
+    #[error("cannot write {}: {source}", path.display())]
+    Write {
+        /// The file or folder.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+}
+
+impl InitError {
+    /// A stable code that `quorate explain` knows.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Exists(_) => "init-exists",
+            Self::Ports { .. } => "init-ports",
+            Self::Hosts { .. } => "init-hosts",
+            Self::OneInstance(_) => "init-one-copy",
+            Self::Files(error) => error.code(),
+            Self::Config(error) => error.code(),
+            Self::Joint(error) => error.code(),
+            Self::Key(error) => error.code(),
+            Self::Ledger(error) => error.code(),
+            Self::Write { path, source } => {
+                DiskError::from_io("write", &path.to_string_lossy(), clone_kind(source)).code()
+            }
+        }
+    }
+}
+
+fn clone_kind(error: &io::Error) -> io::Error {
+    error.kind().into()
+}
+
+/// Makes a cluster.
+///
+/// # Errors
+/// [`InitError`]. Nothing is left then, and nothing is ever overwritten.
+pub fn init(plan: &Plan) -> Result<Made, InitError> {
+    init_with_layer2(plan, &[])
+}
+
+/// Makes a cluster whose requests are ordered by one of these sequencers, as `layer2` in
+/// `quorate.toml` names them. Their gateways have the ports behind those of the replicas, at the
+/// first one's host.
+///
+/// # Errors
+/// As [`init`].
+pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitError> {
+    let hosts = check(plan)?;
+    let secrets =
+        (0..plan.replicas).map(|_| Secrets::generate()).collect::<Result<Vec<_>, KeyError>>()?;
+    let mut files = config_files(plan, &hosts, &secrets)?;
+    let ports = (plan.port + plan.replicas..).take(layer2.len());
+    let host = hosts.first().map(|host| bracketed(host)).unwrap_or_default();
+    let sequencers: Vec<_> = ports.map(|port| format!("http://{host}:{port}")).collect();
+    for file in &mut files {
+        (file.layer2, file.sequencers) = (layer2.to_vec(), sequencers.clone());
+    }
+    let staging = begin(&plan.dir)?;
+    let folder = |i: u16| staging.path().join(ReplicaId(i).to_string());
+    let configs = files
+        .iter()
+        .map(|file| Config::check(file.clone(), folder(file.replica)))
+        .collect::<Result<Vec<_>, _>>()?;
+    // Whoever makes all keys knows all shares, too, so that nobody has to wait for them.
+    let secret = CommonSecret::of(secrets.iter().map(|secrets| &secrets.share));
+    for ((config, file), secrets) in configs.iter().zip(&files).zip(&secrets) {
+        make_folder(&folder(file.replica))?;
+        secrets.save(&config.keys())?;
+        save_common_secret(&secret, &config.keys())?;
+        DataFolder::create(config)?;
+        copy_program(plan, &folder(file.replica))?;
+        write_new(&folder(file.replica).join(POLICY), config.policy().text())?;
+        write_new(&folder(file.replica).join("quorate.toml"), &config_text(file))?;
+    }
+    let text = configs.first().map(|config| config.policy().text()).unwrap_or_default();
+    write_new(&staging.path().join(POLICY), text)?;
+    commit(staging, &plan.dir)?;
+    let policy = plan.dir.join(POLICY);
+    let path = |config: &Config| plan.dir.join(config.me().to_string()).join("quorate.toml");
+    let exposed = configs.iter().filter(|config| config.is_exposed()).map(path).collect();
+    Ok(Made { policy, configs: configs.iter().map(path).collect(), exposed })
+}
+
+/// What an organisation takes along includes the program.
+pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> {
+    let program = plan.program.as_ref().filter(|program| program.with_files);
+    let Some(files) = program.and_then(|program| program.files.as_ref()) else { return Ok(()) };
+    let to = folder.join(FILES);
+    if let (Ok(dir), Ok(files)) = (plan.dir.canonicalize(), files.canonicalize())
+        && dir.starts_with(&files)
+    {
+        let reason = format!(
+            "these files hold {}, whose keys would be copied with them; keep the two apart",
+            plan.dir.display()
+        );
+        return Err(FilesError::System { path: files, reason }.into());
+    }
+    make_folder(&to)?;
+    Ok(copy_files(files, &to)?)
+}
+
+fn check(plan: &Plan) -> Result<Vec<String>, InitError> {
+    let ports = InitError::Ports { replicas: plan.replicas, port: plan.port };
+    // The engine may need a port of its own, above those of the links.
+    let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
+    let last = u32::from(plan.port) + steps * u32::from(PORT_STEP) + u32::from(plan.replicas);
+    if plan.port == 0 || plan.replicas > PORT_STEP || last > 1 << 16 {
+        return Err(ports);
+    }
+    let n = usize::from(plan.replicas);
+    let hosts = match &plan.hosts[..] {
+        [] => vec!["127.0.0.1".to_owned(); n],
+        [host] => vec![host.clone(); n],
+        all if all.len() == n => all.to_vec(),
+        all => return Err(InitError::Hosts { hosts: all.len(), replicas: plan.replicas }),
+    };
+    let is_outside = plan.program.is_none() && config::is_outside(&plan.service);
+    if plan.replicas > 1 && is_outside && !plan.service.contains(NUMBER) {
+        return Err(InitError::OneInstance(plan.service.clone()));
+    }
+    settle(&plan.dir)?;
+    let parts = (0..plan.replicas).map(|i| plan.dir.join(ReplicaId(i).to_string()));
+    for path in parts.chain([plan.dir.join(POLICY)]) {
+        if path.symlink_metadata().is_ok() {
+            return Err(InitError::Exists(path));
+        }
+    }
+    Ok(hosts)
+}
+
+fn config_files(
+    plan: &Plan,
+    hosts: &[String],
+    secrets: &[Secrets],
+) -> Result<Vec<ConfigFile>, InitError> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(KeyError::Randomness)?;
+    let chain = chain_of(secrets, &random);
+    let development = config::is_development_name(&plan.name);
+    let members: Vec<_> = (0..plan.replicas)
+        .zip(hosts)
+        .zip(secrets)
+        .map(|((id, host), secrets)| member(plan, id, host, secrets, development))
+        .collect();
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let genesis_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+    let aliases = aliases(plan, hosts);
+    let cluster = NewCluster { chain, genesis_ms, aliases, members, bootstrap: false };
+    let file = |(replica, host): (u16, &String)| {
+        config_file(plan, &cluster, replica, plan.port + replica, host)
+    };
+    Ok((0..plan.replicas).zip(hosts).map(file).collect())
+}
+
+/// What all members of a new cluster share, beside what the plan says.
+pub(crate) struct NewCluster {
+    pub(crate) chain: Chain,
+    pub(crate) genesis_ms: u64,
+    pub(crate) aliases: Vec<String>,
+    pub(crate) members: Vec<MemberFile>,
+    pub(crate) bootstrap: bool,
+}
+
+/// The configuration of one replica, whose gateway listens on this port of this host.
+pub(crate) fn config_file(
+    plan: &Plan,
+    cluster: &NewCluster,
+    replica: u16,
+    port: u16,
+    host: &str,
+) -> ConfigFile {
+    let n = u16::try_from(cluster.members.len()).unwrap_or(u16::MAX);
+    ConfigFile {
+        chain: cluster.chain.to_string(),
+        name: plan.name.clone(),
+        genesis_ms: cluster.genesis_ms,
+        rules: ChainRules::NEWEST.number(),
+        replica,
+        engine: plan.engine.clone(),
+        service: match plan.program {
+            Some(_) => config::PROGRAM.to_owned(),
+            None => plan.service.replace(NUMBER, &replica.to_string()),
+        },
+        development: config::is_development_name(&plan.name),
+        bootstrap: cluster.bootstrap,
+        layer2: Vec::new(),
+        sequencers: Vec::new(),
+        aliases: cluster.aliases.clone(),
+        cors_origins: config::default_cors_origins(),
+        counter_user: None,
+        counter_socket: None,
+        counter_identity: None,
+        counter_identities: Vec::new(),
+        policy: Some(POLICY.into()),
+        public_urls: Vec::new(),
+        keys: "keys".into(),
+        data: "data".into(),
+        listen: listen(port, host),
+        tls: None,
+        ordering: Ordering {
+            window: Ordering::default().window.min(config::window_max(n)),
+            ..Ordering::default()
+        },
+        snapshots: Snapshots::default(),
+        log: config::LogTable::default(),
+        limits: Limits::default(),
+        instance: instance(plan),
+        members: cluster.members.clone(),
+    }
+}
+
+fn instance(plan: &Plan) -> InstanceTable {
+    let table = InstanceTable::with(&plan.answers);
+    let Some(program) = &plan.program else { return table };
+    let files = if program.with_files { Some(FILES.into()) } else { program.files.clone() };
+    let files = program.files.as_ref().and(files);
+    InstanceTable {
+        run: Some(program.run.clone()),
+        files,
+        call_timeout_ms: PROGRAM_CALL_TIMEOUT_MS,
+        checkpoint_entries: program.checkpoint_entries,
+        ready_output: program.readiness.output.clone(),
+        start_wait_ms: u64::try_from(program.readiness.wait.as_millis()).ok().filter(|ms| *ms > 0),
+        ..table
+    }
+}
+
+/// A hash over the members' keys and a random value names the chain.
+fn chain_of(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
+    let mut bytes = b"quorate-chain/1".to_vec();
+    for secrets in secrets {
+        let public = secrets.keys.public();
+        for key in [public.vote, public.cosign, public.log, public.tls] {
+            bytes.extend_from_slice(&key.0);
+        }
+    }
+    bytes.extend_from_slice(random);
+    Chain::of(&sha256(&bytes))
+}
+
+fn member(plan: &Plan, id: u16, host: &str, secrets: &Secrets, development: bool) -> MemberFile {
+    let at = |step: u16| format!("{}:{}", bracketed(host), plan.port + step * PORT_STEP + id);
+    let keys = secrets.keys.public();
+    let scheme = if is_loopback(host) { "http" } else { "https" };
+    MemberFile {
+        id,
+        name: format!("{}/r{id}", plan.name),
+        address: at(2),
+        gateway: format!("{scheme}://{}", at(0)),
+        operations: (development && is_loopback(host)).then(|| format!("http://{}", at(1))),
+        vote: keys.vote.to_string(),
+        cosign: keys.cosign.to_string(),
+        log: keys.log.to_string(),
+        tls: keys.tls.to_string(),
+        share: Some(secrets.share.hash().to_string()),
+    }
+}
+
+/// Every gateway as it is reached without a name service, and NAME with every port.
+fn aliases(plan: &Plan, hosts: &[String]) -> Vec<String> {
+    let mut aliases = Vec::new();
+    for (port, host) in (plan.port..).zip(hosts) {
+        aliases.push(format!("{}:{port}", bracketed(host)));
+        aliases.push(format!("{}:{port}", config::without_port(&plan.name)));
+        if is_loopback(host) {
+            aliases.push(format!("localhost:{port}"));
+        }
+    }
+    aliases.sort_unstable();
+    aliases.dedup();
+    aliases
+}
+
+/// Loopback stays loopback. Any other host may be a name, or an address that the machine does not
+/// know as its own, so the replica listens on all of its addresses; operators, on loopback alone.
+fn listen(port: u16, host: &str) -> Listen {
+    let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
+    let address = match address {
+        _ if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        Some(address) if address.is_loopback() => address,
+        Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    // Where the members' URLs of operations lead, in a cluster on this machine.
+    let own = if address.is_loopback() { address } else { Ipv4Addr::LOCALHOST.into() };
+    Listen {
+        gateway: SocketAddr::new(address, port),
+        operations: SocketAddr::new(own, port + PORT_STEP),
+        replica: SocketAddr::new(address, port + 2 * PORT_STEP),
+    }
+}
+
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
+    host == "localhost" || address.is_some_and(|address| address.is_loopback())
+}
+
+pub(crate) fn bracketed(host: &str) -> String {
+    match host.parse::<Ipv6Addr>() {
+        Ok(address) => format!("[{address}]"),
+        Err(_) => host.to_owned(),
+    }
+}
+
+pub(crate) fn config_text(file: &ConfigFile) -> String {
+    let head = "# One replica. What is not said here has its default; docs/configuration.md names\n\
+                # every field.\n\n";
+    // Serialising these plain fields cannot fail; an empty file would be refused at start.
+    format!("{head}{}", toml::to_string(file).unwrap_or_default())
+}
+
+pub(crate) fn begin(dir: &Path) -> Result<Staging, InitError> {
+    Staging::begin(dir, STAGING).map_err(unwritable(dir))
+}
+
+pub(crate) fn settle(dir: &Path) -> Result<(), InitError> {
+    Staging::settle(dir, STAGING).map_err(unwritable(dir))
+}
+
+pub(crate) fn commit(staging: Staging, dir: &Path) -> Result<(), InitError> {
+    staging.commit().map_err(unwritable(dir))
+}
+
+fn unwritable(path: &Path) -> impl FnOnce(io::Error) -> InitError {
+    move |source| InitError::Write { path: path.to_owned(), source }
+}
+
+fn make_folder(path: &Path) -> Result<(), InitError> {
+    files::make_folder(path).map_err(unwritable(path))
+}
+
+pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
+    files::write_new(path, text).map_err(|source| match source.kind() {
+        io::ErrorKind::AlreadyExists => InitError::Exists(path.to_owned()),
+        _ => InitError::Write { path: path.to_owned(), source },
+    })
+}

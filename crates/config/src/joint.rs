@@ -1,0 +1,276 @@
+//! A cluster that several organisations set up together, each with keys that never leave it.
+//!
+//! Each makes its keys and a public file ([`new_member`]), and gives that file to the others. Then
+//! each runs [`join`] with all files and the same settings, and gets the same cluster: members in
+//! the order of their names, a chain that begins when the youngest file was made, a policy. What
+//! they agree on is one text; its hash names the chain, and is the fingerprint that they compare.
+//!
+//! ```text
+//! DIR/member.toml        what the others need to know; nothing in it is secret
+//! DIR/keys/              keys and share; they never leave the machine
+//! DIR/keys/cluster.txt   what the keys were used for: one cluster, once and for all
+//! DIR/policy.txt, DIR/quorate.toml
+//! ```
+//!
+//! No vote log is made here: `join` may be run again after a lost disk, and old keys must never get
+//! an empty one. The replicas find out together whether a start is the first
+//! (`quorate_replica::bootstrap`).
+
+mod public;
+
+pub use public::PublicMember;
+
+use crate::{
+    config::{Config, ConfigFile},
+    init::{
+        FILES, InitError, NewCluster, POLICY, PORT_STEP, Plan, begin, commit, config_file,
+        config_text, copy_program, settle, write_new,
+    },
+    secrets::Secrets,
+    settings::{Difference, SharedSettings},
+};
+use quorate_proof::sha256;
+use quorate_types::{Chain, Digest, ReplicaId};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// The public file in an organisation's folder.
+const MEMBER: &str = "member.toml";
+
+/// What keys were used for, beside them.
+const CLUSTER: &str = "cluster.txt";
+
+/// How far a file's time may lie ahead of the clock here, as that of a request may.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
+
+/// A member to make.
+#[derive(Clone, Debug)]
+pub struct NewMember {
+    /// The name of its cosigner, for example `org-a.example/r0`.
+    pub name: String,
+    /// The host under which clients and the other replicas reach it.
+    pub host: String,
+    /// The port on which its gateway listens; operations 100 above it, replica links 200.
+    pub port: u16,
+    /// The URL of its gateway, where a front end gives it another than the host's.
+    pub gateway: Option<String>,
+    /// `HOST:PORT` of its replica links, where that is another than the host's.
+    pub address: Option<String>,
+    /// Its folder.
+    pub dir: PathBuf,
+}
+
+/// Why organisations cannot set up a cluster with these files.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum JointError {
+    /// A member's file cannot be read.
+    #[error("the member file {}: {reason}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// A member's file is from the future.
+    #[error(
+        "the member file {} was made {ahead_s} s from now: its clock or this machine's is wrong",
+        path.display()
+    )]
+    Clock {
+        /// The file.
+        path: PathBuf,
+        /// By how many seconds.
+        ahead_s: u64,
+    },
+    /// None of the files is of the keys in the folder.
+    #[error(
+        "none of the member files is of the keys in {}: name this folder's own {MEMBER}, too",
+        .0.display()
+    )]
+    NotListed(PathBuf),
+    /// The keys serve another cluster.
+    #[error(
+        "the keys in {} serve a cluster in which {difference}; a member file serves one cluster: \
+         for another, every member makes a new one",
+        path.display()
+    )]
+    Used {
+        /// The folder.
+        path: PathBuf,
+        /// The first difference.
+        difference: String,
+    },
+}
+
+impl JointError {
+    /// A stable code that `quorate explain` knows.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::File { .. } => "member-file",
+            Self::Clock { .. } => "member-clock",
+            Self::NotListed(_) => "member-not-listed",
+            Self::Used { .. } => "member-used",
+        }
+    }
+}
+
+/// What [`join`] made, or found made.
+#[derive(Clone, Debug)]
+pub struct Joined {
+    /// What all members compare: ten groups of five digits, 166 bits of a hash over everything that
+    /// they agree on.
+    pub fingerprint: String,
+    /// Which replica this organisation runs.
+    pub replica: ReplicaId,
+    /// The members' names, in the order of their replicas.
+    pub members: Vec<String>,
+    /// The policy file.
+    pub policy: PathBuf,
+    /// The configuration file.
+    pub config: PathBuf,
+    /// Whether the gateway can be reached from elsewhere: it starts with a certificate only.
+    pub exposed: bool,
+}
+
+/// Makes an organisation's keys and its public file; gives that file's path.
+///
+/// # Errors
+/// [`InitError`]; nothing is left then, and nothing is ever overwritten.
+pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
+    if member.port == 0 || member.port > u16::MAX - 2 * PORT_STEP {
+        return Err(InitError::Ports { replicas: 1, port: member.port });
+    }
+    let (keys, path) = (member.dir.join("keys"), member.dir.join(MEMBER));
+    settle(&member.dir)?;
+    for there in [&keys, &path, &member.dir.join("quorate.toml")] {
+        if there.symlink_metadata().is_ok() {
+            return Err(InitError::Exists(there.clone()));
+        }
+    }
+    let secrets = Secrets::generate()?;
+    let public = PublicMember::new(member, &secrets, now());
+    public.check(&path)?;
+    let staging = begin(&member.dir)?;
+    secrets.save(&staging.path().join("keys"))?;
+    write_new(&staging.path().join(MEMBER), &public.text())?;
+    commit(staging, &member.dir)?;
+    Ok(path)
+}
+
+/// Makes an organisation's part of the cluster that these member files and settings describe. Of
+/// the plan, `replicas`, `port` and `hosts` follow from the files.
+///
+/// # Errors
+/// [`InitError`]. The same files and settings may come again; then only what is missing is made.
+pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
+    let mut members = files
+        .iter()
+        .map(|path| PublicMember::read(path, now() + CLOCK_SKEW_MAX))
+        .collect::<Result<Vec<_>, _>>()?;
+    members.sort_by(|a, b| (&a.name, &a.vote).cmp(&(&b.name, &b.vote)));
+    let keys = plan.dir.join("keys");
+    let secrets = Secrets::read(&keys)?;
+    let mine = members.iter().position(|member| member.is_of(&secrets));
+    let mine = mine.ok_or_else(|| JointError::NotListed(keys.clone()))?;
+    let (file, agreement) = agree(plan, &members, mine);
+    let config = Config::check(file.clone(), plan.dir.clone())?;
+    let staging = begin(&plan.dir)?;
+    // What is there was made by this very command before, and may have been edited since.
+    let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
+    if is_missing(FILES) {
+        copy_program(plan, staging.path())?;
+    }
+    for (name, text) in [(POLICY, config.policy().text()), ("quorate.toml", &config_text(&file))] {
+        if is_missing(name) {
+            write_new(&staging.path().join(name), text)?;
+        }
+    }
+    // This comes last, so that a run that fails does not bind the keys to its settings.
+    use_keys(plan, &keys, &agreement)?;
+    commit(staging, &plan.dir)?;
+    Ok(Joined {
+        fingerprint: spoken(&sha256(agreement.as_bytes())),
+        replica: config.me(),
+        members: members.iter().map(|member| member.name.clone()).collect(),
+        policy: plan.dir.join(POLICY),
+        config: plan.dir.join("quorate.toml"),
+        exposed: config.is_exposed(),
+    })
+}
+
+/// This organisation's configuration, and what all agree on.
+fn agree(plan: &Plan, members: &[PublicMember], mine: usize) -> (ConfigFile, String) {
+    let numbered = || (0_u16..).zip(members);
+    let mut cluster = NewCluster {
+        chain: Chain::of(&Digest::ZERO),
+        genesis_ms: members.iter().map(|member| member.made_ms).max().unwrap_or_default(),
+        aliases: public::aliases(members, &plan.name),
+        members: numbered().map(|(id, member)| member.listed(id, &plan.name)).collect(),
+        bootstrap: true,
+    };
+    let me = u16::try_from(mine).unwrap_or(u16::MAX);
+    let (port, host) = members.get(mine).map(|it| (it.port, it.host())).unwrap_or_default();
+    let shared = SharedSettings::of(&config_file(plan, &cluster, me, port, &host));
+    let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
+    let places = numbered().flat_map(|(id, member)| member.whereabouts(id));
+    let whole = shared.with(places.chain(run));
+    let agreement = whole.text();
+    cluster.chain = Chain::of(&sha256(agreement.as_bytes()));
+    (config_file(plan, &cluster, me, port, &host), agreement)
+}
+
+/// Notes what the keys are used for, before anything else is made of them.
+fn use_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> {
+    let path = keys.join(CLUSTER);
+    let config = plan.dir.join("quorate.toml");
+    let used = match fs::read_to_string(&path) {
+        Ok(used) => used,
+        // Somebody else made what is there.
+        Err(_) if config.symlink_metadata().is_ok() => return Err(InitError::Exists(config)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return write_new(&path, agreement);
+        }
+        Err(source) => return Err(InitError::Write { path, source }),
+    };
+    let parse = |text| SharedSettings::parse(text).unwrap_or_default();
+    // A younger file moves the chain's beginning, too; that is no reason that says much.
+    let differences = parse(&used).differences(&parse(agreement));
+    let says_more = differences.iter().find(|it| it.field != "genesis_ms");
+    match says_more.or(differences.first()) {
+        None => Ok(()),
+        Some(Difference { field, ours, theirs }) => {
+            let said = |it: &Option<String>| it.clone().unwrap_or("not set".to_owned());
+            let difference = format!("`{field}` is {}, not {}", said(ours), said(theirs));
+            Err(JointError::Used { path: keys.to_owned(), difference }.into())
+        }
+    }
+}
+
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// A hash as people read it to each other: ten groups of five decimal digits.
+fn spoken(digest: &Digest) -> String {
+    const GROUP: u32 = 100_000;
+    let mut number = digest.0;
+    let mut groups = Vec::with_capacity(10);
+    for _ in 0..10 {
+        // One long division by the size of a group.
+        let mut rest = 0;
+        for byte in &mut number {
+            let value = rest << 8 | u32::from(*byte);
+            *byte = u8::try_from(value / GROUP).unwrap_or(u8::MAX);
+            rest = value % GROUP;
+        }
+        groups.push(format!("{rest:05}"));
+    }
+    groups.join(" ")
+}
+
+#[cfg(test)]
+mod tests;

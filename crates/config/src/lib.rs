@@ -1,0 +1,37 @@
+//! Reads and checks a replica's `quorate.toml`, and creates the files of a new cluster.
+//!
+//! [`ConfigFile`] mirrors the text of the file. [`Config::load`] checks it once and returns a
+//! [`Config`], which holds only settings that can work, so no later code checks them again.
+//!
+//! [`init()`] creates the keys, configurations and policy of a whole cluster on one machine.
+//! Several organisations use [`new_member`] and [`join`] instead, so that no key leaves its owner.
+//!
+//! | module | job |
+//! |---|---|
+//! | `config` | defines the tables of `quorate.toml`, checks them, and derives the policy |
+//! | [`member`] | parses one entry of `[[members]]` |
+//! | [`answers`] | defines which parts of a service's answers the proofs cover |
+//! | [`settings`] | lists the settings that must be equal at all members, and compares them |
+//! | [`mod@init`] | creates a cluster's files |
+//! | [`joint`] | creates one organisation's part of a cluster |
+//! | [`secrets`] | writes and reads the private files in `keys/` |
+//! | [`data`] | creates and opens a replica's data folder |
+
+pub mod answers;
+mod config;
+pub mod data;
+pub mod init;
+pub mod joint;
+pub mod member;
+pub mod secrets;
+pub mod settings;
+
+pub use answers::{AnswerRules, AnswerRulesError};
+pub use config::{
+    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, Listen,
+    LogTable, Ordering, PROGRAM, Restore, Snapshots, TlsTable, chain_limits, counter_lock_beside,
+    is_development_name, is_outside, service_named,
+};
+pub use init::{InitError, Made, Plan, init, init_with_layer2};
+pub use joint::{Joined, JointError, NewMember, join, new_member};
+pub use member::{Member, MemberFile};

@@ -1,0 +1,47 @@
+//! Everything that a replica alone knows: what lies in its `keys/`.
+
+use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, Share};
+use quorate_system::files::Staging;
+use std::{fs::File, path::Path};
+
+/// Writes the secret that all replicas share into a replica's `keys` folder.
+pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
+    let failed = |source| KeyError::Io { path: keys.to_owned(), source };
+    let staging = Staging::begin(keys, "common").map_err(failed)?;
+    common.create(staging.path())?;
+    staging.commit().map_err(failed)
+}
+
+/// A replica's keys, and its share of the secret that all replicas will have in common.
+#[derive(Clone, Debug)]
+pub(crate) struct Secrets {
+    pub(crate) keys: ReplicaKeys,
+    pub(crate) share: Share,
+}
+
+impl Secrets {
+    /// New ones.
+    pub(crate) fn generate() -> Result<Self, KeyError> {
+        Ok(Self { keys: ReplicaKeys::generate()?, share: Share::generate()? })
+    }
+
+    /// Reads them from a folder, to look at them: a replica that runs with them is not disturbed.
+    pub(crate) fn read(folder: &Path) -> Result<Self, KeyError> {
+        let key = |role: Role| SecretKey::read(&folder.join(role.file_name()), role);
+        let keys = ReplicaKeys {
+            vote: key(Role::Vote)?,
+            cosign: key(Role::Cosign)?,
+            log: key(Role::Log)?,
+            tls: key(Role::Tls)?,
+        };
+        Ok(Self { keys, share: Share::read(folder)? })
+    }
+
+    /// Writes them into a folder, which is made if it is not there.
+    pub(crate) fn save(&self, folder: &Path) -> Result<(), KeyError> {
+        self.keys.save(folder)?;
+        self.share.create(folder)?;
+        let synced = File::open(folder).and_then(|folder| folder.sync_all());
+        synced.map_err(|source| KeyError::Io { path: folder.to_owned(), source })
+    }
+}

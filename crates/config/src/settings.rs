@@ -1,0 +1,246 @@
+//! What all members of a cluster must have alike, field by field.
+//!
+//! It is one text with a line `FIELD = VALUE` for each. Replicas show it to each other when they
+//! link, and refuse who has anything else in it, by the field's name: one that would execute
+//! otherwise must not first vote, and be convicted of it. Members who set up a cluster together
+//! compare its hash ([`mod@crate::joint`]).
+//!
+//! A build that adds a setting writes its line only where the value is not the default, so that it
+//! links with builds before it.
+
+use crate::config::{ConfigFile, is_outside};
+use std::{collections::BTreeMap, fmt};
+
+/// What only sets the pace. It should be alike, too, but may differ while operators change it one
+/// after the other.
+const PACE: [&str; 5] = [
+    "ordering.pipeline",
+    "ordering.view_timeout_ms",
+    "ordering.waiting_max",
+    "snapshots.every_bytes",
+    "snapshots.install_lag",
+];
+
+/// The most fields of a text that is read: twice those of the largest cluster.
+const FIELDS_MAX: usize = 1 << 14;
+
+/// The most characters of a value that a message shows.
+const SHOWN_MAX: usize = 100;
+
+/// See the module.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct SharedSettings(BTreeMap<String, String>);
+
+/// A field in which two members differ.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Difference {
+    /// Its name, as in `quorate.toml`.
+    pub field: String,
+    /// What the first has, if anything.
+    pub ours: Option<String>,
+    /// What the other has.
+    pub theirs: Option<String>,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The other side's text is anybody's: a log line must not carry what it likes.
+        let shown =
+            |text: &str| text.chars().take(SHOWN_MAX).flat_map(char::escape_debug).collect();
+        let value = |it: &Option<String>| -> String {
+            it.as_ref().map_or("not set".to_owned(), |value| shown(value))
+        };
+        let field: String = shown(&self.field);
+        write!(f, "`{field}` is {} here and {} there", value(&self.ours), value(&self.theirs))
+    }
+}
+
+impl Difference {
+    /// Whether the two can work together all the same.
+    pub fn is_pace(&self) -> bool {
+        PACE.contains(&self.field.as_str())
+    }
+}
+
+impl SharedSettings {
+    /// What a configuration says. The chain is left out: it may follow from these.
+    pub fn of(file: &ConfigFile) -> Self {
+        let mut fields = BTreeMap::new();
+        let mut add = |field: &str, value: toml::Value| {
+            fields.insert(field.to_owned(), value.to_string());
+        };
+        let number = |value: u64| toml::Value::Integer(i64::try_from(value).unwrap_or(i64::MAX));
+        let size = |value: usize| number(u64::try_from(value).unwrap_or(u64::MAX));
+        add("name", file.name.clone().into());
+        add("genesis_ms", number(file.genesis_ms));
+        add("rules", number(file.rules.into()));
+        add("engine", file.engine.clone().into());
+        // Each has an instance of its own, at an address of its own.
+        let service = if is_outside(&file.service) { "http" } else { &file.service };
+        add("service", service.into());
+        if file.bootstrap {
+            add("bootstrap", true.into());
+        }
+        if !file.public_urls.is_empty() {
+            add("public_urls", file.public_urls.clone().into());
+        }
+        if !file.layer2.is_empty() {
+            add("layer2", file.layer2.clone().into());
+        }
+        let ordering = &file.ordering;
+        add("ordering.window", number(ordering.window));
+        add("ordering.batch_requests_max", size(ordering.batch_requests_max));
+        add("ordering.batch_bytes_max", size(ordering.batch_bytes_max));
+        add("ordering.pipeline", size(ordering.pipeline));
+        add("ordering.waiting_max", size(ordering.waiting_max));
+        add("ordering.view_timeout_ms", number(ordering.view_timeout_ms));
+        if let Some(entries) = ordering.key_window {
+            add("ordering.key_window", number(entries));
+        }
+        if let Some(requests) = ordering.replay_table_max {
+            add("ordering.replay_table_max", number(requests));
+        }
+        add("snapshots.every_bytes", number(file.snapshots.every_bytes));
+        add("snapshots.install_lag", number(file.snapshots.install_lag));
+        add("limits.body_bytes_max", size(file.limits.body_bytes_max));
+        if let Some(entries) = file.instance.checkpoint_entries {
+            add("copy.checkpoint_entries", number(entries));
+        }
+        let answers = file.instance.answers();
+        add("copy.canonical_json", answers.canonical_json.into());
+        add("copy.volatile_fields", answers.volatile_fields.into_iter().collect::<Vec<_>>().into());
+        add("copy.request_fields", answers.request_fields.into());
+        add("copy.response_fields", answers.response_fields.into());
+        for member in &file.members {
+            let mut keys = vec![
+                ("name", &member.name),
+                ("vote", &member.vote),
+                ("cosign", &member.cosign),
+                ("log", &member.log),
+                ("tls", &member.tls),
+            ];
+            keys.extend(member.share.iter().map(|share| ("share", share)));
+            for (field, value) in keys {
+                add(&format!("members[{}].{field}", member.id), value.clone().into());
+            }
+        }
+        Self(fields)
+    }
+
+    /// Adds what members agree on when they set up a cluster, and may change later.
+    pub fn with(mut self, more: impl IntoIterator<Item = (String, String)>) -> Self {
+        let quoted = |value: String| toml::Value::String(value).to_string();
+        self.0.extend(more.into_iter().map(|(field, value)| (field, quoted(value))));
+        self
+    }
+
+    /// The text.
+    pub fn text(&self) -> String {
+        self.0.iter().map(|(field, value)| format!("{field} = {value}\n")).collect()
+    }
+
+    /// Reads a text; `None` if it is none.
+    pub fn parse(text: &str) -> Option<Self> {
+        let fields = text.lines().take(FIELDS_MAX + 1).map(|line| {
+            let (field, value) = line.split_once(" = ")?;
+            Some((field.to_owned(), value.to_owned()))
+        });
+        let fields: BTreeMap<_, _> = fields.collect::<Option<_>>()?;
+        (fields.len() <= FIELDS_MAX).then_some(Self(fields))
+    }
+
+    /// Where two differ, in the order of the fields' names.
+    pub fn differences(&self, theirs: &Self) -> Vec<Difference> {
+        let mut fields: Vec<&String> = self.0.keys().chain(theirs.0.keys()).collect();
+        fields.sort_unstable();
+        fields.dedup();
+        let difference = |field: &String| Difference {
+            field: field.clone(),
+            ours: self.0.get(field).cloned(),
+            theirs: theirs.0.get(field).cloned(),
+        };
+        fields.into_iter().map(difference).filter(|it| it.ours != it.theirs).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    /// What each operator sets for himself, or what only says where things are.
+    const OWN: [&str; 13] = [
+        "aliases",
+        "cors_origins",
+        "counter_user",
+        "data",
+        "development",
+        "keys",
+        "listen",
+        "log",
+        "policy",
+        "replica",
+        "sequencers",
+        "tls",
+        "chain",
+    ];
+
+    fn file() -> ConfigFile {
+        let folder = tempfile::tempdir().unwrap();
+        let plan = crate::Plan::example(folder.path());
+        let made = crate::init(&plan).unwrap();
+        Config::load(&made.configs[0]).unwrap().file().clone()
+    }
+
+    #[test]
+    fn every_setting_is_either_shared_or_each_operators_own() {
+        let mut file = file();
+        // Tables that are left out as long as they have their defaults.
+        file.ordering.pipeline += 1;
+        file.snapshots.install_lag += 1;
+        file.limits.streams_max += 1;
+        file.log.keep_days = Some(90);
+        file.instance.call_timeout_ms += 1;
+        file.bootstrap = true;
+        file.layer2 = vec!["s0 key".to_owned()];
+        file.sequencers = vec!["http://127.0.0.1:7404".to_owned()];
+        file.public_urls = vec!["https://shop.example".to_owned()];
+        let shared = SharedSettings::of(&file);
+        let toml::Value::Table(table) = toml::Value::try_from(&file).unwrap() else { panic!() };
+        for field in table.keys() {
+            let is_shared = shared.0.keys().any(|it| it.starts_with(field.as_str()));
+            assert!(is_shared != OWN.contains(&field.as_str()), "decide about `{field}`");
+        }
+    }
+
+    #[test]
+    fn a_difference_is_found_in_the_text_by_its_field() {
+        let file = file();
+        let ours = SharedSettings::of(&file);
+        let read = |file: &ConfigFile| {
+            SharedSettings::parse(&SharedSettings::of(file).text()).expect("its own text")
+        };
+        assert!(ours.differences(&read(&file)).is_empty());
+        let later = ConfigFile { genesis_ms: file.genesis_ms + 1, ..file.clone() };
+        let found = ours.differences(&read(&later));
+        let fields: Vec<_> = found.iter().map(|it| it.field.as_str()).collect();
+        assert_eq!(fields, ["genesis_ms"]);
+        assert!(!found[0].is_pace());
+        let mut slower = file.clone();
+        slower.ordering.view_timeout_ms += 1;
+        assert!(ours.differences(&read(&slower)).iter().all(Difference::is_pace));
+        let mut other = file;
+        other.members[2].vote = "0".repeat(64);
+        assert_eq!(ours.differences(&read(&other))[0].field, "members[2].vote");
+    }
+
+    #[test]
+    fn what_a_peer_sends_is_bounded_and_reaches_no_log_unescaped() {
+        assert!(SharedSettings::parse("no line of a text").is_none());
+        let long = (0..=FIELDS_MAX).map(|i| format!("{i} = 1\n")).collect::<String>();
+        assert!(SharedSettings::parse(&long).is_none());
+        let evil = SharedSettings::parse(&format!("x\u{1b}[2J = {}", "y".repeat(1000))).unwrap();
+        let said = SharedSettings::default().differences(&evil)[0].to_string();
+        assert!(said.len() < 200 && !said.contains('\u{1b}'), "{said}");
+    }
+}

@@ -1,0 +1,304 @@
+//! Agreed time and randomness for programs that know nothing of a quorum.
+//!
+//! Python and Node load a small module before the program, because the environment says so. While
+//! a request is handled, the ordinary functions for time and randomness then give what is agreed
+//! on. It is made of `Quorate-Time` and `Quorate-Seed`, and of a secret that the instances share,
+//! so that no client can tell a token beforehand. The modules lie in `crates/host/agreed`, and say
+//! there how they work.
+
+use quorate_crypto::{CommonSecret, KeyError};
+use quorate_types::{Index, UnixMillis};
+use sha2::{Digest as _, Sha256};
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+use thiserror::Error;
+
+/// The folders of the modules, and the file that Node loads.
+const PYTHON: &str = "python";
+const NODE: &str = "node/agreed.cjs";
+
+/// What the secret's file is called.
+const SECRET: &str = "secret";
+
+macro_rules! embedded {
+    ($($path:literal)*) => {
+        &[$(($path, include_str!(concat!("../agreed/", $path)))),*]
+    };
+}
+
+/// The path and the text of each file of the modules.
+const MODULES: &[(&str, &str)] = embedded! {
+    "python/sitecustomize.py"
+    "python/quorate_agreed/__init__.py"
+    "python/quorate_agreed/clock.py"
+    "python/quorate_agreed/databases.py"
+    "python/quorate_agreed/folders.py"
+    "python/quorate_agreed/parallel.py"
+    "python/quorate_agreed/randomness.py"
+    "python/quorate_agreed/replace.py"
+    "python/quorate_agreed/request.py"
+    "python/quorate_agreed/servers.py"
+    "node/agreed.cjs"
+    "node/clock.cjs"
+    "node/context.cjs"
+    "node/randomness.cjs"
+    "node/servers.cjs"
+    "node/stream.cjs"
+};
+
+/// The values that a program has in common with the other instances of the service.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Agreed {
+    /// The replica's folder of keys, with the secret that all instances share.
+    pub keys: PathBuf,
+    /// What the program draws before its first request is made of this. It must be another text for
+    /// each start, except for a start after which every request is executed again: a program would
+    /// else give the ids of its last run once more, to other users.
+    pub start_seed: String,
+    /// The clock before the first request, in Unix milliseconds.
+    pub start_ms: u64,
+}
+
+/// What a program is started with.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Prepared {
+    /// The command line. Where it sets `PYTHONPATH` or `NODE_OPTIONS`, ours comes first, and what
+    /// it says is kept.
+    pub line: String,
+    /// Variables to add to the environment.
+    pub variables: Vec<(&'static str, String)>,
+}
+
+/// Why a program cannot have the values.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+pub enum AgreedError {
+    /// The replicas are still making the secret.
+    #[error("the service's program waits for a secret that all replicas make, and some never ran")]
+    NoSecretYet,
+    /// The secret cannot be read.
+    #[error("the secret that all instances have in common cannot be read: {0}")]
+    Secret(String),
+    /// The modules cannot be written.
+    #[error("{}: {reason}", path.display())]
+    Files {
+        /// Where.
+        path: PathBuf,
+        /// What the system said.
+        reason: String,
+    },
+}
+
+impl AgreedError {
+    /// A stable code that `quorate explain` knows.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::NoSecretYet | Self::Secret(_) => "agreed-secret",
+            Self::Files { .. } => "agreed-files",
+        }
+    }
+}
+
+impl Agreed {
+    /// For a program that is started before every request of a log that begins at this time.
+    #[must_use]
+    pub fn at_the_beginning(keys: PathBuf, genesis_ms: u64) -> Self {
+        Self { keys, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
+    }
+
+    /// For one that goes on before this entry, at this time, with what earlier versions left, and
+    /// executes every request since.
+    pub(super) fn going_on(self, before: Index, time: UnixMillis) -> Self {
+        Self { start_seed: format!("entry {before}"), start_ms: time.0, ..self }
+    }
+
+    /// The clock before the first request.
+    pub(super) fn start_time(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.start_ms)
+    }
+
+    /// Reads the secret.
+    pub(super) fn secret(&self) -> Result<CommonSecret, AgreedError> {
+        CommonSecret::read(&self.keys).map_err(|error| match error {
+            KeyError::Missing { .. } => AgreedError::NoSecretYet,
+            error => AgreedError::Secret(error.to_string()),
+        })
+    }
+
+    /// Writes the modules into a folder that the program may read, and nobody else; tells how to
+    /// start the program so that it loads them.
+    ///
+    /// # Errors
+    /// [`AgreedError`]. Without these values it would disagree with the others, and must not start.
+    pub fn prepare(&self, folder: &Path, line: &str) -> Result<Prepared, AgreedError> {
+        let secret = self.secret()?;
+        write(folder, &secret).map_err(|error| AgreedError::Files {
+            path: folder.to_owned(),
+            reason: error.to_string(),
+        })?;
+        let ours = [
+            ("PYTHONPATH", text(&folder.join(PYTHON)), ":"),
+            ("NODE_OPTIONS", format!("--require {}", quoted(&text(&folder.join(NODE)))), " "),
+        ];
+        let mut variables = vec![
+            ("PYTHONHASHSEED", hash_seed(&secret).to_string()),
+            ("QUORATE_SECRET_FILE", text(&folder.join(SECRET))),
+            ("QUORATE_START_SEED", self.start_seed.clone()),
+            ("QUORATE_START_TIME", self.start_ms.to_string()),
+        ];
+        let mut line = line.to_owned();
+        for (name, value, between) in ours {
+            line = with_first(&line, name, &value, between);
+            variables.push((name, value));
+        }
+        Ok(Prepared { line, variables })
+    }
+}
+
+fn write(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
+    if folder.to_string_lossy().contains(':') {
+        // `PYTHONPATH` is a list with colons, and knows no way to write one.
+        return Err(io::Error::other("Python takes no folder with a colon in its path"));
+    }
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => fs::create_dir_all(folder)?,
+    }
+    for (path, text) in MODULES {
+        let path = folder.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(folder))?;
+        fs::write(path, text)?;
+    }
+    let secret: String =
+        derived(secret, "programs").iter().map(|byte| format!("{byte:02x}")).collect();
+    let path = folder.join(SECRET);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(secret.as_bytes())
+}
+
+/// The order of Python's sets. With a number that everybody knows, a client could choose keys that
+/// slow dictionaries down.
+fn hash_seed(secret: &CommonSecret) -> u32 {
+    let [a, b, c, d, ..] = derived(secret, "order of sets");
+    u32::from_be_bytes([a, b, c, d])
+}
+
+/// Each purpose has a value of its own, which tells nothing of the secret or of another.
+fn derived(secret: &CommonSecret, purpose: &str) -> [u8; 32] {
+    let hash = Sha256::new_with_prefix("quorate-agreed/1 ").chain_update(secret.bytes());
+    hash.chain_update(purpose).finalize().into()
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+/// A path as Node reads it in `NODE_OPTIONS`.
+fn quoted(path: &str) -> String {
+    format!("\"{}\"", path.replace('\\', r"\\").replace('"', "\\\""))
+}
+
+/// The command line, with a value put in front of what it sets a variable to: the shell joins texts
+/// that follow each other, whatever quotes they stand in.
+fn with_first(line: &str, name: &str, value: &str, between: &str) -> String {
+    let (mut new, mut rest) = (String::new(), line);
+    let assignment = format!("{name}=");
+    while let Some(at) = rest.find(&assignment) {
+        let (before, after) = rest.split_at(at + assignment.len());
+        new.push_str(before);
+        let is_word =
+            before[..at].ends_with(|it: char| !it.is_whitespace() && !";&|(".contains(it));
+        if !is_word {
+            new.push_str(&format!("'{}{between}'", value.replace('\'', r"'\''")));
+        }
+        rest = after;
+    }
+    new + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_crypto::Share;
+    use std::{os::unix::fs::PermissionsExt as _, process::Command};
+
+    /// A folder of keys with a secret, and what says so.
+    fn agreed() -> (tempfile::TempDir, Agreed) {
+        let keys = tempfile::tempdir().unwrap();
+        CommonSecret::of([&Share::generate().unwrap()]).create(keys.path()).unwrap();
+        let path = keys.path().to_owned();
+        (keys, Agreed { keys: path, start_seed: "chain".to_owned(), start_ms: 1_700_000_000_000 })
+    }
+
+    /// What a command line prints in the environment that it is prepared for.
+    fn said(folder: &Path, line: &str) -> String {
+        let (_keys, agreed) = agreed();
+        let Prepared { line, variables } = agreed.prepare(folder, line).unwrap();
+        let done = Command::new("sh").arg("-c").arg(line).envs(variables).output().unwrap();
+        String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap()
+    }
+
+    #[test]
+    fn every_file_of_the_modules_is_embedded() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("agreed");
+        let (mut folders, mut found) = (vec![root.join("python"), root.join("node")], Vec::new());
+        while let Some(folder) = folders.pop() {
+            for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+                let is_source = path.extension().is_some_and(|it| it == "py" || it == "cjs");
+                if path.is_dir() {
+                    folders.push(path);
+                } else if is_source {
+                    found.push(path.strip_prefix(&root).unwrap().to_owned());
+                }
+            }
+        }
+        found.sort();
+        let mut embedded: Vec<_> = MODULES.iter().map(|(path, _)| PathBuf::from(path)).collect();
+        embedded.sort();
+        assert_eq!(found, embedded);
+    }
+
+    #[test]
+    fn the_programs_secret_is_its_owners_alone_and_is_not_the_replicas() {
+        let (folder, (keys, agreed)) = (tempfile::tempdir().unwrap(), agreed());
+        // A start after another finds what that one left.
+        for _ in 0..2 {
+            agreed.prepare(folder.path(), "").unwrap();
+        }
+        let file = folder.path().join(SECRET);
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let written = fs::read_to_string(file).unwrap();
+        let common = fs::read_to_string(keys.path().join("common.key")).unwrap();
+        assert!(written.len() == 64 && !common.contains(&written));
+    }
+
+    #[test]
+    fn what_a_command_line_sets_is_kept_behind_what_we_add() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path().join("it's one");
+        let paths = "env PYTHONPATH=\"my lib\" sh -c 'echo \"$PYTHONPATH\"'";
+        let python = folder.join("python");
+        assert_eq!(said(&folder, paths), format!("{}:my lib\n", python.display()));
+        let both =
+            "MY_PYTHONPATH=a; NODE_OPTIONS='--no-warnings'; echo $MY_PYTHONPATH $NODE_OPTIONS";
+        let node = folder.join("node/agreed.cjs");
+        assert_eq!(
+            said(&folder, both),
+            format!("a --require \"{}\" --no-warnings\n", node.display())
+        );
+    }
+
+    #[test]
+    fn without_a_secret_or_with_a_folder_that_python_cannot_read_nothing_starts() {
+        let (keys, agreed) = agreed();
+        assert_eq!(agreed.prepare(Path::new("/a:b"), "").unwrap_err().code(), "agreed-files");
+        fs::remove_file(keys.path().join("common.key")).unwrap();
+        let error = agreed.prepare(&keys.path().join("agreed"), "").unwrap_err();
+        assert_eq!(error.code(), "agreed-secret");
+    }
+}

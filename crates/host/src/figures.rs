@@ -1,0 +1,221 @@
+//! How the instance stands, for those who ask.
+
+use super::{findings::Findings, lost::REPLAY_DIFFERS};
+use prometheus_client::metrics::counter::Counter;
+use quorate_client::Endpoint;
+use quorate_gateway::{DifferenceStatus, codes};
+use quorate_replica::answers::is_unanswered;
+use quorate_system::metrics::Exposition;
+use quorate_types::{Digest, Index, Refusal, Response, Slot};
+use std::sync::{Mutex, PoisonError};
+
+/// See the host's module.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum InstanceState {
+    /// It executed everything before this place.
+    InStep {
+        /// The next position to execute.
+        next: Index,
+    },
+    /// It is being brought back, and is at this place.
+    Restoring {
+        /// The next position to execute.
+        next: Index,
+    },
+    /// Its replay differs from the log, and it waits for operators.
+    Stopped,
+    /// It is out for good.
+    Fenced,
+}
+
+impl InstanceState {
+    /// The word for it.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::InStep { .. } => "in-step",
+            Self::Restoring { .. } => "restoring",
+            Self::Stopped => "stopped",
+            Self::Fenced => "fenced",
+        }
+    }
+}
+
+/// Why an instance is out of step.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Trouble {
+    /// A stable code that `quorate explain` knows.
+    pub code: &'static str,
+    /// What happened, for people.
+    pub reason: String,
+}
+
+/// What the host publishes.
+#[derive(Debug)]
+pub struct InstanceFigures {
+    standing: Mutex<InstanceState>,
+    trouble: Mutex<Option<Trouble>>,
+    /// How its replay differs from the log.
+    findings: Mutex<Option<Findings>>,
+    /// The entry whose request the replay needs and the log lacks.
+    missing: Mutex<Option<Index>>,
+    /// Where the program listens that this replica runs.
+    address: Mutex<Option<String>>,
+    /// The version of that program.
+    version: Mutex<Option<Digest>>,
+    /// The last slot with a request that took too long and left the instance at work.
+    late: Mutex<Option<Slot>>,
+    /// Requests that the instance was to execute.
+    pub calls: Counter,
+    /// Those that it gave no answer to.
+    pub failures: Counter,
+}
+
+impl Default for InstanceFigures {
+    fn default() -> Self {
+        let standing = Mutex::new(InstanceState::InStep { next: Index(1) });
+        Self {
+            standing,
+            trouble: Mutex::default(),
+            findings: Mutex::default(),
+            missing: Mutex::default(),
+            address: Mutex::default(),
+            version: Mutex::default(),
+            late: Mutex::default(),
+            calls: Counter::default(),
+            failures: Counter::default(),
+        }
+    }
+}
+
+impl InstanceFigures {
+    /// How it stands.
+    pub fn standing(&self) -> InstanceState {
+        *self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why it is out of step, if it is.
+    pub fn trouble(&self) -> Option<Trouble> {
+        let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // Findings say more than the failed attempt did, and they end with an acceptance.
+        trouble.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
+            self.findings().map(|it| Trouble { code: REPLAY_DIFFERS, reason: it.to_string() })
+        })
+    }
+
+    /// How its replay differs from the log, until that is accepted or a replay matches.
+    pub(super) fn findings(&self) -> Option<Findings> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The entry that the replay cannot get past. A later checkpoint would replace it.
+    pub fn blocked_at(&self) -> Option<Index> {
+        let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
+        stopped.max(*self.missing.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn publish_missing(&self, entry: Index) {
+        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Publishes findings. They replace the reason for which the replay began.
+    pub(super) fn publish_findings(&self, findings: Option<Findings>) {
+        if findings.is_some() {
+            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
+    }
+
+    /// The last slot in which the instance gave no answer in time and went on all the same: the
+    /// request was at fault, and no instance.
+    pub fn late(&self) -> Option<Slot> {
+        *self.late.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn publish_late(&self, slot: Slot) {
+        *self.late.lock().unwrap_or_else(PoisonError::into_inner) = Some(slot);
+    }
+
+    /// Where the program listens that this replica runs, once it does.
+    pub fn address(&self) -> Option<String> {
+        self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn publish_address(&self, at: &Endpoint) {
+        let address = Some(format!("http://{}", at.authority()));
+        *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+    }
+
+    /// The version of the program that this replica runs, or is to run.
+    pub fn version(&self) -> Option<Digest> {
+        *self.version.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Publishes which version is to run. What troubled another one says nothing about it.
+    pub(super) fn publish_version(&self, version: Option<Digest>) {
+        let mut published = self.version.lock().unwrap_or_else(PoisonError::into_inner);
+        if *published != version {
+            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        *published = version;
+    }
+
+    /// Publishes why it is out of step. Of one that is out for good the first reason counts: what
+    /// comes after it only follows from it.
+    pub(super) fn publish_trouble(&self, trouble: Trouble, is_final: bool) {
+        let mut published = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_final || published.is_none() {
+            *published = Some(trouble);
+        }
+    }
+
+    /// Publishes how it stands; tells whether the word for it is another one now.
+    pub(super) fn publish(&self, standing: InstanceState) -> bool {
+        let mut published = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = published.word() != standing.word();
+        *published = standing;
+        if matches!(standing, InstanceState::InStep { .. }) {
+            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        changed
+    }
+
+    /// How the instance's replay differs from the log, if it does.
+    pub fn difference(&self) -> Option<DifferenceStatus> {
+        self.findings().map(|findings| findings.status())
+    }
+
+    /// The refusal that replaces a proven `copies-silent` while the instance's replay differs. The
+    /// chain's rules fix the proven text, so it cannot name the cause.
+    pub fn explain_silence(&self, response: &Response) -> Option<Refusal> {
+        let findings = is_unanswered(response).then(|| self.findings())??;
+        let detail = format!(
+            "too few instances answered, and the request counts as not executed \
+             (copies-silent). At this replica {findings}"
+        );
+        Some(Refusal::new(502, REPLAY_DIFFERS, detail.replace('\n', " ")))
+    }
+
+    /// Why the replica is not ready, if its instance differs and no other is known to answer.
+    pub fn unready(&self) -> Option<Refusal> {
+        let findings = self.findings().filter(|it| !it.others_answer)?;
+        Some(codes::TOO_FEW_INSTANCES.refusal(format!(
+            "no instance has answered since this replica started, and its own answers {} \
+             (replay-differs); `quorate status` names the way out",
+            findings.first
+        )))
+    }
+}
+
+/// Adds the metrics that alerts about the instance need.
+pub fn write_metrics(instance: Option<&InstanceFigures>, metrics: &mut Exposition) {
+    let help = "1 if this replica has an instance of the service, running or not";
+    metrics.gauge("has_instance", help, u8::from(instance.is_some()));
+    let findings = instance.and_then(InstanceFigures::findings);
+    let (entry, parts) = findings.map(|it| (it.first.entry.0, it.first.parts)).unwrap_or_default();
+    let help = "The first entry at which the instance's replay differs from the log, or 0";
+    metrics.labelled_gauge("replay_differs_entry", help, ("differs", &parts.to_string()), entry);
+}

@@ -1,0 +1,77 @@
+//! Runs one instance of an HTTP service beside a replica, and keeps it in step with the log.
+//!
+//! A thread of its own owns the instance, because an instance answers one call at a time and may be
+//! slow. The replica hands a slot's calls to [`Host`] and receives the answers through a callback,
+//! so it never waits.
+//!
+//! The host cannot read an instance's state. It knows that state only while the instance has
+//! answered every call, and the replicas have agreed on each answer. An instance is in one of four
+//! states ([`InstanceState`]):
+//!
+//! - **in step**: it has executed every request up to a position in the log. It executes what it
+//!   missed of the log, and then new calls.
+//! - **restoring**: its state is unknown, and the host resets it or loads a snapshot. Calls wait
+//!   for a while, and then get no answer.
+//! - **stopped**: its replay has differed from the log in several attempts. Calls get no answer
+//!   until a quorum of operators accepts the difference, or the replica or the instance restarts.
+//! - **fenced**: its state is unknown, and the host cannot restore it. Calls get no answer.
+//!
+//! The state becomes unknown when a call gets no answer, when an answer is not the agreed one, and
+//! when this process starts, because the instance may have executed calls that nobody remembers.
+//!
+//! | module | job |
+//! |---|---|
+//! | `worker` | runs the thread; [`Host`] is its handle |
+//! | `call_queue` | holds the calls that wait, and returns their answers |
+//! | `restore` | tracks the instance's state, and restores it from the log |
+//! | `past`, `reset`, `lost` | read the log as calls; reset an instance; say why its state is unknown |
+//! | `saves`, `stored` | take snapshots of the instance's state, store them and load them |
+//! | `version_schedule` | knows which version of the program executes which entries |
+//! | `crashing_requests` | remembers the requests that the instance does not survive |
+//! | `alone` | holds back an instance that returns while too few others answer |
+//! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
+//! | `figures` | publishes the instance's state for status pages and metrics |
+//! | `layer2` | runs instances on a chain with sequencers |
+//! | `instance`, `exchange`, `connection` | send one call to the instance over HTTP |
+//! | `coding`, `json`, `git` | bring compressed bodies, JSON and Git's answers into one form |
+//! | `listener` | detects that another process listens on the instance's port |
+//! | [`program`] | starts the instance in a sandbox, if the replica runs the program itself |
+//! | [`agreed`] | gives the programs of all replicas the same time and randomness |
+
+pub mod agreed;
+mod alone;
+mod coding;
+mod connection;
+mod course;
+mod desk;
+mod exchange;
+#[cfg(test)]
+mod fake;
+mod figures;
+mod findings;
+mod git;
+mod instance;
+mod json;
+mod keeper;
+mod layer2;
+mod listener;
+mod lost;
+mod past;
+pub mod program;
+mod reset;
+mod review;
+mod saves;
+mod stored;
+mod stumbles;
+mod worker;
+
+pub use figures::{InstanceFigures, InstanceState, Trouble, write_metrics};
+pub use instance::{NoAnswer, Rules, ServiceInstance};
+pub use json::canonical;
+pub use layer2::{Unbatcher, serve_sequencer};
+pub use lost::DEPLOY_MISSING;
+pub use past::Past;
+pub use reset::Reset;
+pub use review::ReviewPlan;
+pub use saves::{SavePlan, Saves};
+pub use worker::{Answered, Host, Parts};

@@ -1,0 +1,90 @@
+//! All processes below this one, also those that left its process group.
+//!
+//! This process is a subreaper: a descendant whose parent ends becomes its child. So it needs to
+//! kill only its own children, again and again. Their ids cannot pass to other processes meanwhile,
+//! because it alone reaps them.
+
+use rustix::{
+    io::Errno,
+    process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait},
+};
+use std::{
+    fs, io,
+    os::unix::process::ExitStatusExt as _,
+    process::ExitStatus,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+/// How long killed processes are waited for. One that hangs on a disk ends by itself later.
+const KILL_MAX: Duration = Duration::from_secs(5);
+
+/// Makes this process the parent of every descendant that loses its own.
+pub(super) fn adopt() -> io::Result<()> {
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// Reaps the children that ended. Tells how `wanted` ended, if it is among them.
+pub(super) fn reap(wanted: Pid) -> Option<ExitStatus> {
+    let ended = std::iter::from_fn(|| wait(WaitOptions::NOHANG).ok().flatten());
+    let wanted = ended.filter(|(id, _)| *id == wanted).last();
+    wanted.map(|(_, status)| ExitStatus::from_raw(status.as_raw()))
+}
+
+/// Reaps the children that ended, and tells whether no descendant is left.
+pub(super) fn are_gone() -> bool {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            left => return left.is_err_and(|error| error == Errno::CHILD),
+        }
+    }
+}
+
+/// Kills all descendants, and waits until they are gone.
+pub(super) fn kill_all() {
+    let until = Instant::now() + KILL_MAX;
+    while Instant::now() < until {
+        match wait(WaitOptions::NOHANG) {
+            Err(Errno::CHILD) => return,
+            Ok(Some(_)) => continue,
+            Ok(None) | Err(_) => {}
+        }
+        let mut is_any_killed = false;
+        for child in children().into_iter().filter_map(Pid::from_raw) {
+            is_any_killed |= kill_process(child, Signal::KILL) != Err(Errno::PERM);
+        }
+        if !is_any_killed && !children().is_empty() {
+            // They run as another user. The guard, which is not confined, gets them next.
+            return;
+        }
+        sleep(Duration::from_millis(1));
+    }
+}
+
+/// The process that started another one.
+pub fn parent_of(process: i32) -> Option<i32> {
+    relative(process, 1)
+}
+
+/// The process group of a process. `getpgid` of rustix does not expect the 0 of a kernel thread.
+pub(super) fn group_of(process: i32) -> Option<i32> {
+    relative(process, 2)
+}
+
+fn relative(process: i32, column: usize) -> Option<i32> {
+    let bytes = fs::read(format!("/proc/{process}/stat")).ok()?;
+    // Its name is in parentheses, and may hold anything.
+    let rest = bytes.rsplit(|byte| *byte == b')').next()?;
+    str::from_utf8(rest).ok()?.split_whitespace().nth(column)?.parse().ok().filter(|id| *id > 0)
+}
+
+fn children() -> Vec<i32> {
+    // This process has one thread. Not every kernel lists a thread's children.
+    if let Ok(list) = fs::read_to_string("/proc/thread-self/children") {
+        return list.split_whitespace().filter_map(|id| id.parse().ok()).collect();
+    }
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    all.filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
+}

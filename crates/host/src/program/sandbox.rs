@@ -1,0 +1,141 @@
+//! What a program may reach. One hole in it, reached by one ordered request, is a hole at every
+//! replica, so there must be nothing behind it to sign with, and no other client's request.
+//!
+//! Three mechanisms of Linux work together, and each is used as far as the kernel has it.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `kernel` | which of them this system offers |
+//! | `access` | the short list of what a program may read |
+//! | `mounts` | namespaces: a read-only root with that list alone, and a private `/tmp` |
+//! | `rules` | Landlock: files, sockets, ports and signals |
+//! | `filter` | seccomp: the ways around Landlock, and what the other two leave open |
+//! | `exceptions` | what the operator opens beside the list |
+//! | `report` | what all of that enforces here, for `quorate status` |
+
+mod access;
+mod exceptions;
+mod filter;
+mod kernel;
+mod mounts;
+mod report;
+mod rules;
+
+pub use access::POSTGRES_SOCKETS;
+pub use exceptions::{Allowance, Exceptions};
+pub use kernel::Kernel;
+pub(super) use kernel::Trial;
+
+use super::{ProgramPlan, files};
+use access::Access;
+use filter::Fallbacks;
+use rustix::{
+    process::{DumpableBehavior, set_dumpable_behavior},
+    thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    env, io,
+    path::{PathBuf, absolute},
+};
+use tracing::warn;
+
+/// What is left of a superuser's capabilities: those over files and users, which are confined.
+/// Others reach the system's memory and disks past all files.
+const CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
+    .union(CapabilitySet::DAC_OVERRIDE)
+    .union(CapabilitySet::FOWNER)
+    .union(CapabilitySet::FSETID)
+    .union(CapabilitySet::SETGID)
+    .union(CapabilitySet::SETUID)
+    .union(CapabilitySet::NET_BIND_SERVICE);
+
+/// Folders that all users share. A program never gets one of them; with namespaces it gets its own.
+const SHARED: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+
+/// The sandbox of one start of a program.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Sandbox {
+    kernel: Kernel,
+    /// The program's folder.
+    home: PathBuf,
+    /// Its files as the operator gave them. The copy that it works in says nothing about what it
+    /// may read, because the program could have changed it.
+    files: Option<PathBuf>,
+    /// The home folder and the temporary folder of the replica's user.
+    user_folders: UserFolders,
+    /// What it may not read, even inside a folder that is open.
+    closed: Vec<PathBuf>,
+    /// What it may not connect to, beside the ports of other instances.
+    closed_ports: Vec<u16>,
+    /// Where it listens.
+    port: u16,
+    exceptions: Exceptions,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct UserFolders {
+    home: Option<PathBuf>,
+    temporary: PathBuf,
+}
+
+impl Sandbox {
+    /// The sandbox of a program that is to listen at `port`; `None` without Landlock.
+    pub(super) fn of(plan: &ProgramPlan, port: u16) -> io::Result<Option<Self>> {
+        let kernel = Kernel::get()?;
+        let exceptions = plan.exceptions.with_environment()?;
+        kernel.warn_once(&exceptions);
+        // A socket may come later, so this is no error.
+        for path in exceptions.open.iter().filter(|path| !path.exists()) {
+            warn!(path = %path.display(), "a path in `open` does not exist");
+        }
+        if !kernel.has_landlock() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            kernel: kernel.clone(),
+            home: absolute(&plan.home)?,
+            files: plan.files.as_ref().map(absolute).transpose()?,
+            user_folders: UserFolders {
+                home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
+                temporary: env::temp_dir(),
+            },
+            closed: plan.closed.iter().map(absolute).collect::<io::Result<_>>()?,
+            closed_ports: plan.closed_ports.clone(),
+            port,
+            exceptions,
+        }))
+    }
+
+    /// Lets the next child of this process enter the sandbox. The process must have one thread, and
+    /// may be unable to start another one afterwards.
+    pub(super) fn prepare(&self) -> io::Result<()> {
+        if self.kernel.has_mounts() { mounts::prepare(self.kernel.pids) } else { Ok(()) }
+    }
+
+    /// Confines this process, which has one thread, and everything that it starts. `line` is the
+    /// program's command line.
+    pub(super) fn enter(&self, line: &str) -> io::Result<()> {
+        let access = Access::of(self, line, |name| env::var_os(name))?;
+        let filters = self.kernel.seccomp.then(|| filter::compile(self.fallbacks())).transpose()?;
+        if self.kernel.has_mounts() {
+            mounts::enter(&access, Some(&self.home), self.kernel.pids)?;
+            env::set_current_dir(files::work(&self.home))?;
+        }
+        rules::apply(self, &access).map_err(io::Error::other)?;
+        filters.iter().flatten().try_for_each(filter::apply)?;
+        let held = capabilities(None)?;
+        let left = CapabilitySets {
+            effective: held.effective & CAPABILITIES,
+            permitted: held.permitted & CAPABILITIES,
+            inheritable: CapabilitySet::empty(),
+        };
+        set_capabilities(None, left)?;
+        // This process holds files from outside, which the program must not reach through `/proc`.
+        Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+    }
+
+    fn fallbacks(&self) -> Fallbacks {
+        Fallbacks::of(&self.kernel, &self.exceptions)
+    }
+}

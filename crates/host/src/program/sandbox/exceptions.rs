@@ -1,0 +1,67 @@
+//! What an operator opens to a program beside the usual list.
+
+use serde::{Deserialize, Serialize, de::IntoDeserializer as _};
+use std::{env, io, path::PathBuf};
+
+/// More paths, with colons between them. It serves commands that read no `quorate.toml`, too.
+const OPEN: &str = "QUORATE_PROGRAM_OPEN";
+
+/// More allowances, with commas between them.
+const ALLOW: &str = "QUORATE_PROGRAM_ALLOW";
+
+/// The operator's exceptions from the sandbox.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Exceptions {
+    /// Files and folders that the program may read, and sockets that it may connect to.
+    pub open: Vec<PathBuf>,
+    /// What it may do even where the system cannot limit that to its own folder.
+    pub allow: Vec<Allowance>,
+}
+
+/// Something that a system without namespaces can only allow or forbid as a whole.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Allowance {
+    /// Changing the modes, owners and extended attributes of files.
+    FileModes,
+    /// Using Unix sockets.
+    UnixSockets,
+}
+
+impl Exceptions {
+    /// These, and those that the environment of this process names.
+    pub fn with_environment(&self) -> io::Result<Self> {
+        let text = |name| env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
+        self.with(&text(OPEN), &text(ALLOW)).map_err(io::Error::other)
+    }
+
+    fn with(&self, open: &str, allow: &str) -> Result<Self, String> {
+        let mut all = self.clone();
+        for path in open.split(':').filter(|path| !path.is_empty()) {
+            if !path.starts_with('/') {
+                return Err(format!("{OPEN}: `{path}` is not an absolute path"));
+            }
+            all.open.push(path.into());
+        }
+        for word in allow.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+            let wrong = |error: serde::de::value::Error| format!("{ALLOW}: {error}");
+            all.allow.push(Allowance::deserialize(word.into_deserializer()).map_err(wrong)?);
+        }
+        Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_environment_adds_exceptions_and_a_mistake_in_it_is_named() {
+        let configured = Exceptions { open: vec!["/a".into()], allow: Vec::new() };
+        let all = configured.with("/b::/c d", "unix-sockets, file-modes").unwrap();
+        assert_eq!(all.open, ["/a", "/b", "/c d"].map(PathBuf::from));
+        assert_eq!(all.allow, [Allowance::UnixSockets, Allowance::FileModes]);
+        assert!(configured.with("b", "").unwrap_err().contains("`b` is not an absolute path"));
+        assert!(configured.with("", "chmod").unwrap_err().contains("`file-modes`"));
+    }
+}

@@ -1,0 +1,187 @@
+//! Which mechanisms this system offers.
+//!
+//! Versions say little, because containers, service managers and security modules forbid what the
+//! kernel has, and some kill a process for asking. So a child process tries each mechanism once.
+
+use super::{
+    super::guard::Order,
+    access::Access,
+    filter::{self, Fallbacks},
+    mounts,
+};
+use landlock::{
+    ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
+};
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+use std::{
+    env, io,
+    os::unix::process::ExitStatusExt as _,
+    process::Stdio,
+    sync::{Mutex, OnceLock, PoisonError},
+};
+
+/// Makes the sandbox use less than the system offers, to try how a program runs on another one.
+const LIMIT: &str = "QUORATE_SANDBOX_LIMIT";
+
+/// The first Landlock ABIs that cover truncation, TCP ports, signals with abstract sockets, and
+/// sockets with a path.
+pub(super) const ABI_TRUNCATION: u8 = 3;
+pub(super) const ABI_PORTS: u8 = 4;
+pub(super) const ABI_SCOPES: u8 = 6;
+pub(super) const ABI_SOCKETS: u8 = 9;
+
+/// What this system offers.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Kernel {
+    /// The Landlock ABI; 0 without Landlock.
+    pub(super) landlock: u8,
+    /// Whether a process may filter its system calls.
+    pub(super) seccomp: bool,
+    /// Why a program gets no mount namespace, if it gets none.
+    pub(super) no_mounts: Option<String>,
+    /// Whether it gets a PID namespace. It needs one only where Landlock does not cover signals.
+    pub(super) pids: bool,
+}
+
+/// What a child process tries.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(in crate::program) enum Trial {
+    Landlock,
+    Seccomp,
+    /// The guard's half of the namespaces, and then `Mounts` in a child.
+    Namespaces {
+        pids: bool,
+    },
+    Mounts {
+        pids: bool,
+    },
+}
+
+/// What [`LIMIT`] leaves.
+#[derive(Debug, Eq, PartialEq)]
+struct Limit {
+    landlock: u8,
+    namespaces: bool,
+}
+
+impl Kernel {
+    /// What this system offers. The first call takes a few milliseconds.
+    ///
+    /// # Errors
+    /// When a trial could not run. That is never taken for a missing mechanism.
+    pub fn get() -> io::Result<&'static Self> {
+        static FOUND: OnceLock<Kernel> = OnceLock::new();
+        static TRYING: Mutex<()> = Mutex::new(());
+        let _alone = TRYING.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(kernel) = FOUND.get() {
+            return Ok(kernel);
+        }
+        let limit = Limit::parse(&env::var(LIMIT).unwrap_or_default()).map_err(io::Error::other)?;
+        let kernel = Self::find(&limit)?;
+        Ok(FOUND.get_or_init(|| kernel))
+    }
+
+    fn find(limit: &Limit) -> io::Result<Self> {
+        let landlock = Trial::Landlock.in_child()?.ok().and_then(|abi| abi.parse().ok());
+        let landlock = landlock.unwrap_or(0).min(limit.landlock);
+        if landlock == 0 {
+            return Ok(Self { no_mounts: Some("no Landlock".to_owned()), ..Self::default() });
+        }
+        let seccomp = Trial::Seccomp.in_child()?.is_ok();
+        let namespaces = |pids| match limit.namespaces {
+            true => Trial::Namespaces { pids }.in_child(),
+            false => Ok(Err(format!("{LIMIT} forbids them"))),
+        };
+        let pids = landlock < ABI_SCOPES && namespaces(true)?.is_ok();
+        let no_mounts = if pids { None } else { namespaces(false)?.err() };
+        Ok(Self { landlock, seccomp, no_mounts, pids })
+    }
+
+    /// Whether a program can be kept away from files at all.
+    pub(super) fn has_landlock(&self) -> bool {
+        self.landlock > 0
+    }
+
+    pub(super) fn has_mounts(&self) -> bool {
+        self.no_mounts.is_none()
+    }
+}
+
+impl Trial {
+    /// What the child found, or why the system refused.
+    fn in_child(self) -> io::Result<Result<String, String>> {
+        let output = Order::Try(self).command()?.stdin(Stdio::null()).output()?;
+        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        match output.status.signal() {
+            None if output.status.success() => Ok(Ok(said)),
+            None => Ok(Err(said)),
+            Some(signal) if signal == Signal::SYS.as_raw() => {
+                Ok(Err("a system call filter forbids them".to_owned()))
+            }
+            Some(_) => Err(io::Error::other(format!("a trial ended with {}", output.status))),
+        }
+    }
+
+    /// Tries it in this process, which is of no other use afterwards.
+    pub(in crate::program) fn run(self) -> io::Result<String> {
+        match self {
+            Self::Landlock => landlock_abi().map(|abi| abi.to_string()),
+            Self::Seccomp => {
+                filter::compile(Fallbacks::default())?.iter().try_for_each(filter::apply)?;
+                Ok(String::new())
+            }
+            Self::Namespaces { pids } => {
+                mounts::prepare(pids)?;
+                Self::Mounts { pids }.in_child()?.map_err(io::Error::other)
+            }
+            Self::Mounts { pids } => {
+                mounts::enter(&Access::of_system()?, None, pids).map(|()| String::new())
+            }
+        }
+    }
+}
+
+fn landlock_abi() -> io::Result<i32> {
+    let rules = Ruleset::default().handle_access(AccessFs::from_all(ABI::V1));
+    let status = rules.and_then(Ruleset::create).and_then(RulesetCreated::restrict_self);
+    Ok(match status.map_err(io::Error::other)?.landlock {
+        LandlockStatus::Available { effective_abi, kernel_abi } => {
+            kernel_abi.unwrap_or(effective_abi as i32)
+        }
+        LandlockStatus::NotEnabled | LandlockStatus::NotImplemented => 0,
+    })
+}
+
+impl Limit {
+    fn parse(text: &str) -> Result<Self, String> {
+        let mut limit = Self { landlock: u8::MAX, namespaces: true };
+        for word in text.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+            match word.strip_prefix("landlock=").map(str::parse) {
+                Some(Ok(abi)) => limit.landlock = abi,
+                None if word == "no-namespaces" => limit.namespaces = false,
+                _ => {
+                    return Err(format!(
+                        "{LIMIT}: `{word}` is not `landlock=N` or `no-namespaces`"
+                    ));
+                }
+            }
+        }
+        Ok(limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_is_read_and_a_mistake_in_it_is_named() {
+        assert_eq!(Limit::parse(""), Ok(Limit { landlock: u8::MAX, namespaces: true }));
+        let both = Limit::parse("landlock=2, no-namespaces");
+        assert_eq!(both, Ok(Limit { landlock: 2, namespaces: false }));
+        for wrong in ["landlock=", "landlock=-1", "landlock=256", "namespaces"] {
+            assert!(Limit::parse(wrong).unwrap_err().contains(wrong));
+        }
+    }
+}

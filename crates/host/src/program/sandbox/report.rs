@@ -1,0 +1,137 @@
+//! What the sandbox enforces on this system, and what it does not.
+
+use super::{
+    Exceptions, Kernel,
+    filter::Fallbacks,
+    kernel::{ABI_PORTS, ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
+};
+use quorate_gateway::{SandboxGap, SandboxStatus};
+use std::sync::Once;
+use tracing::warn;
+
+impl Kernel {
+    /// What a program with these exceptions is held to.
+    pub fn status(&self, exceptions: &Exceptions) -> SandboxStatus {
+        let fallbacks = Fallbacks::of(self, exceptions);
+        let (mut enforced, mut not_enforced) = (Vec::new(), Vec::new());
+        for (name, holds, reason) in self.protections(fallbacks) {
+            if holds {
+                enforced.push(name.to_owned());
+            } else {
+                let reason = if self.has_landlock() { reason } else { NO_LANDLOCK };
+                not_enforced.push(SandboxGap { name: name.to_owned(), reason: reason.to_owned() });
+            }
+        }
+        let restrictions = [
+            (fallbacks.file_modes, "chmod and chown have no effect"),
+            (fallbacks.sockets, "the program cannot use Unix sockets"),
+            (fallbacks.truncation, "the program cannot truncate a file by its path"),
+        ];
+        let restrictions = restrictions.into_iter().filter(|(applies, _)| *applies);
+        SandboxStatus {
+            landlock_abi: self.landlock,
+            seccomp: self.seccomp,
+            namespaces: self.has_mounts(),
+            namespaces_reason: self.no_mounts.clone(),
+            enforced,
+            not_enforced,
+            restrictions: restrictions.map(|(_, text)| text.to_owned()).collect(),
+        }
+    }
+
+    /// Each protection, whether it holds, and what follows if it does not.
+    fn protections(&self, fallbacks: Fallbacks) -> [(&'static str, bool, &'static str); 8] {
+        let (abi, mounts) = (self.landlock, self.has_mounts());
+        let signals = if fallbacks.signals {
+            "seccomp protects only processes and threads that ran before the program; the rest \
+             needs Linux 6.12 or namespaces"
+        } else {
+            "the program can signal every process of its user; needs Linux 6.12 or namespaces"
+        };
+        [
+            ("files", abi > 0, NO_LANDLOCK),
+            (
+                "truncation",
+                abi >= ABI_TRUNCATION || mounts || fallbacks.truncation,
+                "the program can empty keys and logs; needs Linux 6.2, namespaces or seccomp",
+            ),
+            (
+                "file-modes",
+                mounts || fallbacks.file_modes,
+                "the program can change the modes of keys and logs; needs namespaces",
+            ),
+            (
+                "unix-sockets",
+                abi >= ABI_SOCKETS || mounts || fallbacks.sockets,
+                "the program can connect to every socket of its user; needs Linux 7.1 or \
+                 namespaces",
+            ),
+            (
+                "abstract-sockets",
+                abi >= ABI_SCOPES || fallbacks.sockets,
+                "the program can connect to sockets without a path; needs Linux 6.12",
+            ),
+            (
+                "tcp-ports",
+                abi >= ABI_PORTS && self.seccomp,
+                "the program can connect to operations listeners and other instances; needs Linux \
+                 6.7 and seccomp",
+            ),
+            ("signals", abi >= ABI_SCOPES || self.pids, signals),
+            (
+                "private-tmp",
+                mounts,
+                "/tmp is closed, so the program must use TMPDIR, and it shares /dev/shm and the \
+                 terminals of its user; needs namespaces",
+            ),
+        ]
+    }
+
+    /// Logs what is not enforced, once per process.
+    pub(super) fn warn_once(&self, exceptions: &Exceptions) {
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
+            let status = self.status(exceptions);
+            for SandboxGap { name, reason } in &status.not_enforced {
+                warn!(code = "sandbox-gap", "the sandbox does not enforce {name}: {reason}");
+            }
+            for restriction in &status.restrictions {
+                warn!(code = "sandbox-gap", "without namespaces, {restriction}");
+            }
+        });
+    }
+}
+
+const NO_LANDLOCK: &str = "the program is not confined; needs Linux 5.13 with Landlock";
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Allowance, *};
+
+    fn gaps(landlock: u8, mounts: bool, seccomp: bool, allow: &[Allowance]) -> String {
+        let no_mounts = (!mounts).then(String::new);
+        let kernel = Kernel { landlock, seccomp, no_mounts, pids: mounts && landlock < ABI_SCOPES };
+        let status = kernel.status(&Exceptions { open: Vec::new(), allow: allow.to_vec() });
+        assert_eq!(status.enforced.len() + status.not_enforced.len(), 8);
+        status.not_enforced.into_iter().map(|gap| gap.name).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn every_gap_of_a_system_is_named() {
+        assert_eq!(gaps(6, true, true, &[]), "");
+        assert_eq!(gaps(2, true, true, &[]), "abstract-sockets tcp-ports");
+        assert_eq!(gaps(9, false, true, &[]), "private-tmp");
+        assert_eq!(gaps(2, false, true, &[]), "tcp-ports signals private-tmp");
+        assert_eq!(gaps(9, true, false, &[]), "tcp-ports");
+        assert_eq!(gaps(2, false, false, &[]).split(' ').count(), 7);
+        assert_eq!(gaps(0, false, false, &[]).split(' ').count(), 8);
+    }
+
+    #[test]
+    fn an_allowance_is_a_gap_only_where_nothing_else_closes_it() {
+        let both = [Allowance::FileModes, Allowance::UnixSockets];
+        assert_eq!(gaps(6, true, true, &both), "");
+        assert_eq!(gaps(6, false, true, &both), "file-modes unix-sockets private-tmp");
+        assert_eq!(gaps(9, false, true, &both), "file-modes private-tmp");
+    }
+}

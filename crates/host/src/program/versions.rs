@@ -1,0 +1,472 @@
+//! Versions of the program, and what the instance held where one followed another.
+//!
+//! ```text
+//! DATA/versions/VERSION/line     the version's command line
+//! DATA/versions/VERSION/files/   its files, as they were accepted
+//! DATA/versions/first            which of them `quorate.toml` names
+//! DATA/versions/kept-ENTRY/      what the instance held before that entry
+//!     work/, home/               the program's folders then; not there if it was asked nothing
+//!     note                       which version goes on, and whose files lie in `work/`
+//! DATA/versions/state-ENTRY-HASH the same in one file, as other replicas may fetch it
+//! ```
+//!
+//! Every version is kept for ever, so that the log can be executed again as it was executed. What
+//! is kept of an instance spares that: it is the beginning for the newest version. The note is
+//! written last and makes it count, so a crash leaves the state before or the new one.
+//!
+//! A version begins in the folder that its predecessor left. Of that one's files, those that the
+//! program never changed go; then the new version's files come, but for those whose place is taken
+//! by what the program wrote.
+
+use super::{FilesError, ProgramPlan, copy_files, files};
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_proof::sha256;
+use quorate_system::files::{make_folder, sync_parent};
+use quorate_types::{Digest, Index, UnixMillis, Wire};
+use sha2::{Digest as _, Sha256};
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, Read as _},
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _, fs::symlink},
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::SystemTime,
+};
+
+/// Where the service's requests begin: entry 0 is genesis.
+const BEGINNING: Index = Index(1);
+
+/// What Python makes beside a program's files, for each machine anew.
+pub(super) const MADE_ANEW: &str = "__pycache__";
+
+/// The file that names the version of the configuration.
+const FIRST: &str = "first";
+
+/// What the names of states begin with.
+pub(super) const KEPT: &str = "kept-";
+
+/// What the names of unfinished versions begin with.
+pub(super) const UNFINISHED: &str = "unfinished-";
+
+/// The versions that a replica has.
+#[derive(Clone, Debug)]
+pub struct Versions(pub(super) PathBuf);
+
+/// What an instance can be started from.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Base {
+    /// Everything before this entry was executed.
+    pub(crate) next: Index,
+    /// The version that goes on.
+    pub(crate) version: Digest,
+    /// The agreed time there; none at the beginning of the log.
+    time: Option<UnixMillis>,
+    /// What its predecessors left; none at the beginning of the log.
+    kept: Option<Kept>,
+}
+
+/// What an instance held before an entry.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Kept {
+    folder: PathBuf,
+    laid: Option<Digest>,
+}
+
+/// What makes a [`Kept`] count.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub(super) struct Note {
+    pub(super) next: Index,
+    pub(super) time: UnixMillis,
+    pub(super) version: Digest,
+    /// Whose files lie in the folder; none where there is no folder.
+    pub(super) laid: Option<Digest>,
+}
+
+/// What a program finds in its folder beside its files.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Inheritance {
+    /// What was kept of its predecessors.
+    kept: PathBuf,
+    /// The files that the last of them brought; none where nothing was kept.
+    laid: Option<PathBuf>,
+}
+
+impl Versions {
+    /// Those beside the private folder of a program.
+    pub fn beside(home: &Path) -> Self {
+        Self(home.with_file_name("versions"))
+    }
+
+    /// Removes what a crash left of versions that were being taken in. For the replica's start.
+    pub(crate) fn tidy(&self) {
+        for name in self.names().filter(|name| name.starts_with(UNFINISHED)) {
+            // It only takes room.
+            let _ = fs::remove_dir_all(self.0.join(name));
+        }
+    }
+
+    /// Takes in a copy of a version; tells its name, and whether it was not here before.
+    ///
+    /// # Errors
+    /// [`FilesError`].
+    pub fn add(&self, line: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let name = format!("{UNFINISHED}{}", NUMBER.fetch_add(1, Relaxed));
+        let unfinished = self.0.join(name);
+        let added = self.add_by(&unfinished, line, files);
+        remove(&unfinished)?;
+        added
+    }
+
+    fn add_by(
+        &self,
+        unfinished: &Path,
+        line: &str,
+        files: Option<&Path>,
+    ) -> Result<(Digest, bool), FilesError> {
+        let copy = unfinished.join("files");
+        remove(unfinished)?;
+        make_folder(&copy).map_err(|error| FilesError::system(&copy, &error))?;
+        if let Some(files) = files {
+            copy_files(files, &copy)?;
+        }
+        let (file, wrong) = (unfinished.join("line"), FilesError::at(unfinished));
+        fs::write(&file, line).map_err(&wrong)?;
+        let version = digest(line, &copy).map_err(&wrong)?;
+        let to = self.folder(&version);
+        if to.exists() {
+            return Ok((version, false));
+        }
+        sync_all(unfinished).and_then(|()| fs::rename(unfinished, &to)).map_err(&wrong)?;
+        sync_parent(&to).map_err(&wrong)?;
+        Ok((version, true))
+    }
+
+    /// Whether a version is here.
+    pub(crate) fn holds(&self, version: &Digest) -> bool {
+        self.folder(version).exists()
+    }
+
+    /// What the instance is to be started from: the newest state that was kept, or the beginning of
+    /// the log with the version that the configuration names.
+    ///
+    /// # Errors
+    /// [`FilesError`].
+    pub(crate) fn base(&self, plan: &ProgramPlan) -> Result<Base, FilesError> {
+        match self.newest() {
+            Some((note, folder)) => {
+                let Note { next, time, version, laid } = note;
+                if !self.holds(&version) {
+                    // After a lost disk the configuration may name it.
+                    self.first(plan)?;
+                }
+                Ok(Base { next, version, time: Some(time), kept: Some(Kept { folder, laid }) })
+            }
+            None => {
+                Ok(Base { next: BEGINNING, version: self.first(plan)?, time: None, kept: None })
+            }
+        }
+    }
+
+    /// How to start a program from there; `None` if the version is not here.
+    pub(crate) fn plan(&self, base: &Base, plan: &ProgramPlan) -> Option<ProgramPlan> {
+        let line = fs::read_to_string(self.folder(&base.version).join("line")).ok()?;
+        let files = |version: &Digest| self.folder(version).join("files");
+        let inherits = base.kept.as_ref().map(|kept| Inheritance {
+            kept: kept.folder.clone(),
+            laid: kept.laid.as_ref().map(files),
+        });
+        let agreed = plan.agreed.clone().map(|agreed| match base.time {
+            Some(time) => agreed.going_on(base.next, time),
+            None => agreed,
+        });
+        let files = Some(files(&base.version));
+        Some(ProgramPlan { line, files, inherits, agreed, ..plan.clone() })
+    }
+
+    /// How to start the program as the beginning of the log was executed, as far as that is known
+    /// here. Writes nothing, since the replica may run.
+    pub fn first_known(&self, plan: &ProgramPlan) -> ProgramPlan {
+        let others = self.noted_first().filter(|first| self.has_others(first));
+        let base = others.map(|version| Base { next: BEGINNING, version, time: None, kept: None });
+        base.and_then(|base| self.plan(&base, plan)).unwrap_or_else(|| plan.clone())
+    }
+
+    /// Has a version follow before an entry. `asked` tells whether the instance that was started
+    /// from `base` executed anything: a version that did not leaves nothing. The program must have
+    /// ended, and its folder is gone afterwards if it was kept.
+    ///
+    /// # Errors
+    /// [`FilesError`]. Then `base` is still there.
+    pub(crate) fn follow(
+        &self,
+        home: &Path,
+        base: &Base,
+        asked: bool,
+        (next, time, version): (Index, UnixMillis, Digest),
+    ) -> Result<(), FilesError> {
+        let folder = match &base.kept {
+            Some(kept) if !asked => kept.folder.clone(),
+            _ => self.0.join(format!("{KEPT}{next}")),
+        };
+        let wrong = FilesError::at(&folder);
+        let laid = match &base.kept {
+            _ if asked => {
+                files::wait_for_the_old(home)?;
+                remove(&folder)?;
+                make_folder(&folder).map_err(&wrong)?;
+                for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
+                    fs::rename(from, folder.join(to)).map_err(&wrong)?;
+                }
+                Some(base.version)
+            }
+            Some(kept) => kept.laid,
+            None => {
+                make_folder(&folder).map_err(&wrong)?;
+                None
+            }
+        };
+        write_note(&folder, &Note { next, time, version, laid })?;
+        for other in self.all_kept().filter(|other| *other != folder) {
+            remove(&other)?;
+        }
+        Ok(())
+    }
+
+    /// The version that the configuration names. As soon as there is another one, it is the one
+    /// that the instance was last started with: changes then go by deployments.
+    fn first(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+        let known = self.noted_first();
+        if let Some(known) = known.filter(|known| self.holds(known) && self.has_others(known)) {
+            return Ok(known);
+        }
+        let path = self.0.join(FIRST);
+        let (version, _) = self.add(&plan.line, plan.files.as_deref())?;
+        if known != Some(version) {
+            fs::write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
+            if let Some(known) = known {
+                remove(&self.folder(&known))?;
+            }
+        }
+        Ok(version)
+    }
+
+    /// Those of a replica whose instance wrote `shop.db`, and was kept before an entry.
+    #[cfg(any(test, feature = "fixtures"))]
+    pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
+        let versions = Self::beside(home);
+        for folder in [files::work(home), files::user_home(home)] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        fs::write(files::work(home).join("shop.db"), text).unwrap();
+        let (version, _) = versions.add("run", None).unwrap();
+        let base = Base { next: BEGINNING, version, time: None, kept: None };
+        let after = (Index(next), UnixMillis(next), version);
+        versions.follow(home, &base, true, after).unwrap();
+        versions.pack_newest().unwrap();
+        versions
+    }
+
+    fn noted_first(&self) -> Option<Digest> {
+        Digest::from_wire(&fs::read(self.0.join(FIRST)).ok()?, 32).ok()
+    }
+
+    fn has_others(&self, than: &Digest) -> bool {
+        let than = than.to_string();
+        self.names().any(|name| name.len() == than.len() && name != than)
+    }
+
+    /// The newest state that was kept.
+    pub(super) fn newest(&self) -> Option<(Note, PathBuf)> {
+        let noted = self.all_kept().filter_map(|folder| {
+            let bytes = fs::read(folder.join("note")).ok()?;
+            Some((Note::from_wire(&bytes, 256).ok()?, folder))
+        });
+        noted.max_by_key(|(note, _)| note.next)
+    }
+
+    fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
+        self.names().filter(|name| name.starts_with(KEPT)).map(|name| self.0.join(name))
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = String> + use<> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok())
+    }
+
+    pub(super) fn folder(&self, version: &Digest) -> PathBuf {
+        self.0.join(version.to_string())
+    }
+}
+
+impl Inheritance {
+    /// Fills a program's new folder with what was kept, and with its own files.
+    pub(super) fn lay(
+        &self,
+        home: &Path,
+        own: &Path,
+        time: Option<SystemTime>,
+    ) -> Result<(), FilesError> {
+        let (work, wrong) = (files::work(home), FilesError::at(home));
+        let Some(laid) = &self.laid else { return files::copy(own, &work, time) };
+        copy_all(&self.kept.join("work"), &work).map_err(&wrong)?;
+        copy_all(&self.kept.join("home"), &files::user_home(home)).map_err(&wrong)?;
+        // A state that came from another replica has none of these, whose version may not be here.
+        let laid_paths = if laid.exists() { paths(laid).map_err(&wrong)? } else { Vec::new() };
+        for path in laid_paths {
+            if is_same(&laid.join(&path), &work.join(&path)).map_err(&wrong)? {
+                fs::remove_file(work.join(&path)).map_err(&wrong)?;
+            }
+        }
+        for path in paths(own).map_err(&wrong)? {
+            let (from, to) = (own.join(&path), work.join(&path));
+            if to.symlink_metadata().is_err() {
+                to.parent().map_or(Ok(()), fs::create_dir_all).map_err(&wrong)?;
+                copy(&from, &to).map_err(&wrong)?;
+            }
+        }
+        time.map_or(Ok(()), |time| date(&work, time).map_err(&wrong))
+    }
+}
+
+/// The name of a version: a hash over its command line and files. Where links lead out of the
+/// folder, and what is in folders that are linked, is each operator's own and does not count.
+fn digest(line: &str, folder: &Path) -> io::Result<Digest> {
+    let mut listed = Vec::new();
+    for path in paths(folder)? {
+        let metadata = folder.join(&path).symlink_metadata()?;
+        let (kind, content) = if metadata.is_symlink() {
+            let target = fs::read_link(folder.join(&path))?;
+            let target = if target.is_absolute() { PathBuf::new() } else { target };
+            ('l', sha256(target.as_os_str().as_bytes()))
+        } else {
+            let is_program = metadata.permissions().mode() & 0o100 != 0;
+            (if is_program { 'x' } else { 'f' }, content(&folder.join(&path))?)
+        };
+        listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, content));
+    }
+    listed.sort();
+    borsh::to_vec(&("quorate-program/1", line, listed)).map(|bytes| sha256(&bytes))
+}
+
+/// Makes a state count, once everything that it consists of is durable.
+pub(super) fn write_note(folder: &Path, note: &Note) -> Result<(), FilesError> {
+    let wrong = FilesError::at(folder);
+    let (new, path) = (folder.join("note.new"), folder.join("note"));
+    fs::write(&new, note.to_wire()).and_then(|()| sync_all(folder)).map_err(&wrong)?;
+    fs::rename(new, &path).and_then(|()| sync_parent(&path)).map_err(wrong)
+}
+
+/// The hash of a file, of which little is in memory at a time.
+pub(super) fn content(path: &Path) -> io::Result<Digest> {
+    let (mut file, mut hash, mut part) = (File::open(path)?, Sha256::new(), vec![0; 64 << 10]);
+    loop {
+        match file.read(&mut part)? {
+            0 => return Ok(Digest(hash.finalize().into())),
+            length => hash.update(part.get(..length).unwrap_or_default()),
+        }
+    }
+}
+
+/// The files and links below a folder, relative to it.
+fn paths(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(within) = folders.pop() {
+        for entry in fs::read_dir(folder.join(&within))? {
+            let entry = entry?;
+            let path = within.join(entry.file_name());
+            match entry.file_type()?.is_dir() {
+                true if entry.file_name() == MADE_ANEW => {}
+                true => folders.push(path),
+                false => found.push(path),
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Whether there are equal files, or links to the same place.
+pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
+    let (Ok(a), Ok(b)) = (one.symlink_metadata(), other.symlink_metadata()) else {
+        return Ok(false);
+    };
+    Ok(match (a.is_symlink(), b.is_symlink()) {
+        (true, true) => fs::read_link(one)? == fs::read_link(other)?,
+        (false, false) if a.is_file() && b.is_file() && a.len() == b.len() => {
+            content(one)? == content(other)?
+        }
+        _ => false,
+    })
+}
+
+/// Copies everything below a folder, however much it is: it is the service's state.
+fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+    let mut folders = vec![(from.to_owned(), to.to_owned())];
+    let mut made = Vec::new();
+    while let Some((from, to)) = folders.pop() {
+        fs::create_dir_all(&to)?;
+        for entry in fs::read_dir(&from)? {
+            let entry = entry?;
+            let (path, copied) = (entry.path(), to.join(entry.file_name()));
+            match entry.file_type()?.is_dir() {
+                true => folders.push((path, copied)),
+                false => copy(&path, &copied)?,
+            }
+        }
+        made.push((to, from.metadata()?));
+    }
+    // Last of all, since a program may have closed a folder to itself.
+    let mode =
+        |(to, metadata): (PathBuf, Metadata)| fs::set_permissions(to, metadata.permissions());
+    made.into_iter().rev().try_for_each(mode)
+}
+
+/// Copies a file or a link; what is neither, such as a socket, is left out.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = from.symlink_metadata()?;
+    if metadata.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+    } else if metadata.is_file() {
+        fs::copy(from, to)?;
+        files::set_time(to, metadata.modified()?)?;
+    }
+    Ok(())
+}
+
+/// Gives everything in a folder one time, as files that are copied for a start have it: what the
+/// program wrote is of other times at each replica, and these show in answers.
+fn date(folder: &Path, time: SystemTime) -> io::Result<()> {
+    let mut folders = vec![folder.to_owned()];
+    let mut dated = Vec::new();
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder)? {
+            let entry = entry?;
+            let (path, kind) = (entry.path(), entry.file_type()?);
+            if kind.is_dir() {
+                folders.push(path);
+            } else if kind.is_file() && !files::is_python(&path) {
+                // One that its program closed to itself shows nowhere.
+                let _ = files::set_time(&path, time);
+            }
+        }
+        dated.push(folder);
+    }
+    dated.iter().try_for_each(|folder| files::set_time(folder, time))
+}
+
+/// Makes everything on the folder's file system durable.
+pub(super) fn sync_all(folder: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(folder)?)?)
+}
+
+pub(super) fn remove(folder: &Path) -> Result<(), FilesError> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(FilesError::system(folder, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

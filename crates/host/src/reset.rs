@@ -1,0 +1,60 @@
+//! How an instance is put back to its initial state.
+
+use super::{connection::post, lost::Lost, program::ProgramPlan};
+use quorate_client::Url;
+use std::{path::PathBuf, process::Stdio, time::Duration};
+use tokio::{process::Command, time::timeout};
+
+/// How long a reset may take.
+const RESET_LIMIT: Duration = Duration::from_secs(30);
+
+/// How an instance is put back to its beginning.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Reset {
+    /// By a POST that is answered 2xx.
+    Url(Url),
+    /// By a program that ends with success, and the folder that it runs in.
+    Command {
+        /// The program and its arguments.
+        argv: Vec<String>,
+        /// Its working directory.
+        folder: PathBuf,
+    },
+    /// By a new start in a fresh folder: this replica runs the instance itself.
+    Program(Box<ProgramPlan>),
+}
+
+impl Reset {
+    /// Resets an instance that this replica does not run itself.
+    pub(super) async fn run(&self) -> Result<(), Lost> {
+        timeout(RESET_LIMIT, run(self))
+            .await
+            .unwrap_or_else(|_| Err(format!("not within {} s", RESET_LIMIT.as_secs())))
+            .map_err(Lost::Reset)
+    }
+}
+
+async fn run(reset: &Reset) -> Result<(), String> {
+    match reset {
+        // Its start is the reset.
+        Reset::Program(_) => Ok(()),
+        Reset::Url(url) => {
+            let status = post(url).await.map_err(|none| none.to_string())?;
+            if status.is_success() { Ok(()) } else { Err(format!("{url} answered {status}")) }
+        }
+        Reset::Command { argv, folder } => {
+            let (program, arguments) = argv.split_first().ok_or("the command is empty")?;
+            let status = Command::new(program)
+                .args(arguments)
+                .current_dir(folder)
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .kill_on_drop(true)
+                .status()
+                .await
+                .map_err(|error| format!("{program} cannot be run: {error}"))?;
+            if status.success() { Ok(()) } else { Err(format!("{program} ended with {status}")) }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Whether a replay that differs from the log is accepted, tried again or stopped.
+//!
+//! [`Acceptances`] and [`Retries`] decide. This file feeds them from the log, waits, and publishes
+//! the result. It reads acceptances only after a difference, and only from that entry on.
+
+use super::{
+    figures::InstanceFigures,
+    findings::{DETAILS_FILE, Findings, Later},
+    past::Past,
+};
+use quorate_ledger::Disk;
+use quorate_proof::Policy;
+use quorate_replica::{
+    acceptance::Acceptances,
+    difference::{Difference, Parts},
+    retries::Retries,
+    was_called,
+};
+use quorate_types::{Exchange, Index, Request};
+use std::{
+    fs, io::Write as _, ops::Range, os::unix::fs::OpenOptionsExt as _, path::PathBuf, sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep, sleep_until},
+};
+use tracing::{info, warn};
+
+/// How often an attempt that waits looks for acceptances.
+const POLL_PERIOD: Duration = Duration::from_millis(100);
+
+/// How often a stopped instance is checked for a restart.
+const TICK_PERIOD: Duration = Duration::from_secs(2);
+
+/// After this many failed attempts, the next one replays to the end to list all differences.
+const SURVEY_AFTER: u32 = 2;
+
+/// How many entries are read before waiting calls get a turn.
+const ENTRIES_PER_TURN: u64 = 256;
+
+/// The settings for a replay that differs from the log.
+pub struct ReviewPlan {
+    /// The chain's policy, which holds the operators' keys and the quorum.
+    pub policy: Policy,
+    /// How many operators make that quorum.
+    pub needed: usize,
+    /// The longest wait between an instance's start and its replay.
+    pub wait_max: Duration,
+    /// The replica's data folder.
+    pub data: PathBuf,
+}
+
+/// The state of the attempts to replay the log.
+pub(super) struct Review {
+    acceptances: Acceptances,
+    /// The entries that were searched for acceptances.
+    searched: Range<Index>,
+    /// The log's end when the replica started, and whether instances have answered since.
+    started: Index,
+    others_answer: bool,
+    retries: Retries,
+    /// Whether the current attempt has yet to wait.
+    must_wait: bool,
+    /// The difference that is not accepted, and the request of its entry.
+    open: Option<(Findings, Arc<Request>)>,
+    next_tick: Instant,
+    /// The path of the last difference that operators named.
+    named_path: Option<String>,
+    needed: usize,
+    details: PathBuf,
+    figures: Arc<InstanceFigures>,
+}
+
+impl Review {
+    pub(super) fn new(plan: ReviewPlan, started: Index, figures: Arc<InstanceFigures>) -> Self {
+        let details = plan.data.join(DETAILS_FILE);
+        // The file may be left from before the restart.
+        let _ = fs::remove_file(&details);
+        Self {
+            acceptances: Acceptances::new(plan.policy),
+            searched: Index(u64::MAX)..Index(u64::MAX),
+            started,
+            others_answer: false,
+            retries: Retries::new(plan.wait_max),
+            must_wait: false,
+            open: None,
+            named_path: None,
+            next_tick: Instant::now(),
+            needed: plan.needed,
+            details,
+            figures,
+        }
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.retries.is_over()
+    }
+
+    /// Whether the current attempt goes on after a difference, to list the later ones.
+    pub(super) fn surveys(&self) -> bool {
+        self.retries.failed() == SURVEY_AFTER || self.retries.is_last()
+    }
+
+    /// Gives the instance more time in the next attempt.
+    pub(super) fn wait_longer(&mut self) {
+        self.retries.wait_longer();
+    }
+
+    /// Whether this attempt had the longest wait. If not, the next one has.
+    pub(super) fn require_longest_wait(&mut self) -> bool {
+        let had_it = self.retries.is_last();
+        self.retries.skip_to_last();
+        had_it
+    }
+
+    /// The instance is about to be started or reset.
+    pub(super) async fn begin_attempt<D: Disk>(&mut self, past: &Past<D>) {
+        self.refresh(past).await;
+        self.must_wait = true;
+    }
+
+    /// Gives the instance time to get ready, once per attempt. A leading 503 in the log was
+    /// answered by a program that was not ready either, so it is replayed at once.
+    pub(super) async fn wait_before<D: Disk>(&mut self, logged: &Exchange, past: &Past<D>) {
+        if logged.response.status == 503 || !std::mem::take(&mut self.must_wait) {
+            return;
+        }
+        let began = Instant::now();
+        // An acceptance resets the attempts, which ends the wait.
+        while began.elapsed() < self.retries.wait() {
+            sleep(POLL_PERIOD.min(self.retries.wait())).await;
+            self.refresh(past).await;
+        }
+    }
+
+    /// Whether a quorum has accepted that these parts of an entry's answer differ.
+    pub(super) async fn is_accepted<D: Disk>(
+        &mut self,
+        entry: Index,
+        logged: &Exchange,
+        parts: Parts,
+        past: &Past<D>,
+    ) -> bool {
+        if entry < self.searched.start {
+            self.searched = entry..entry;
+        }
+        self.search(past).await;
+        self.acceptances.is_accepted(entry, &logged.request, parts)
+    }
+
+    /// Whether operators named the path of an accepted difference, by a prefix or by an entry. A
+    /// scope for all paths also covers pages that they never saw differ.
+    pub(super) fn is_named(&mut self, entry: Index, logged: &Exchange) -> bool {
+        let path = &logged.request.path;
+        if self.acceptances.is_named(entry, &logged.request) {
+            self.named_path = Some(path.clone());
+        }
+        self.named_path.as_ref() == Some(path)
+    }
+
+    /// Notes the first difference of an attempt. An earlier list of later differences stays,
+    /// unless this attempt makes a new one.
+    pub(super) fn found(&mut self, first: Difference, logged: &Exchange, surveys: bool) {
+        let same = self.open.take().filter(|(it, _)| it.first.entry == first.entry && !surveys);
+        let later = same.map_or_else(Later::default, |(findings, _)| findings.later);
+        self.open = Some((Findings::new(first, later, self.needed), Arc::clone(&logged.request)));
+    }
+
+    /// Notes a further difference of the same attempt.
+    pub(super) fn found_later(&mut self, difference: Difference) {
+        if let Some((findings, _)) = &mut self.open {
+            findings.later.add(difference);
+        }
+    }
+
+    /// The attempt ends with the differences that it found.
+    pub(super) async fn attempt_failed<D: Disk>(&mut self, past: &Past<D>) {
+        self.retries.fail();
+        let details = self.open.as_ref().map(|(findings, _)| findings.details());
+        // The file quotes requests and answers, so only the operator may read it.
+        let mut options = fs::OpenOptions::new();
+        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&self.details);
+        let written = file.and_then(|mut it| it.write_all(details.unwrap_or_default().as_bytes()));
+        if let Err(error) = written {
+            warn!(%error, path = %self.details.display(), "the differences were not written");
+        }
+        self.refresh(past).await;
+    }
+
+    /// Reads new acceptances of the open difference, and publishes the result.
+    pub(super) async fn refresh<D: Disk>(&mut self, past: &Past<D>) {
+        if self.open.is_none() {
+            return;
+        }
+        self.search(past).await;
+        let Some((findings, request)) = &mut self.open else { return };
+        let Difference { entry, parts, .. } = findings.first;
+        if self.acceptances.is_accepted(entry, request, parts) {
+            info!(%entry, %parts, "a quorum of operators accepted the difference");
+            return self.try_again();
+        }
+        findings.accepted_by = self.acceptances.accepted_by(entry, request, parts);
+        (findings.attempts, findings.is_stopped) = (self.retries.failed(), self.retries.is_over());
+        (findings.checked, findings.others_answer) = (self.searched.end, self.others_answer);
+        self.figures.publish_findings(Some(findings.clone()));
+    }
+
+    /// The cause of the difference may be gone, so the attempts start over.
+    pub(super) fn try_again(&mut self) {
+        self.retries.reset();
+        self.matched();
+    }
+
+    /// The replay matched up to a checkpoint, a deployment or the log's end.
+    pub(super) fn matched(&mut self) {
+        self.must_wait = false;
+        if self.open.take().is_some() {
+            self.figures.publish_findings(None);
+            // A leftover file is replaced by the next difference, or removed at the next start.
+            let _ = fs::remove_file(&self.details);
+        }
+    }
+
+    /// The instance is in step.
+    pub(super) fn caught_up(&mut self) {
+        self.retries.reset();
+    }
+
+    /// Completes once per period, also if it is cancelled and called again.
+    pub(super) async fn tick(&mut self) {
+        sleep_until(self.next_tick).await;
+        self.next_tick = Instant::now() + TICK_PERIOD;
+    }
+
+    /// Reads the log up to its present end.
+    async fn search<D: Disk>(&mut self, past: &Past<D>) {
+        let end = past.end();
+        // State transfer may have cut the log.
+        self.searched.end = self.searched.end.min(end).max(Index(past.reader.pruned()));
+        while self.searched.end < end {
+            let entry = self.searched.end;
+            match past.reader.exchange(entry) {
+                Ok(Some(Some(exchange))) => {
+                    self.acceptances.read(entry, &exchange);
+                    self.others_answer |=
+                        entry >= self.started && was_called(past.rules.version, &exchange);
+                }
+                Ok(_) => {}
+                // The next search tries again. Until then nothing later counts as accepted.
+                Err(_) => return,
+            }
+            self.searched.end = entry.next();
+            if entry.0.is_multiple_of(ENTRIES_PER_TURN) {
+                yield_now().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! The thread that owns the service instance, and the handle through which a replica calls it.
+
+use crate::{
+    InstanceFigures, Past, Reset, ReviewPlan, Saves, ServiceInstance, Unbatcher,
+    desk::{Desk, Work},
+    keeper::Keeper,
+    lost::Lost,
+};
+use quorate_ledger::Disk;
+use quorate_replica::acceptance;
+use quorate_types::{Call, Response, Slot};
+use std::{io, sync::Arc, thread, time::Duration};
+use tokio::{
+    runtime::Builder,
+    sync::mpsc::{self, Sender, error::TrySendError},
+    time::{Instant, timeout_at},
+};
+use tracing::warn;
+
+/// How many slots may wait for an instance that lags. It executes those beyond from the log.
+const WORK_MAX: usize = 64;
+
+/// How long after a failed restoration the next one begins: doubled from the first to the last.
+pub(crate) const PAUSE_LEAST: Duration = Duration::from_millis(250);
+pub(crate) const PAUSE_MOST: Duration = Duration::from_secs(30);
+
+/// The same where a program waits for replicas that never ran.
+const PAUSE_EARLY: Duration = Duration::from_secs(1);
+
+/// An instance that fails by itself so soon after it was restored is restored less often.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Where the answers to a slot's calls go.
+pub type Answered = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
+
+/// What a host is made of.
+pub struct Parts<D> {
+    /// The instance.
+    pub instance: ServiceInstance,
+    /// What stands before it on a chain with a layer 2.
+    pub layer2: Option<Unbatcher>,
+    /// The log.
+    pub past: Past<D>,
+    /// How the instance is put back to its beginning, where it can be.
+    pub reset: Option<Reset>,
+    /// Snapshots of the instance's state, where they are taken.
+    pub saves: Option<Saves<D>>,
+    /// What to do about a replay that differs from the log.
+    pub review: ReviewPlan,
+    /// Whether nothing was ever executed, so that an instance at its beginning is in step.
+    pub fresh: bool,
+    /// Where answers go.
+    pub answered: Answered,
+}
+
+/// The driver's handle to the host. The host ends when it is dropped.
+pub struct Host {
+    work: Sender<Work>,
+    answered: Answered,
+    sight: Arc<InstanceFigures>,
+}
+
+impl Host {
+    /// Starts the host's thread.
+    pub fn start<D: Disk>(parts: Parts<D>) -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (work, waiting) = mpsc::channel(WORK_MAX);
+        let Parts { instance, layer2, past, reset, saves, review, fresh, answered } = parts;
+        let sight = Arc::new(InstanceFigures::default());
+        let desk = Desk::new(waiting, Arc::clone(&answered));
+        let mut keeper =
+            Keeper::new((instance, layer2), past, reset, saves, review, Arc::clone(&sight));
+        if fresh {
+            keeper.begin();
+        } else {
+            keeper.lose(&Lost::Restarted);
+        }
+        let (relapses, figures) = (Relapses::default(), Arc::clone(&sight));
+        let hosting = Hosting { desk, keeper, relapses, figures };
+        thread::Builder::new()
+            .name("copy".into())
+            .spawn(move || runtime.block_on(hosting.run()))?;
+        Ok(Self { work, answered, sight })
+    }
+
+    /// Has the instance execute a slot's calls.
+    pub fn call(&self, slot: Slot, calls: Arc<Vec<Call>>) {
+        // Acceptances need no instance, so they do not wait for one.
+        let recorded: Vec<_> = calls.iter().map(|it| acceptance::recorded(&it.request)).collect();
+        if recorded.iter().all(Option::is_some) {
+            return (self.answered)(slot, recorded);
+        }
+        match self.work.try_send(Work::Call { slot, calls }) {
+            Ok(()) => {}
+            Err(TrySendError::Full(work) | TrySendError::Closed(work)) => {
+                if let Work::Call { slot, calls } = work {
+                    (self.answered)(slot, vec![None; calls.len()]);
+                }
+            }
+        }
+    }
+
+    /// Tells whether the instance kept up with what was agreed on about a slot.
+    pub fn agreed(&self, slot: Slot, kept_up: bool) {
+        if self.work.try_send(Work::Agreed { slot, kept_up }).is_err() {
+            // It looks into the log before the next call.
+            warn!(%slot, code = "copy-busy", "the instance of the service lags far behind");
+        }
+    }
+
+    /// Tells that the replica lost its disk: the instance may have executed what nobody here knows.
+    pub fn lose(&self) {
+        if self.work.try_send(Work::Lose).is_err() {
+            warn!(code = "copy-busy", "the instance of the service lags far behind");
+        }
+    }
+
+    /// Tells that the log has grown: by what the instance was called for, or by what it missed.
+    pub fn grown(&self) {
+        // Where the instance is busy, it looks before the next call.
+        let _ = self.work.try_send(Work::Grown);
+    }
+
+    /// How the instance stands.
+    pub fn sight(&self) -> &Arc<InstanceFigures> {
+        &self.sight
+    }
+}
+
+/// What the host's thread runs.
+struct Hosting<D> {
+    desk: Desk,
+    keeper: Keeper<D>,
+    relapses: Relapses,
+    figures: Arc<InstanceFigures>,
+}
+
+/// How often the instance failed by itself soon after it was restored.
+#[derive(Default)]
+struct Relapses {
+    restored: Option<Instant>,
+    pause: Duration,
+}
+
+impl Relapses {
+    /// How long the next restoration has to wait: each costs as much as everything that was
+    /// executed so far. One that a request made necessary never waits.
+    fn pause(&mut self, failed_by_itself: bool) -> Duration {
+        let soon = self.restored.is_some_and(|restored| restored.elapsed() < RELAPSE_WITHIN);
+        self.pause = match soon && failed_by_itself {
+            true => (self.pause * 2).clamp(PAUSE_LEAST, PAUSE_MOST),
+            false => Duration::ZERO,
+        };
+        self.pause
+    }
+}
+
+/// The driver is gone.
+pub(crate) struct Ended;
+
+impl<D: Disk> Hosting<D> {
+    async fn run(mut self) {
+        while self.settle().await.is_ok() && self.wait().await.is_ok() {}
+        self.keeper.end().await;
+    }
+
+    /// Waits for what comes next. An instance that dies meanwhile is restored at once, and not at
+    /// the next call.
+    async fn wait(&mut self) -> Result<(), Ended> {
+        tokio::select! {
+            next = self.desk.next() => next,
+            () = self.keeper.watch() => Ok(()),
+        }
+    }
+
+    /// Gets the instance in step, and the call that waits executed.
+    async fn settle(&mut self) -> Result<(), Ended> {
+        let mut saved = false;
+        loop {
+            if self.desk.is_disk_lost() {
+                self.keeper.lose(&Lost::Restarted);
+            }
+            if let Some((slot, kept_up)) = self.desk.agreed() {
+                self.keeper.agreed(slot, kept_up);
+            }
+            if self.desk.first().is_some() || self.keeper.is_recorded() {
+                self.keeper.check_served();
+            }
+            if self.keeper.is_stopped() {
+                self.keeper.read_acceptances().await;
+            }
+            if self.keeper.is_fenced() || self.keeper.is_stopped() {
+                self.desk.give_up();
+                return Ok(());
+            }
+            if self.keeper.is_followed()
+                || self.keeper.is_lost()
+                || self.desk.first().is_some_and(|it| self.keeper.is_before(it))
+            {
+                self.restore().await?;
+                continue;
+            }
+            if self.desk.time().is_some_and(|time| self.keeper.waits_for_others(time)) {
+                self.desk.give_up();
+            }
+            let Some((slot, calls)) = self.desk.take() else {
+                // Once a turn: an instance that cannot be saved now is asked again at the next.
+                if saved || !self.keeper.is_save_due() {
+                    return Ok(());
+                }
+                saved = true;
+                self.save().await?;
+                continue;
+            };
+            let answers = self.keeper.serve(slot, &calls).await;
+            self.desk.answer(slot, answers);
+        }
+    }
+
+    /// Brings the instance to the log's end, with as many attempts as that takes. An instance that
+    /// cannot be brought back has one.
+    async fn restore(&mut self) -> Result<(), Ended> {
+        let was_lost = self.keeper.is_lost();
+        let rest = self.relapses.pause(was_lost && self.keeper.failed_by_itself());
+        self.pause(rest).await?;
+        let mut pause = PAUSE_LEAST;
+        while let Err(lost) = self.attempt().await? {
+            self.keeper.fail(&lost);
+            // Nobody need wait for an attempt that may never succeed.
+            self.desk.give_up();
+            if !self.keeper.can_restore() || self.keeper.is_stopped() {
+                return Ok(());
+            }
+            if matches!(lost, Lost::Replay(_)) {
+                // The next attempt backs off after it has started the instance.
+                pause = PAUSE_LEAST;
+            }
+            self.pause(pause).await?;
+            pause = (pause * 2).min(if lost.is_early() { PAUSE_EARLY } else { PAUSE_MOST });
+        }
+        if was_lost {
+            self.relapses.restored = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Lets time pass, while calls that come get no answers. A new version of the program may be
+    /// what the instance needs.
+    async fn pause(&mut self, pause: Duration) -> Result<(), Ended> {
+        let next = Instant::now() + pause;
+        while !pause.is_zero()
+            && !self.keeper.has_new_version()
+            && let Ok(held) = timeout_at(next, self.desk.hold(true)).await
+        {
+            held?;
+            self.desk.give_up();
+        }
+        Ok(())
+    }
+
+    /// Saves the instance's state, while calls that come wait, each for its time.
+    async fn save(&mut self) -> Result<(), Ended> {
+        let (keeper, desk) = (&mut self.keeper, &mut self.desk);
+        let mut saving = std::pin::pin!(keeper.save());
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut saving => return Ok(()),
+                held = desk.hold(true) => held?,
+            }
+        }
+    }
+
+    /// One attempt, while calls that come wait, each for its time.
+    async fn attempt(&mut self) -> Result<Result<(), Lost>, Ended> {
+        let (keeper, desk) = (&mut self.keeper, &mut self.desk);
+        // All instances change their program at the same place, so nobody else answers meanwhile.
+        let waits_for_version = keeper.is_followed();
+        let mut attempt = std::pin::pin!(keeper.catch_up());
+        loop {
+            tokio::select! {
+                biased;
+                caught_up = &mut attempt => return Ok(caught_up),
+                held = desk.hold(!waits_for_version) => held?,
+            }
+            // The attempt before this one differed, so this one is not worth waiting for.
+            if self.figures.has_findings() {
+                desk.give_up();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

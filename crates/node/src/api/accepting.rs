@@ -1,0 +1,83 @@
+//! Signs an operator's acceptance of a replay difference, and has it ordered.
+
+use crate::api::backend::Node;
+use quorate_config::Config;
+use quorate_crypto::{KeyError, Role, SecretKey};
+use quorate_gateway::{Backend as _, NewAcceptance, RecordedAcceptance};
+use quorate_replica::acceptance::{Scope, SignedScope};
+use quorate_types::{Index, Refusal, Salt, Wire};
+use std::path::Path;
+use tokio::time::timeout;
+
+/// Signs what an operator gives to its replica, whose keys are in this folder.
+///
+/// # Errors
+/// [`KeyError`].
+pub fn sign_acceptance(new: &mut NewAcceptance, keys: &Path, origin: &str) -> Result<(), KeyError> {
+    let key = SecretKey::read(&keys.join(Role::Vote.file_name()), Role::Vote)?;
+    new.signature = Some(key.sign(&order(new, origin)).to_string());
+    Ok(())
+}
+
+/// The bytes by which a replica knows that its operator asks.
+fn order(new: &NewAcceptance, origin: &str) -> Vec<u8> {
+    let NewAcceptance { entry, differs, through, methods, path, signature: _ } = new;
+    let domain = quorate_crypto::Domain::new(origin);
+    domain.statement("quorate-new-accepted-difference/1", &(entry, differs, through, methods, path))
+}
+
+fn scope(new: NewAcceptance) -> Result<Scope, String> {
+    let NewAcceptance { entry, differs, through, methods, path, signature: _ } = new;
+    let (entry, through) = (Index(entry), Index(through));
+    let scope = Scope { entry, parts: differs.parse()?, through, methods, path };
+    scope.check().map(|()| scope)
+}
+
+fn sign(scope: Scope, config: &Config) -> Result<SignedScope, KeyError> {
+    let key = SecretKey::read(&config.keys().join(Role::Cosign.file_name()), Role::Cosign)?;
+    let signature = key.sign(&scope.statement(config.policy().origin_text(), config.me()));
+    Ok(SignedScope { replica: config.me(), scope, signature })
+}
+
+impl<M: Wire + Send + 'static> Node<M> {
+    /// See [`quorate_gateway::OperationsBackend::accept`].
+    pub(crate) async fn order_acceptance(
+        &self,
+        new: NewAcceptance,
+    ) -> Result<RecordedAcceptance, Refusal> {
+        let (inner, config) = (self.inner(), &self.inner().config);
+        if config.instance().is_none() {
+            let detail = "the service runs inside the replicas, so no instance replays the log";
+            return Err(Refusal::new(409, "difference-no-instance", detail));
+        }
+        let expected = inner.vote_signer.sign(&order(&new, config.policy().origin_text()));
+        if !config.file().development && new.signature != Some(expected.to_string()) {
+            let detail = "accepting a difference needs the replica's keys";
+            return Err(Refusal::new(403, "difference-not-signed", detail));
+        }
+        // Up to f are outvoted, so a single replica cannot block the way out by its claim.
+        let earlier = inner.links.earlier_releases();
+        if earlier > config.committee().f() {
+            let detail = format!("{earlier} replicas run an earlier release; upgrade them first");
+            return Err(Refusal::new(409, "difference-needs-upgrade", detail));
+        }
+        let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
+        let scope = scope(new).map_err(malformed)?;
+        let size = inner.standing.now().certificate.map_or(0, |it| it.head.size);
+        if scope.through.0 >= size {
+            return Err(malformed(format!("this replica's log has no entry {}", scope.through)));
+        }
+        let signed = sign(scope, config)
+            .map_err(|error| Refusal::new(500, error.code(), error.to_string()))?;
+        let mut salt = [0; 16];
+        getrandom::fill(&mut salt)
+            .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
+        let within = config.file().limits.certify_timeout();
+        let ordered = timeout(within, self.submit(signed.into_request(Salt(salt)))).await;
+        let submitted = ordered.map_err(|_| {
+            let detail = "the acceptance was not ordered in time; it is safe to ask again";
+            Refusal::new(504, "difference-unanswered", detail)
+        })??;
+        Ok(RecordedAcceptance { entry: submitted.proven.facts.index.0 })
+    }
+}

@@ -1,0 +1,518 @@
+//! The replica, as its gateway and its operations listener see it.
+
+use crate::{
+    api::{
+        deploy,
+        published::Published,
+        sequencers::{self, Sequencers},
+    },
+    cometbft,
+    driver::{
+        replies::{Answer, Replies},
+        thread::MAY_TAKE_EFFECT,
+    },
+    inbox::{Inbox, Notice, Submit},
+    link::Links,
+    peers::{carrier::Carrier, faults::Faults},
+    status::{NodeStatus, Now, disk_use::DiskUse, reach::names},
+    storage::pruning::PruningStatus,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_config::{AnswerRules, Config};
+use quorate_crypto::VoteSigner;
+use quorate_gateway::{
+    AnswerStatus, Backend, Counters, Fault, Fetch, Fetched, InstanceStatus, Lane, LastHead,
+    LogStatus, NewAcceptance, NewVersion, OperationsBackend, Peer, RecordedAcceptance, Status,
+    Submitted, TakenVersion, Timing, codes,
+};
+use quorate_host::InstanceState;
+use quorate_protocol::dqbft::LaneStatus;
+use quorate_replica::{ReplicaStatus, Reply, Ticket};
+use quorate_system::clock::wall_clock;
+use quorate_types::{Refusal, ReplicaId, Request, Wire};
+use std::{
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+use tracing::{info, warn};
+
+/// How often it is looked who is still missing at the first start.
+const FIRST_START_PERIOD: Duration = Duration::from_secs(1);
+
+/// See the module. A clone is a handle to the same replica; `M` is what replicas exchange.
+pub(crate) struct Node<M>(Arc<Inner<M>>);
+
+pub(crate) struct Inner<M> {
+    pub(crate) config: Config,
+    inbox: Arc<Inbox<M>>,
+    carrier: Arc<Carrier<M>>,
+    replies: Arc<Replies>,
+    pub(crate) published: Published,
+    pruning: Arc<PruningStatus>,
+    pub(crate) standing: Arc<NodeStatus>,
+    pub(crate) vote_signer: VoteSigner,
+    pub(crate) links: Links,
+    faults: Arc<Faults>,
+    orderer: Option<Arc<cometbft::Figures>>,
+    sequencers: Option<Arc<Sequencers>>,
+    counters: OnceLock<Counters>,
+    disk_use: DiskUse,
+}
+
+/// What a node is made of.
+pub(crate) struct Parts<M> {
+    pub(crate) config: Config,
+    pub(crate) inbox: Arc<Inbox<M>>,
+    pub(crate) carrier: Arc<Carrier<M>>,
+    pub(crate) replies: Arc<Replies>,
+    pub(crate) published: Published,
+    pub(crate) pruning: Arc<PruningStatus>,
+    pub(crate) standing: Arc<NodeStatus>,
+    pub(crate) vote_signer: VoteSigner,
+    pub(crate) links: Links,
+    pub(crate) faults: Arc<Faults>,
+    /// How the program stands that orders, where the engine is one.
+    pub(crate) orderer: Option<Arc<cometbft::Figures>>,
+}
+
+impl<M> Clone for Node<M> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<M> Node<M> {
+    pub(crate) fn new(parts: Parts<M>) -> Self {
+        let Parts {
+            config,
+            inbox,
+            carrier,
+            replies,
+            published,
+            pruning,
+            standing,
+            vote_signer,
+            links,
+            faults,
+            orderer,
+        } = parts;
+        let disk_use = DiskUse::of(config.data());
+        let sequencers = Sequencers::watch(&config);
+        Self(Arc::new(Inner {
+            config,
+            inbox,
+            carrier,
+            replies,
+            published,
+            pruning,
+            standing,
+            vote_signer,
+            links,
+            faults,
+            orderer,
+            sequencers,
+            counters: OnceLock::new(),
+            disk_use,
+        }))
+    }
+
+    pub(crate) fn inner(&self) -> &Inner<M> {
+        &self.0
+    }
+
+    /// Adds the gateway's own counters to the metrics.
+    pub(crate) fn count(&self, counters: Counters) {
+        let _ = self.0.counters.set(counters);
+    }
+
+    /// Why a request would not be answered, if it would not.
+    fn unready(&self, now: &Now) -> Option<Refusal> {
+        let standing = &self.0.standing;
+        let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
+        if !standing.disk_takes_writes() {
+            return not_ready("the disk is full, or read-only");
+        }
+        let Some(sight) = &now.sight else { return not_ready("the replica recovers") };
+        if let Some(missing) = &sight.first_start {
+            return not_ready(&self.first_start(missing));
+        }
+        let ready = now.readiness.is_ready();
+        // Whatever else is missing, a quorum is needed for it.
+        if let Some(outage) = standing.reach.outage() {
+            return Some(self.explained(outage));
+        }
+        if !ready && standing.reach.lacks_quorum() {
+            return Some(self.explained(standing.reach.refusal()));
+        }
+        if let Some(reason) = self.0.orderer.as_ref().and_then(|orderer| orderer.trouble()) {
+            return not_ready(&reason);
+        }
+        match sight {
+            _ if ready => self.lacks_instances(),
+            ReplicaStatus { votes: false, .. } => {
+                not_ready("the replica lost its disk and has not rejoined yet")
+            }
+            ReplicaStatus { syncing: true, .. } => not_ready("the replica fetches what it lacks"),
+            ReplicaStatus { primary: None, .. } => not_ready("a view change runs"),
+            _ => not_ready("the replica is not caught up"),
+        }
+    }
+
+    /// Why no answer would be agreed on, where the service runs outside and too few of its
+    /// instances answer.
+    fn lacks_instances(&self) -> Option<Refusal> {
+        let inner = &*self.0;
+        if let Some(refusal) = inner.standing.instance()?.unready() {
+            return Some(refusal);
+        }
+        let (committee, apart) = (inner.config.committee(), inner.standing.instances_apart());
+        let able = committee.replicas().filter(|id| inner.standing.reach.reaches(*id));
+        let able = able.filter(|id| !apart.contains(id)).count();
+        let needed = committee.one_correct();
+        (able < needed).then(|| {
+            codes::TOO_FEW_INSTANCES.refusal(format!(
+                "too few instances of the service answer: it takes {needed}, and those of {} gave \
+                 no answer, or another one, when last asked; `quorate status` of each says how it \
+                 is",
+                names(&apart)
+            ))
+        })
+    }
+
+    /// Which replica was made for something else, and by what it differs.
+    fn apart(&self) -> Option<String> {
+        let mut states = self.0.links.states();
+        states.find_map(|state| Some(format!("no link with {}: {}", state.peer, state.differs?)))
+    }
+
+    /// Why there is no quorum, where that is known.
+    fn explained(&self, mut outage: Refusal) -> Refusal {
+        if let Some(apart) = self.apart() {
+            outage.detail.push_str("; ");
+            outage.detail.push_str(&apart);
+        }
+        outage
+    }
+
+    /// What the first start waits for.
+    fn first_start(&self, missing: &[ReplicaId]) -> String {
+        if let Some(apart) = self.apart() {
+            return apart;
+        }
+        let members = self.0.config.members();
+        let named = missing.iter().filter_map(|replica| members.get(replica.position()));
+        let named: Vec<String> =
+            named.map(|it| format!("{} ({} at {})", it.id, it.name, it.address)).collect();
+        let all = members.len();
+        match named.is_empty() {
+            true => format!("all {all} replicas are there, and find out whether they may begin"),
+            false => format!(
+                "the first start needs all {all} replicas at once; missing: {}",
+                named.join(", ")
+            ),
+        }
+    }
+
+    /// Says in the log who is missing at the first start, until all are there.
+    pub(crate) async fn tell_first_start(self) {
+        let mut told = String::new();
+        loop {
+            sleep(FIRST_START_PERIOD).await;
+            let Some(sight) = self.0.standing.now().sight else { continue };
+            let Some(missing) = sight.first_start else { return };
+            let waits = self.first_start(&missing);
+            if waits != told {
+                warn!(code = "first-start", "{waits}");
+                told = waits;
+            }
+        }
+    }
+
+    /// Refuses whoever waits for an answer when there is no quorum to give it, for as long as the
+    /// process lives. Their requests go on waiting: a quorum that comes back may order them.
+    pub(crate) async fn refuse_without_quorum(self) {
+        let inner = &*self.0;
+        loop {
+            inner.standing.reach.outage_begins().await;
+            let mut refusal = inner.standing.reach.refusal();
+            warn!(reason = refusal.detail, code = refusal.code, "requests are refused");
+            refusal.detail.push_str(MAY_TAKE_EFFECT);
+            for ticket in inner.replies.refuse_all(&refusal) {
+                inner.inbox.notify(Notice::Abandon(ticket));
+            }
+            inner.standing.reach.outage_ends().await;
+            info!("a quorum is reached again");
+        }
+    }
+
+    fn status_now(&self) -> Status {
+        let inner = &*self.0;
+        let (config, now) = (&inner.config, inner.standing.now());
+        let reason = self.unready(&now);
+        let (view, primary, height, lag) = match &now.sight {
+            None => (0, 0, 0, 0),
+            Some(sight) => {
+                let primary = sight.primary.unwrap_or(config.committee().primary(sight.view));
+                let lag = sight.highest.0.saturating_sub(sight.executed.0);
+                (sight.view.0, primary.0, sight.executed.0, lag)
+            }
+        };
+        let last_head = now.certificate.as_ref().map(|certificate| LastHead {
+            size: certificate.head.size,
+            root: STANDARD.encode(certificate.head.root.0),
+            time: certificate.record.time.0,
+        });
+        let development = config.file().development;
+        let (divergent, acknowledged) = inner.standing.divergent();
+        let own = format!("http://{}", config.file().listen.operations);
+        Status {
+            replica: config.me().0,
+            replicas: u16::try_from(config.committee().n()).unwrap_or(u16::MAX),
+            origin: config.policy().origin_text().to_owned(),
+            engine: config.file().engine.clone(),
+            service: config.file().service.clone(),
+            fault_model: config.committee().model().as_str().to_owned(),
+            development: config.policy().is_development(),
+            ready: reason.is_none(),
+            reason_code: reason.as_ref().map(|reason| reason.code.to_owned()),
+            reason: reason.map(|reason| reason.detail),
+            view,
+            primary,
+            height,
+            lag,
+            peers: self.peers(),
+            last_head,
+            divergent,
+            acknowledged,
+            agreed_time_ahead_ms: ahead_ms(&now),
+            instance: self.instance(),
+            deployment: deploy::status(&inner.deployments(), config.committee().quorum()),
+            answers: self.answers(),
+            log: self.log(),
+            lanes: now.lanes.iter().map(lane).collect(),
+            layer2: inner.sequencers.as_ref().map(|it| it.now()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            operations: development.then_some(own),
+        }
+    }
+
+    fn instance(&self) -> Option<InstanceStatus> {
+        let figures = self.0.standing.instance()?;
+        let standing = figures.standing();
+        let next = match standing {
+            InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next.0),
+            InstanceState::Stopped | InstanceState::Fenced => None,
+        };
+        let url = figures.address().unwrap_or_else(|| self.0.config.file().service.clone());
+        let (code, reason) = figures.trouble().map(|it| (it.code.to_owned(), it.reason)).unzip();
+        let (standing, version) = (standing.word().to_owned(), figures.version());
+        let version = version.map(|version| version.to_string());
+        let difference = figures.difference();
+        let sandbox = self.0.config.sandbox().ok().flatten();
+        Some(InstanceStatus { url, standing, next, reason, code, version, difference, sandbox })
+    }
+
+    fn log(&self) -> Option<LogStatus> {
+        let inner = &*self.0;
+        let (kept_from, obstacle) = (inner.published.pruned(), inner.pruning.obstacle());
+        if kept_from == 0 && !inner.config.file().log.has_limit() {
+            return None;
+        }
+        let (code, reason) = obstacle.map(|it| (it.code.to_owned(), it.reason)).unzip();
+        Some(LogStatus { kept_from, reason, code })
+    }
+
+    fn answers(&self) -> Option<AnswerStatus> {
+        let rules = &self.0.config.instance()?.answers;
+        (*rules != AnswerRules::default()).then(|| rules.status())
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        let peer = |state: crate::link::LinkState| {
+            let member = self.0.config.members().get(state.peer.position());
+            Peer {
+                id: state.peer.0,
+                connected: state.up,
+                operations: member.and_then(|member| member.operations.clone()),
+            }
+        };
+        self.0.links.states().map(peer).collect()
+    }
+}
+
+fn lane(lane: &LaneStatus) -> Lane {
+    let LaneStatus { owner, view, leader, position, probation } = *lane;
+    let leader = leader.map(|leader| leader.0);
+    Lane { owner: owner.0, view: view.0, leader, batches: position.0, probation }
+}
+
+/// By how much the newest certified time is ahead of this machine's clock.
+fn ahead_ms(now: &Now) -> Option<u64> {
+    let agreed = now.certificate.as_ref()?.record.time;
+    agreed.0.checked_sub(wall_clock().0).filter(|ahead| *ahead > 0)
+}
+
+/// Gives a ticket up when the gateway no longer waits for its answer.
+struct Waiting<'a, M> {
+    inner: &'a Inner<M>,
+    ticket: Ticket,
+}
+
+impl<M> Drop for Waiting<'_, M> {
+    fn drop(&mut self) {
+        if self.inner.replies.give_up(self.ticket) {
+            self.inner.inbox.notify(Notice::Abandon(self.ticket));
+        }
+    }
+}
+
+impl<M: Wire + Send + 'static> Backend for Node<M> {
+    async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
+        let inner = &*self.0;
+        inner.standing.figures.requests.inc();
+        inner.links.check_understood(&request)?;
+        let started = Instant::now();
+        let _turn = tokio::select! {
+            biased;
+            turn = inner.carrier.prepare(&request.body) => turn,
+            () = inner.standing.reach.outage_begins() => None,
+        };
+        let (ticket, receiver) = inner.replies.wait();
+        let _waiting = Waiting { inner, ticket };
+        // Asked after the ticket was drawn: an outage that begins now finds it.
+        let instead = inner.standing.reach.outage();
+        let submit = Submit { ticket, request: Arc::new(request), instead };
+        if inner.inbox.submit(submit).is_err() {
+            inner.replies.give_up(ticket);
+            inner.standing.figures.refused.inc();
+            let detail = "too many requests wait to be ordered";
+            return Err(Refusal::new(503, "overloaded", detail).retry_after(1));
+        }
+        let stopping = |_| Refusal::new(503, "not-ready", "the replica stops").retry_after(1);
+        let Answer { reply, at } = receiver.await.map_err(stopping)?;
+        let (proven, timing) = match reply {
+            Reply::Certified(certified) => {
+                let index = certified.facts().index;
+                let timing = inner.standing.timing(index, started, at);
+                (inner.published.proven(&certified), timing)
+            }
+            Reply::Earlier(index) => (self.earlier(index).await?, Timing::default()),
+            Reply::Refused(refusal) => {
+                inner.standing.figures.refused.inc();
+                return Err(refusal);
+            }
+        };
+        let instance = inner.standing.instance();
+        if let Some(refusal) = instance.and_then(|it| it.explain_silence(&proven.response)) {
+            return Err(refusal);
+        }
+        Ok(Submitted { proven: inner.faults.serve(proven), timing })
+    }
+
+    async fn fetch(&self, what: Fetch) -> Result<Fetched, Refusal> {
+        let published = self.0.published.clone();
+        blocking(move || published.fetch(what)).await?
+    }
+
+    async fn status(&self) -> Status {
+        self.status_now()
+    }
+
+    fn policy(&self) -> Option<&quorate_proof::Policy> {
+        Some(self.0.config.policy())
+    }
+}
+
+impl<M: Wire + Send + 'static> Node<M> {
+    async fn earlier(&self, index: quorate_types::Index) -> Result<quorate_types::Proven, Refusal> {
+        let published = self.0.published.clone();
+        // Here a 404 would be read as the service's word.
+        blocking(move || published.earlier(index)).await?.map_err(|refusal| match refusal.status {
+            404 => Refusal::new(503, "not-ready", "the answer was given before; ask for it again")
+                .retry_after(1),
+            410 => codes::ANSWER_PRUNED.refusal(refusal.detail),
+            _ => refusal,
+        })
+    }
+}
+
+/// Reads from the disk elsewhere than on the threads that serve connections.
+pub(crate) async fn blocking<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Refusal> {
+    let failed = |_| Refusal::new(503, "log-unreadable", "the read was given up");
+    spawn_blocking(read).await.map_err(failed)
+}
+
+impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
+    async fn ready(&self) -> Result<(), Refusal> {
+        self.unready(&self.0.standing.now()).map_or(Ok(()), Err)
+    }
+
+    fn metrics_text(&self) -> String {
+        let inner = &*self.0;
+        let (now, committee) = (inner.standing.now(), inner.config.committee());
+        let mut metrics = inner.standing.metrics(&inner.links, self.unready(&now).is_none());
+        metrics.gauge("replicas", "How many replicas there are", committee.n());
+        metrics.gauge("quorum", "How many of them order a request", committee.quorum());
+        let disk = inner.disk_use.bytes();
+        metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
+        metrics.gauge("disk_free_bytes", "Bytes that may still be written there", disk.free);
+        let pruned = inner.published.pruned();
+        metrics.gauge("log_pruned", "Entries without their requests and answers", pruned);
+        let stuck = u8::from(inner.pruning.obstacle().is_some());
+        metrics.gauge("log_pruning_stuck", "1 while less is pruned than configured", stuck);
+        let taken = now.lanes.iter().filter(|lane| lane.leader != Some(lane.owner)).count();
+        metrics.gauge("lanes_without_owner", "Lanes that their owners do not lead", taken);
+        let orderer = inner.orderer.as_ref().map(|orderer| orderer.now());
+        let down = u8::from(orderer.as_ref().is_some_and(|orderer| !orderer.works));
+        let help = "1 while the CometBFT of this replica does not work";
+        metrics.gauge("cometbft_down", help, down);
+        let ends = orderer.map_or(0, |orderer| orderer.ends);
+        metrics.counter("cometbft_ends_total", "How often it ended or was replaced", ends);
+        let ahead = Duration::from_millis(ahead_ms(&now).unwrap_or(0)).as_secs_f64();
+        let help = "By how much the agreed time is ahead of this clock";
+        metrics.gauge("agreed_time_ahead_seconds", help, ahead);
+        quorate_host::write_metrics(inner.standing.instance(), &mut metrics);
+        sequencers::write_metrics(inner.sequencers.as_ref(), &mut metrics);
+        let mut text = metrics.into_text();
+        if let Some(counters) = inner.counters.get() {
+            counters.write_metrics(&mut text);
+        }
+        text
+    }
+
+    async fn status(&self) -> Status {
+        self.status_now()
+    }
+
+    async fn published(&self, what: Fetch) -> Result<Fetched, Refusal> {
+        Backend::fetch(self, what).await
+    }
+
+    async fn deploy(&self, version: NewVersion) -> Result<TakenVersion, Refusal> {
+        self.take_version(version).await
+    }
+
+    async fn accept(&self, new: NewAcceptance) -> Result<RecordedAcceptance, Refusal> {
+        self.order_acceptance(new).await
+    }
+
+    async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {
+        if !self.0.config.file().development {
+            let detail = "faults can be injected in development clusters only";
+            return Err(Refusal::new(403, "faults-refused", detail));
+        }
+        if self.0.orderer.is_some() && fault == Some(Fault::Equivocate) {
+            let detail = "where CometBFT orders, replicas send no proposals or votes of their own";
+            return Err(Refusal::new(403, "faults-refused", detail));
+        }
+        tracing::warn!(?fault, "fault injection");
+        let published = self.0.published.clone();
+        let replays = fault == Some(Fault::Replay);
+        let old = blocking(move || replays.then(|| published.newest_answer()).flatten()).await?;
+        self.0.faults.set(fault, old);
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! The operator's side of a new version of the service's program: the replica takes in a copy of
+//! it, and has its acceptance ordered ([`quorate_replica::deploy`]).
+
+use crate::api::backend::{Inner, Node, blocking};
+use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
+use quorate_gateway::{AcceptedVersion, Backend, DeploymentStatus, NewVersion, TakenVersion};
+use quorate_host::{
+    DEPLOY_MISSING, Reset,
+    program::{ProgramPlan, versions::Versions},
+};
+use quorate_replica::{Deployments, deploy};
+use quorate_system::clock::wall_clock;
+use quorate_types::{Acceptance, Digest, Refusal, Salt, Signature};
+use std::{path::Path, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// How long the replica's status may lag behind an answer that it gave.
+const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
+
+/// How often the status is looked at meanwhile.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// Signs what an operator gives to the own replica, whose keys lie in this folder.
+///
+/// # Errors
+/// [`KeyError`].
+pub fn sign_version(version: &mut NewVersion, keys: &Path, origin: &str) -> Result<(), KeyError> {
+    let key = SecretKey::read(&keys.join(Role::Vote.file_name()), Role::Vote)?;
+    version.signature = Some(key.sign(&statement(&Domain::new(origin), version)).to_string());
+    Ok(())
+}
+
+fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
+    let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
+    domain.statement("quorate-new-version/1", &(&version.run, files, version.accept))
+}
+
+/// What is told of deployments; nothing before the first was proposed.
+pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<DeploymentStatus> {
+    let accepted = deployments.accepted.iter().map(|(replica, accepted)| AcceptedVersion {
+        replica: replica.0,
+        version: accepted.version.to_string(),
+    });
+    (*deployments != Deployments::default()).then(|| DeploymentStatus {
+        count: deployments.count,
+        version: deployments.version.map(|version| version.to_string()),
+        decided: deployments.version.map(|_| deployments.decided.0),
+        accepted: accepted.collect(),
+        needed,
+    })
+}
+
+impl<M: quorate_types::Wire + Send + 'static> Node<M> {
+    /// See [`quorate_gateway::OperationsBackend::deploy`].
+    pub(crate) async fn take_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
+        let inner = self.inner();
+        let plan = inner.check(&new)?;
+        // One that the log is to be executed by, and that this replica lacks, is no proposal.
+        let missing = inner.standing.instance().and_then(|instance| {
+            let trouble = instance.trouble().filter(|trouble| trouble.code == DEPLOY_MISSING);
+            trouble.and(instance.version())
+        });
+        let (versions, run, files) = (Versions::beside(&plan.home), new.run, new.files);
+        let added = blocking(move || versions.add(&run, files.as_deref())).await?;
+        let (version, is_new) =
+            added.map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
+        let deployments = inner.deployments();
+        let runs = deployments.version.or_else(|| inner.standing.instance()?.version());
+        let is_running = runs == Some(version) || missing == Some(version);
+        let before = deployments.accepted.get(&inner.config.me()).copied();
+        let is_accepted = before.is_some_and(|before| before.version == version);
+        if new.accept && !is_running && !is_accepted {
+            let serial = before.map_or(0, |before| before.serial.saturating_add(1));
+            let serial = serial.max(wall_clock().0);
+            self.accept(version, deployments.count.saturating_add(1), serial).await?;
+        }
+        Ok(TakenVersion { version: version.to_string(), is_new, is_running })
+    }
+
+    /// Has this replica's acceptance ordered.
+    async fn accept(&self, version: Digest, deployment: u64, serial: u64) -> Result<(), Refusal> {
+        let inner = self.inner();
+        let (replica, signature) = (inner.config.me(), Signature([0; 64]));
+        let mut word = Acceptance { replica, deployment, version, serial, signature };
+        word.signature = inner.vote_signer.sign(&acceptance_statement(&inner.domain(), &word));
+        let mut salt = [0; 16];
+        getrandom::fill(&mut salt)
+            .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
+        let within = inner.config.file().limits.certify_timeout();
+        let ordered = timeout(within, self.submit(word.into_request(Salt(salt)))).await;
+        let response = ordered.map_err(|_| {
+            let detail = "the acceptance was not ordered in time; it may still be";
+            Refusal::new(504, "deploy-unanswered", detail)
+        })??;
+        match response.proven.response.status {
+            200..=299 => Ok(()),
+            // Too late to count, but the others have decided on the same version.
+            _ if inner.version_from(deployment).await == Some(version) => Ok(()),
+            _ => {
+                let detail = "another deployment was decided meanwhile; ask again";
+                Err(Refusal::new(409, "deploy-outdated", detail))
+            }
+        }
+    }
+}
+
+impl<M> Inner<M> {
+    /// Which versions the replicated state speaks of.
+    pub(crate) fn deployments(&self) -> Deployments {
+        self.standing.now().sight.map(|sight| sight.deployments).unwrap_or_default()
+    }
+
+    /// The newest version, once this deployment is decided; `None` if it stays open.
+    async fn version_from(&self, deployment: u64) -> Option<Digest> {
+        let decided = async {
+            while self.deployments().count < deployment {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(STATUS_LAG_MAX, decided).await.ok()?;
+        self.deployments().version
+    }
+
+    /// Whether the operator may have the replica run this; gives the program that it runs.
+    fn check(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
+        let plan = match self.config.instance().and_then(|instance| instance.reset.as_ref()) {
+            Some(Reset::Program(plan)) => plan,
+            _ => {
+                let detail = "this replica runs no program: its `service` is not `program`";
+                return Err(Refusal::new(409, "deploy-no-program", detail));
+            }
+        };
+        if !self.config.layer2().is_empty() {
+            let detail = "a chain with a layer 2 keeps the program that it began with";
+            return Err(Refusal::new(409, "deploy-no-program", detail));
+        }
+        if !deploy::is_possible(self.config.rules()) {
+            let detail = "this chain follows the first rules, which know no deployments";
+            return Err(Refusal::new(409, "deploy-no-program", detail));
+        }
+        let expected = || self.vote_signer.sign(&statement(&self.domain(), new)).to_string();
+        if !self.config.file().development && new.signature != Some(expected()) {
+            let detail = "only who holds the replica's keys may have it run a program";
+            return Err(Refusal::new(403, "deploy-not-signed", detail));
+        }
+        if new.run.trim().is_empty() {
+            let detail = "a version of the program needs a command line";
+            return Err(Refusal::new(400, "deploy-malformed", detail));
+        }
+        Ok(plan)
+    }
+
+    fn domain(&self) -> Domain {
+        Domain::new(self.config.policy().origin_text())
+    }
+}

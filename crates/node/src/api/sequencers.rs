@@ -1,0 +1,163 @@
+//! How the members of layer 2 are, by their own word: asked now and then, for whoever asks this
+//! replica. Nothing else depends on it.
+
+use quorate_client::{Authorities, Client, Endpoint, Options, Url};
+use quorate_config::Config;
+use quorate_gateway::{Layer2Status, SequencerStatus};
+use quorate_system::metrics::Exposition;
+use serde::Deserialize;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
+
+/// How often they are asked, and how long an answer may take.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// How often while no pair answers: at a start or a take-over that changes within moments.
+const ASK_UNPAIRED_EVERY: Duration = Duration::from_millis(100);
+
+/// What a member's own `status` says.
+#[derive(Deserialize)]
+struct Page {
+    role: String,
+    epoch: u64,
+    paired: bool,
+    soft: u64,
+    #[serde(rename = "final")]
+    settled: u64,
+    #[serde(default)]
+    unposted_bytes: u64,
+    oldest_pending_ms: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Sequencers(Mutex<Layer2Status>);
+
+impl Sequencers {
+    /// Asks for as long as the process lives; nobody where the configuration names no gateways.
+    pub(crate) fn watch(config: &Config) -> Option<Arc<Self>> {
+        let names = config.layer2().iter().map(|member| member.name.clone());
+        let urls = config.file().sequencers.iter();
+        let members: Vec<_> = names
+            .zip(urls)
+            .map(|(name, url)| SequencerStatus { name, url: url.clone(), role: None })
+            .collect();
+        if members.is_empty() {
+            return None;
+        }
+        let status = Layer2Status { members, ..Layer2Status::default() };
+        let this = Arc::new(Self(Mutex::new(status)));
+        let options = Options {
+            authorities: Authorities::of_system(),
+            deadline: ASK_EVERY,
+            ..Options::default()
+        };
+        let client = Client::new(Arc::new(config.policy().clone()), Vec::new(), options);
+        tokio::spawn(Arc::clone(&this).ask_all(client));
+        Some(this)
+    }
+
+    /// What they said last.
+    pub(crate) fn now(&self) -> Layer2Status {
+        self.lock().clone()
+    }
+
+    async fn ask_all(self: Arc<Self>, client: Client) {
+        loop {
+            let members = self.now().members;
+            let mut pages = Vec::with_capacity(members.len());
+            for member in &members {
+                let endpoint = Url::parse(&member.url).ok().map(|url| url.endpoint);
+                pages.push(match endpoint {
+                    Some(endpoint) => ask(&client, &endpoint).await,
+                    None => None,
+                });
+            }
+            *self.lock() = status_of(&self.now(), &pages);
+            sleep(if self.now().paired { ASK_EVERY } else { ASK_UNPAIRED_EVERY }).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Layer2Status> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn ask(client: &Client, at: &Endpoint) -> Option<Page> {
+    let answer = timeout(ASK_EVERY, client.fetch(at, "status")).await.ok()?.ok()?;
+    serde_json::from_slice(&answer.body).ok()
+}
+
+/// What the leader says counts for all; where none leads, what was last known stays.
+fn status_of(before: &Layer2Status, pages: &[Option<Page>]) -> Layer2Status {
+    let members = before.members.iter().zip(pages);
+    let members = members.map(|(member, page)| {
+        let role = page.as_ref().map(|page| page.role.clone());
+        SequencerStatus { role, ..member.clone() }
+    });
+    let members: Vec<_> = members.collect();
+    let leading = members.iter().zip(pages).filter_map(|(member, page)| {
+        let page = page.as_ref().filter(|page| page.role == "leading")?;
+        Some((member.name.clone(), page))
+    });
+    // Two may say so for a moment: the later epoch is right.
+    match leading.max_by_key(|(_, page)| page.epoch) {
+        Some((name, page)) => Layer2Status {
+            leader: Some(name),
+            epoch: page.epoch,
+            paired: page.paired,
+            soft: page.soft,
+            settled: page.settled,
+            unposted_bytes: page.unposted_bytes,
+            oldest_pending_ms: page.oldest_pending_ms,
+            members,
+        },
+        None => Layer2Status { leader: None, paired: false, members, ..before.clone() },
+    }
+}
+
+/// The metrics; zeros where there is no layer 2.
+pub(crate) fn write_metrics(sequencers: Option<&Arc<Sequencers>>, metrics: &mut Exposition) {
+    let status = sequencers.map(|it| it.now()).unwrap_or_default();
+    metrics.gauge("layer2_members", "Sequencers that this replica asks", status.members.len());
+    let led = u8::from(status.leader.is_some());
+    metrics.gauge("layer2_led", "1 while one of them leads", led);
+    let paired = u8::from(status.paired);
+    metrics.gauge("layer2_paired", "1 while a standby has every answer, too", paired);
+    metrics.gauge("layer2_soft_height", "Places that are filled", status.soft);
+    metrics.gauge("layer2_final_height", "Places that a quorum executed", status.settled);
+    let help = "Bytes of requests that no quorum executed yet";
+    metrics.gauge("layer2_unposted_bytes", help, status.unposted_bytes);
+    let oldest = Duration::from_millis(status.oldest_pending_ms).as_secs_f64();
+    metrics.gauge("layer2_oldest_pending_seconds", "How long the oldest place waits", oldest);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(role: &str, epoch: u64, soft: u64) -> Option<Page> {
+        let (paired, settled, unposted_bytes, oldest_pending_ms) = (true, soft - 1, 512, 40);
+        let role = role.to_owned();
+        Some(Page { role, epoch, paired, soft, settled, unposted_bytes, oldest_pending_ms })
+    }
+
+    #[test]
+    fn the_leader_of_the_latest_epoch_is_believed_and_silence_keeps_the_heights() {
+        let member = |name: &str| {
+            let url = format!("http://{name}.example:7404");
+            SequencerStatus { name: name.to_owned(), url, role: None }
+        };
+        let none = Layer2Status { members: vec![member("s0"), member("s1")], ..Default::default() };
+        let first = status_of(&none, &[page("leading", 2, 10), page("standby", 2, 10)]);
+        assert_eq!((first.leader.as_deref(), first.soft, first.settled), (Some("s0"), 10, 9));
+        assert_eq!(first.members[1].role.as_deref(), Some("standby"));
+        let both = status_of(&first, &[page("leading", 2, 12), page("leading", 3, 11)]);
+        assert_eq!((both.leader.as_deref(), both.soft), (Some("s1"), 11));
+        let silent = status_of(&both, &[None, page("taking over", 3, 11)]);
+        assert_eq!((silent.leader, silent.soft, silent.members[0].role.clone()), (None, 11, None));
+        assert!(!silent.paired);
+    }
+}

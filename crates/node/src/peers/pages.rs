@@ -1,0 +1,73 @@
+//! Reads pages of the log for peers that lag, off the path of everything else.
+
+use crate::{link::Links, peers::faults::Faults};
+use bytes::Bytes;
+use quorate_ledger::{FileDisk, LogReader, Seal};
+use quorate_replica::{
+    Signatures,
+    entries::{Question, answer},
+    message::Sync,
+};
+use quorate_types::ReplicaId;
+use std::{
+    io,
+    sync::{
+        Arc,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread,
+};
+use tracing::debug;
+
+/// Questions that wait, of all peers together. One who asks and is not heard asks again.
+const WAITING_MAX: usize = 32;
+
+/// Hands questions for pages to a thread of their own.
+pub(crate) struct PageSender(SyncSender<Asked>);
+
+struct Asked {
+    to: ReplicaId,
+    question: Question,
+}
+
+/// What answers them.
+pub(crate) struct Pages {
+    pub(crate) reader: LogReader<FileDisk>,
+    pub(crate) links: Links,
+    pub(crate) faults: Arc<Faults>,
+    /// Makes a message of an answer.
+    pub(crate) encode: Box<dyn Fn(Sync) -> Bytes + Send>,
+}
+
+impl PageSender {
+    /// Starts the thread.
+    pub(crate) fn start(pages: Pages) -> io::Result<Self> {
+        let (sender, receiver) = sync_channel(WAITING_MAX);
+        thread::Builder::new().name("pages".into()).spawn(move || pages.run(&receiver))?;
+        Ok(Self(sender))
+    }
+
+    /// Has a page sent, unless too many questions wait.
+    pub(crate) fn send(&self, to: ReplicaId, question: Question) {
+        if self.0.try_send(Asked { to, question }).is_err() {
+            debug!(%to, "a question for a page is passed over: others wait");
+        }
+    }
+}
+
+impl Pages {
+    fn run(&self, questions: &Receiver<Asked>) {
+        while let Ok(Asked { to, question }) = questions.recv() {
+            let item = |index| self.reader.item(index).ok().flatten();
+            let path = |index, size| self.reader.path(index, size).ok().flatten();
+            let seal = |place| {
+                let Seal { size, signatures } = self.reader.seal_behind(place)?;
+                Some((size, Signatures::from_digest(signatures)))
+            };
+            match answer(question, item, path, seal) {
+                Some(answer) => self.faults.send(&self.links, to, (self.encode)(answer)),
+                None => debug!(%to, ?question, "a page was asked for that is not in the log"),
+            }
+        }
+    }
+}

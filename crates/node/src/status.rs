@@ -1,0 +1,408 @@
+//! The replica's status, readiness and metrics.
+//!
+//! | module | job |
+//! |---|---|
+//! | `reach` | tracks whether the reachable replicas form a quorum |
+//! | `readiness` | decides whether the replica is ready, without flapping |
+//! | `evidence` | stores evidence against other replicas |
+//! | `disk_use` | measures the data folder and the free space |
+
+pub(crate) mod disk_use;
+pub(crate) mod evidence;
+pub(crate) mod reach;
+mod readiness;
+
+use crate::{
+    link::Links,
+    status::{evidence::Evidence, reach::Reach, readiness::Readiness},
+};
+use prometheus_client::{
+    encoding::text::encode,
+    metrics::{counter::Counter, gauge::Gauge},
+    registry::Registry,
+};
+use quorate_gateway::{Divergent, Timing};
+use quorate_host::{InstanceFigures, InstanceState};
+use quorate_protocol::Accusation;
+use quorate_protocol::dqbft::LaneStatus;
+use quorate_replica::{Heard, ReplicaStatus};
+use quorate_system::metrics::Exposition;
+use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
+use serde_json::json;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+use tracing::{info, warn};
+
+/// What the driver publishes after each round.
+pub(crate) struct NodeStatus {
+    now: Mutex<Now>,
+    pub(crate) evidence: Evidence,
+    pub(crate) figures: Figures,
+    pub(crate) reach: Reach,
+    barrier: Arc<BarrierFigures>,
+    registry: Registry,
+    gauges: Gauges,
+    executed: Mutex<VecDeque<ExecutedAt>>,
+    /// The own instance of the service, where that runs outside.
+    instance: Option<Arc<InstanceFigures>>,
+    /// Whose instances did otherwise than was agreed on, when last heard of; at most one a replica.
+    apart: Mutex<BTreeMap<ReplicaId, (Slot, Heard, Instant)>>,
+}
+
+/// How many slots' times are kept: as many as wait for their certificates, and more.
+const EXECUTED_KEPT: usize = 256;
+
+/// For how long it counts that an instance gave no answer: who asks no more hears no more of it,
+/// and it may be back.
+const APART_KEPT: Duration = Duration::from_secs(30);
+
+/// When a slot was executed.
+struct ExecutedAt {
+    entries: Range<u64>,
+    at: Instant,
+    took: Duration,
+}
+
+/// A copy of what was published last.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Now {
+    /// The replica's own view of itself; `None` before it was started.
+    pub(crate) sight: Option<ReplicaStatus>,
+    /// How its lanes are, where the engine has any.
+    pub(crate) lanes: Vec<LaneStatus>,
+    /// Whether the replica says that it works: it votes, in a view, and fetches nothing.
+    works: bool,
+    /// What is told of that.
+    pub(crate) readiness: Readiness,
+    /// The newest certificate.
+    pub(crate) certificate: Option<StableCertificate>,
+}
+
+/// What the barrier counts.
+#[derive(Debug, Default)]
+pub(crate) struct BarrierFigures {
+    /// Groups made durable.
+    pub(crate) syncs: AtomicU64,
+    /// Records in them.
+    pub(crate) records: AtomicU64,
+    /// Microseconds spent writing and syncing.
+    pub(crate) sync_us: AtomicU64,
+    /// 1 while the disk takes nothing.
+    pub(crate) stuck: AtomicU64,
+}
+
+/// What is counted.
+#[derive(Debug, Default)]
+pub(crate) struct Figures {
+    pub(crate) requests: Counter,
+    pub(crate) refused: Counter,
+    pub(crate) entries: Counter,
+    pub(crate) messages: Counter,
+    pub(crate) messages_unwanted: Counter,
+    pub(crate) messages_forged: Counter,
+    pub(crate) messages_malformed: Counter,
+    pub(crate) view_changes: Counter,
+    pub(crate) certificates: Counter,
+}
+
+/// What is read when somebody asks.
+#[derive(Default)]
+struct Gauges {
+    view: Gauge,
+    height: Gauge,
+    stable: Gauge,
+    lag: Gauge,
+    waiting: Gauge,
+    ready: Gauge,
+    links_up: Gauge,
+    links_waiting_bytes: Gauge,
+    links_dropped: Gauge,
+    wal_syncs: Gauge,
+    wal_records: Gauge,
+    wal_sync_us: Gauge,
+    wal_stuck: Gauge,
+    instance_in_step: Gauge,
+    copies_divergent: Gauge,
+}
+
+impl NodeStatus {
+    /// A standing before anything happened, with the own instance's where the service runs outside.
+    pub(crate) fn new(
+        barrier: Arc<BarrierFigures>,
+        evidence: Evidence,
+        instance: Option<Arc<InstanceFigures>>,
+        reach: Reach,
+    ) -> Self {
+        let (figures, gauges) = (Figures::default(), Gauges::default());
+        let mut registry = registry(&figures, &gauges);
+        register_instance(&mut registry, &instance.clone().unwrap_or_default(), &gauges);
+        Self {
+            now: Mutex::default(),
+            evidence,
+            figures,
+            reach,
+            barrier,
+            registry,
+            gauges,
+            executed: Mutex::default(),
+            instance,
+            apart: Mutex::default(),
+        }
+    }
+
+    /// The own instance, where the service runs outside.
+    pub(crate) fn instance(&self) -> Option<&InstanceFigures> {
+        self.instance.as_deref()
+    }
+
+    /// Keeps an accusation.
+    pub(crate) fn accused(&self, accusation: &Accusation) {
+        warn!(replica = %accusation.replica, charge = accusation.charge, "accused");
+        self.evidence.keep(accusation);
+    }
+
+    /// Notes how a replica's instance did in a slot. Who agrees again is no longer named.
+    pub(crate) fn heard(&self, slot: Slot, replica: ReplicaId, heard: Heard) {
+        let mut apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner);
+        // One that is fenced for what it said is silent from then on, which names no cause.
+        if heard == Heard::Silent
+            && let Some((_, Heard::Differs, at)) = apart.get_mut(&replica)
+        {
+            *at = Instant::now();
+            return;
+        }
+        let before = match heard {
+            Heard::Agrees => apart.remove(&replica),
+            Heard::Silent | Heard::Differs => apart.insert(replica, (slot, heard, Instant::now())),
+        };
+        if before.map(|(_, before, _)| before) != Some(heard) {
+            match heard {
+                Heard::Agrees if before.is_none() => {}
+                Heard::Agrees => info!(%replica, %slot, "the replica's instance agrees again"),
+                Heard::Silent => {
+                    warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
+                }
+                Heard::Differs => {
+                    let code = "copy-differs";
+                    warn!(%replica, %slot, code, "an instance gave another answer");
+                }
+            }
+        }
+    }
+
+    /// Replicas that provably did wrong, which nobody acknowledged, and those whose instances did
+    /// otherwise than was agreed on; and what was acknowledged.
+    pub(crate) fn divergent(&self) -> (Vec<Divergent>, Vec<Divergent>) {
+        let (mut divergent, acknowledged) = self.evidence.all();
+        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner);
+        divergent.extend(apart.iter().map(|(replica, (slot, heard, _))| {
+            let how = if *heard == Heard::Silent { "silent" } else { "differs" };
+            Divergent { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
+        }));
+        (divergent, acknowledged)
+    }
+
+    /// Replicas whose instances lately gave no answer, or another one than was agreed on.
+    pub(crate) fn instances_apart(&self) -> Vec<ReplicaId> {
+        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner);
+        let late = self.instance().and_then(InstanceFigures::late);
+        let lately = apart.iter().filter(|(_, (slot, heard, at))| {
+            let is_harmless = *heard == Heard::Silent && Some(*slot) == late;
+            at.elapsed() < APART_KEPT && !is_harmless
+        });
+        lately.map(|(replica, _)| *replica).collect()
+    }
+
+    /// Publishes what the replica says of itself.
+    pub(crate) fn update(&self, sight: ReplicaStatus, lanes: Vec<LaneStatus>) {
+        let mut now = self.lock();
+        let (was_ready, works) = (now.readiness.is_ready(), now.works);
+        now.readiness.update(&sight, works, Instant::now());
+        let ready = now.readiness.is_ready();
+        (now.sight, now.lanes) = (Some(sight), lanes);
+        drop(now);
+        if ready != was_ready {
+            info!(ready, "readiness changed");
+        }
+    }
+
+    /// Takes the replica's word on whether it works.
+    pub(crate) fn set_works(&self, works: bool) {
+        self.lock().works = works;
+    }
+
+    /// Notes that the replica works in a view under a primary, or left it.
+    pub(crate) fn moved(&self, view: View, primary: Option<ReplicaId>) {
+        match primary {
+            Some(primary) => info!(%view, %primary, "works in a view"),
+            None => info!(%view, "left a view"),
+        }
+        self.figures.view_changes.inc();
+    }
+
+    /// Publishes the certificate that the disk held, until a newer one comes.
+    pub(crate) fn recovered(&self, certificate: Option<&StableCertificate>) {
+        self.lock().certificate = certificate.cloned();
+    }
+
+    /// Publishes a certificate.
+    pub(crate) fn certified(&self, certificate: &StableCertificate) {
+        self.figures.certificates.inc();
+        self.lock().certificate = Some(certificate.clone());
+    }
+
+    /// Notes that entries were executed from that moment on until now.
+    pub(crate) fn executed(&self, from: Index, entries: u64, started: Instant) {
+        self.figures.entries.inc_by(entries);
+        let at = Instant::now();
+        let took = at.saturating_duration_since(started);
+        let entries = from.0..from.0.saturating_add(entries);
+        let mut executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
+        executed.push_back(ExecutedAt { entries, at, took });
+        if executed.len() > EXECUTED_KEPT {
+            executed.pop_front();
+        }
+    }
+
+    /// Where the time of a request went that was submitted and answered at these moments.
+    pub(crate) fn timing(&self, index: Index, submitted: Instant, answered: Instant) -> Timing {
+        let executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = executed.iter().rev().find(|slot| slot.entries.contains(&index.0));
+        let Some(slot) = slot else { return Timing::default() };
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let ordered = slot.at.saturating_duration_since(submitted);
+        Timing {
+            order_us: micros(ordered.saturating_sub(slot.took)),
+            exec_us: micros(slot.took),
+            sign_us: micros(answered.saturating_duration_since(slot.at)),
+        }
+    }
+
+    /// What was published last.
+    pub(crate) fn now(&self) -> Now {
+        self.lock().clone()
+    }
+
+    /// Whether the disk takes writes.
+    pub(crate) fn disk_takes_writes(&self) -> bool {
+        self.barrier.stuck.load(Relaxed) == 0
+    }
+
+    /// All metrics.
+    pub(crate) fn metrics(&self, links: &Links, ready: bool) -> Exposition {
+        let now = self.now();
+        let set = |gauge: &Gauge, value: u64| gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+        let gauges = &self.gauges;
+        if let Some(sight) = now.sight {
+            set(&gauges.view, sight.view.0);
+            set(&gauges.height, sight.executed.0);
+            set(&gauges.stable, sight.stable.0);
+            set(&gauges.lag, sight.highest.0.saturating_sub(sight.executed.0));
+            set(&gauges.waiting, sight.waiting as u64);
+        }
+        set(&gauges.ready, u64::from(ready));
+        let (mut up, mut waiting, mut dropped) = (0, 0, 0);
+        for link in links.states() {
+            up += u64::from(link.up);
+            waiting += link.waiting_bytes as u64;
+            dropped += link.dropped;
+        }
+        set(&gauges.links_up, up);
+        set(&gauges.links_waiting_bytes, waiting);
+        set(&gauges.links_dropped, dropped);
+        set(&gauges.wal_syncs, self.barrier.syncs.load(Relaxed));
+        set(&gauges.wal_records, self.barrier.records.load(Relaxed));
+        set(&gauges.wal_sync_us, self.barrier.sync_us.load(Relaxed));
+        set(&gauges.wal_stuck, self.barrier.stuck.load(Relaxed));
+        if let Some(instance) = self.instance() {
+            let in_step = matches!(instance.standing(), InstanceState::InStep { .. });
+            set(&gauges.instance_in_step, u64::from(in_step));
+        }
+        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner).len();
+        set(&gauges.copies_divergent, apart as u64);
+        let mut text = String::new();
+        // Writing to a String cannot fail.
+        let _ = encode(&mut text, &self.registry);
+        let mut metrics = Exposition::of_openmetrics(&text);
+        self.write_counters(&mut metrics, dropped);
+        let found = self.evidence.figures();
+        let help = "Replicas against which there is evidence";
+        metrics.gauge("replicas_convicted", help, found.convicted);
+        let help = "Pieces of evidence that nobody acknowledged";
+        metrics.gauge("evidence_unacknowledged", help, found.unacknowledged);
+        let help = "Pieces of evidence that could not be written to the disk";
+        metrics.gauge("evidence_unsaved", help, found.unsaved);
+        metrics
+    }
+
+    /// What the gauges of older names tell, as the counters that it is.
+    fn write_counters(&self, metrics: &mut Exposition, dropped: u64) {
+        let help = "Frames forgotten because too many waited";
+        metrics.counter("links_dropped_total", help, dropped);
+        let syncs = self.barrier.syncs.load(Relaxed);
+        metrics.counter("wal_syncs_total", "Groups of records made durable", syncs);
+        let records = self.barrier.records.load(Relaxed);
+        metrics.counter("wal_records_total", "Records made durable", records);
+        let seconds = Duration::from_micros(self.barrier.sync_us.load(Relaxed)).as_secs_f64();
+        metrics.counter("wal_sync_seconds_total", "Time spent writing and syncing", seconds);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Now> {
+        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn register_instance(registry: &mut Registry, instance: &InstanceFigures, gauges: &Gauges) {
+    let calls = "Requests that the own instance was to execute";
+    registry.register("copy_calls", calls, instance.calls.clone());
+    let failures = "Requests that the own instance gave no answer to";
+    registry.register("copy_failures", failures, instance.failures.clone());
+    let in_step = "1 if the own instance executed everything";
+    registry.register("copy_in_step", in_step, gauges.instance_in_step.clone());
+    let divergent = "Replicas whose instances did otherwise than agreed";
+    registry.register("copies_divergent", divergent, gauges.copies_divergent.clone());
+}
+
+fn registry(figures: &Figures, gauges: &Gauges) -> Registry {
+    let mut registry = Registry::with_prefix("quorate");
+    let counters = [
+        ("requests", "Requests handed to the replica", &figures.requests),
+        ("requests_refused", "Requests that it refused", &figures.refused),
+        ("entries", "Entries appended to the log", &figures.entries),
+        ("messages", "Messages from peers that were verified", &figures.messages),
+        ("messages_unwanted", "Messages that nobody needed", &figures.messages_unwanted),
+        ("messages_forged", "Messages with a wrong signature", &figures.messages_forged),
+        ("messages_malformed", "Frames that are no message", &figures.messages_malformed),
+        ("view_changes", "Views entered or left", &figures.view_changes),
+        ("certificates", "Heads certified", &figures.certificates),
+    ];
+    for (name, help, counter) in counters {
+        registry.register(name, help, counter.clone());
+    }
+    let readings = [
+        ("view", "The view", &gauges.view),
+        ("height", "The last slot executed", &gauges.height),
+        ("stable", "The newest stable slot", &gauges.stable),
+        ("lag", "Slots certified elsewhere above the height", &gauges.lag),
+        ("waiting", "Requests that wait to be ordered", &gauges.waiting),
+        ("ready", "1 if a request would be ordered", &gauges.ready),
+        ("links_up", "Peers that can be reached", &gauges.links_up),
+        ("links_waiting_bytes", "Bytes that wait for peers", &gauges.links_waiting_bytes),
+        ("links_dropped", "Frames forgotten because too many waited", &gauges.links_dropped),
+        ("wal_syncs", "Groups of records made durable", &gauges.wal_syncs),
+        ("wal_records", "Records made durable", &gauges.wal_records),
+        ("wal_sync_microseconds", "Time spent writing and syncing", &gauges.wal_sync_us),
+        ("wal_stuck", "1 while the disk takes nothing", &gauges.wal_stuck),
+    ];
+    for (name, help, gauge) in readings {
+        registry.register(name, help, gauge.clone());
+    }
+    registry
+}

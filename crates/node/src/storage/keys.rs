@@ -1,0 +1,28 @@
+//! Loads a replica's private keys, and builds the verifier for its peers' signatures.
+
+use crate::error::RunError;
+use quorate_config::Config;
+use quorate_crypto::{KeyLock, ReplicaKeys, Verifier};
+
+/// Loads the replica's keys. No other process on this host can use them while the lock is held.
+pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
+    let (keys, lock) =
+        ReplicaKeys::load(&config.keys()).map_err(|error| RunError::new(error.code(), error))?;
+    let listed = config.members().get(config.me().position()).map(|member| member.keys);
+    if listed != Some(keys.public()) {
+        let message = format!(
+            "the keys in {} are not those that the configuration lists for {}",
+            config.keys().display(),
+            config.me()
+        );
+        return Err(RunError::new("key-not-listed", message));
+    }
+    Ok((keys, lock))
+}
+
+/// Builds the verifier for the members' signatures.
+pub(crate) fn verifier(config: &Config) -> Result<Verifier, RunError> {
+    let votes: Vec<_> = config.members().iter().map(|member| member.keys.vote).collect();
+    Verifier::new(config.committee(), &votes, config.policy().clone())
+        .map_err(|error| RunError::new("config-policy", error))
+}

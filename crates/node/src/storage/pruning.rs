@@ -1,0 +1,325 @@
+//! Prunes the log: exchanges that `[log]` no longer keeps, and that nobody needs.
+//!
+//! | who reads old exchanges | what takes their place |
+//! |---|---|
+//! | this replica, after a restart | the older of its two saved snapshots: nothing behind that is pruned |
+//! | a replica that lags | the last `snapshots.install_lag` entries are kept; before them it takes a certified snapshot, and entries without exchanges |
+//! | a replica that lost its disk | the same |
+//! | a retry that asks for its first answer | nothing: as many entries as retries reach back are kept, and ten minutes of them |
+//! | a fresh instance of a service that runs outside | a checkpoint that f + 1 replicas hold alike ([`crate::peers::checkpoints`]); without checkpoints it executes all of the log, so nothing is pruned |
+//! | `quorate snapshot` and `restore` | a backup holds what is kept, with the snapshot |
+//! | `quorate audit`, and who asks for an old exchange | the archive |
+//!
+//! It runs on the thread that saves snapshots, a small step at a time.
+
+use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
+use quorate_config::Config;
+use quorate_ledger::{
+    DiskError, FileDisk, LogError, LogReader,
+    archive::{self, ArchiveError},
+};
+use quorate_proof::Entry;
+use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
+use quorate_types::{Index, UnixMillis};
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+use tracing::{info, warn};
+
+/// How often it is looked whether something grew too old.
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// How long to wait while something is in the way, such as a full disk under the archive.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// Why less is pruned than `[log]` says.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Obstacle {
+    /// A stable code that `quorate explain` knows.
+    pub(crate) code: &'static str,
+    /// One sentence.
+    pub(crate) reason: String,
+}
+
+/// What is told of pruning.
+#[derive(Debug, Default)]
+pub(crate) struct PruningStatus(Mutex<Option<Obstacle>>);
+
+impl PruningStatus {
+    /// Why less is pruned than `[log]` says, if so.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Notes an obstacle, and says so once.
+    fn set(&self, obstacle: Option<Obstacle>) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if *known == obstacle {
+            return;
+        }
+        match &obstacle {
+            Some(Obstacle { code, reason }) => warn!(code, "the log is not pruned: {reason}"),
+            None => info!("the log is pruned again"),
+        }
+        *known = obstacle;
+    }
+}
+
+/// What is kept whatever `[log]` says.
+#[derive(Clone, Copy, Debug)]
+struct Needed {
+    /// Entries at the log's end.
+    entries: u64,
+    /// Agreed time before its end.
+    age: Duration,
+}
+
+/// See the module.
+pub(crate) struct Pruner {
+    log: Arc<LogWriter>,
+    reader: LogReader<FileDisk>,
+    keep: Keep,
+    needed: Needed,
+    archive: Option<PathBuf>,
+    writer: String,
+    status: Arc<PruningStatus>,
+    /// What spares instances of the service old requests.
+    checkpoints: Option<Arc<Checkpoints>>,
+    /// The sizes of the log at the two newest snapshots, the older one first.
+    saved: [Option<u64>; 2],
+    /// Whether there may be something to do, or when to look again.
+    next: Option<Instant>,
+}
+
+/// The limits.
+#[derive(Clone, Copy, Debug)]
+struct Keep {
+    age: Option<Duration>,
+    bytes: Option<u64>,
+}
+
+impl Keep {
+    fn is_limited(self) -> bool {
+        self.age.is_some() || self.bytes.is_some()
+    }
+}
+
+impl Pruner {
+    /// `newest` is the newest snapshot on the disk, if there is one.
+    pub(crate) fn new(
+        config: &Config,
+        log: &Arc<LogWriter>,
+        reader: &LogReader<FileDisk>,
+        newest: Option<&Snapshot>,
+        checkpoints: Option<Arc<Checkpoints>>,
+    ) -> Self {
+        let status = Arc::new(PruningStatus::default());
+        let table = &config.file().log;
+        let retries = Limits::of(config.rules()).replay_window;
+        let lag = config.file().snapshots.install_lag;
+        let (entries, age) = match table.keep_entries {
+            Some(few) if few < retries => (few, Duration::ZERO),
+            entries => (entries.unwrap_or(retries), SIGNED_KEPT),
+        };
+        let age_kept = table.keep_days.map(|days| Duration::from_secs(days * 24 * 60 * 60));
+        let mut keep = Keep { age: age_kept, bytes: table.keep_bytes };
+        if table.has_limit() && config.instance().is_some() && checkpoints.is_none() {
+            keep = Keep { age: None, bytes: None };
+            let reason = "a fresh instance of the service executes the log from its beginning; \
+                          `checkpoint_entries` spares programs that";
+            status.set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
+        }
+        Self {
+            log: Arc::clone(log),
+            reader: reader.clone(),
+            keep,
+            needed: Needed { entries: entries.max(lag), age },
+            archive: config.archive(),
+            writer: config.me().to_string(),
+            status,
+            checkpoints,
+            saved: [None, newest.map(|snapshot| snapshot.frontier.size())],
+            next: Some(Instant::now()),
+        }
+    }
+
+    /// What is told of it.
+    pub(crate) fn status(&self) -> Arc<PruningStatus> {
+        Arc::clone(&self.status)
+    }
+
+    /// Notes that a snapshot was saved, of a log of that size.
+    pub(crate) fn saved(&mut self, size: u64) {
+        self.saved = [self.saved[1], Some(size)];
+        self.next = Some(Instant::now());
+    }
+
+    /// Does a part of what there is to do, if anything.
+    ///
+    /// # Errors
+    /// [`LogError`], where the process has to end.
+    pub(crate) fn step(&mut self) -> Result<(), LogError> {
+        let now = Instant::now();
+        if self.next.is_some_and(|next| next > now) {
+            return Ok(());
+        }
+        match self.advance() {
+            Ok(true) => {}
+            Ok(false) if self.status.obstacle().is_some() => self.next = Some(now + PAUSE),
+            Ok(false) => self.next = Some(now + PERIOD),
+            Err(ArchiveError::Log(error @ LogError::FsyncFailed { .. })) => return Err(error),
+            Err(error) => {
+                self.next = Some(now + PAUSE);
+                self.status.set(Some(self.obstacle(&error)));
+            }
+        }
+        Ok(())
+    }
+
+    /// One step; `true` while more is to be done.
+    fn advance(&self) -> Result<bool, ArchiveError> {
+        if self.log.free()? {
+            return Ok(true);
+        }
+        let pruned = self.reader.pruned();
+        if let Some(fetched) = self.fetched_without(pruned)? {
+            self.log.prune(fetched)?;
+            return Ok(true);
+        }
+        let wanted = self.wanted()?;
+        if wanted <= pruned {
+            self.miss_checkpoint();
+            return Ok(false);
+        }
+        let (archived, wrote) = self.archive(pruned, wanted)?;
+        let below = self.log.prune(archived.min(wanted))?;
+        self.status.set(None);
+        if below > pruned {
+            info!(from = pruned, to = below, "pruned requests and answers of the log");
+        }
+        Ok(below > pruned || wrote)
+    }
+
+    /// Says so where instances of the service that differ keep the log from being pruned.
+    fn miss_checkpoint(&self) {
+        let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| self.keep.is_limited()) else {
+            return;
+        };
+        let reason = format!(
+            "the instances need the requests since entry {}: no later checkpoint is the same at \
+             enough replicas",
+            checkpoints.vouched()
+        );
+        let is_overdue = checkpoints.is_overdue(self.reader.size());
+        self.status.set(is_overdue.then_some(Obstacle { code: "log-needed", reason }));
+    }
+
+    /// What an error means for the operator.
+    fn obstacle(&self, error: &ArchiveError) -> Obstacle {
+        let (code, reason) = match error {
+            ArchiveError::Log(LogError::Disk(DiskError::Io { operation: "free", .. })) => {
+                ("log-not-freed", error.to_string())
+            }
+            ArchiveError::Log(error) => (error.code(), error.to_string()),
+            _ => {
+                let folder = self.archive.as_deref().unwrap_or(Path::new("")).display();
+                ("archive-failed", format!("the archive {folder}: {error}"))
+            }
+        };
+        Obstacle { code, reason }
+    }
+
+    /// Where exchanges begin, if the log's first ones came from others without theirs.
+    fn fetched_without(&self, pruned: u64) -> Result<Option<u64>, LogError> {
+        let lacks = |index: u64| -> Result<bool, LogError> {
+            Ok(self.reader.item(Index(index))?.is_some_and(|item| lacks_exchange(&item)))
+        };
+        let first = pruned.max(1);
+        let Some(seal) = self.reader.seal_behind(first).filter(|seal| seal.size > pruned) else {
+            return Ok(None);
+        };
+        Ok((lacks(first)? && lacks(seal.size - 1)?).then_some(seal.size))
+    }
+
+    /// Up to where exchanges are to go: what the limits say, and nobody needs.
+    fn wanted(&self) -> Result<u64, LogError> {
+        let (reader, size) = (&self.reader, self.reader.size());
+        let Some(saved) = self.saved[0] else { return Ok(0) };
+        let mut wanted = 0;
+        if let Some(age) = self.keep.age {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            wanted = self.first_since(millis(now.saturating_sub(age)))?;
+        }
+        if let Some(bytes) = self.keep.bytes {
+            let excess = reader.exchange_bytes()?.saturating_sub(bytes);
+            if excess > 0 {
+                let last = reader.reach(Index(reader.pruned()), excess)?;
+                // It is pruned at seals alone: at the first one that leaves few enough.
+                let seal = reader.seal_behind(last.0).map_or(size, |seal| seal.size);
+                wanted = wanted.max(seal);
+            }
+        }
+        if wanted == 0 {
+            return Ok(0);
+        }
+        let mut most = saved.min(size.saturating_sub(self.needed.entries));
+        if let Some(checkpoints) = &self.checkpoints {
+            most = most.min(checkpoints.vouched());
+        }
+        if !self.needed.age.is_zero()
+            && let Some(newest) = size.checked_sub(1)
+        {
+            let end = Duration::from_millis(self.time(newest)?.0);
+            most = most.min(self.first_since(millis(end.saturating_sub(self.needed.age)))?);
+        }
+        let seal = reader.seal_up_to(wanted.min(most));
+        Ok(seal.map_or(0, |seal| seal.size))
+    }
+
+    /// The first entry that is not older than that: their times ascend.
+    fn first_since(&self, time: UnixMillis) -> Result<u64, LogError> {
+        let (mut low, mut high) = (self.reader.pruned(), self.reader.size());
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if self.time(middle)? >= time {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        Ok(low)
+    }
+
+    fn time(&self, index: u64) -> Result<UnixMillis, LogError> {
+        let entry = self.reader.entry(Index(index))?;
+        Ok(entry.and_then(|text| Entry::parse(&text).ok()).map_or(UnixMillis(0), |it| it.time))
+    }
+
+    /// Writes one more file of the archive where it does not reach that far; tells how far it does,
+    /// and whether one was written.
+    fn archive(&self, pruned: u64, wanted: u64) -> Result<(u64, bool), ArchiveError> {
+        let Some(folder) = &self.archive else { return Ok((wanted, false)) };
+        // Opened each time: a disk keeps its files open.
+        let disk = FileDisk::open(folder)?;
+        let mut archived = pruned;
+        for part in archive::parts(&disk)? {
+            if part.first <= archived {
+                archived = archived.max(part.end);
+            }
+        }
+        if archived >= wanted {
+            return Ok((archived, false));
+        }
+        let written = archive::write(&self.reader, archived, wanted, (&disk, &self.writer))?;
+        Ok((written.map_or(archived, |part| part.end), written.is_some()))
+    }
+}
+
+fn millis(time: Duration) -> UnixMillis {
+    UnixMillis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,200 @@
+//! What the disk held at start.
+
+use super::notes;
+use crate::error::RunError;
+use quorate_config::{Config, data::DataFolder};
+use quorate_ledger::{
+    FileDisk, Log, LogError, LogReader, Snapshots, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
+};
+use quorate_proof::{Entry, EntryKind};
+use quorate_protocol::EngineKind;
+use quorate_replica::{
+    Record, Recovered, Snapshot,
+    entries::{executable, lacks_exchange},
+};
+use quorate_types::{Digest, Index, LogItem, Wire};
+use std::sync::Arc;
+use tracing::{info, warn};
+
+/// The three parts of the ledger, open, and what they held.
+pub(crate) struct Opened<R> {
+    pub(crate) wal: Wal<FileDisk>,
+    pub(crate) log: Log<FileDisk>,
+    pub(crate) snapshots: Snapshots<FileDisk>,
+    pub(crate) recovered: Recovered<R>,
+}
+
+/// Opens the data folder, repairs what a crash left, and reads what the replica starts from.
+pub(crate) fn open<R: Wire>(config: &Config) -> Result<Opened<R>, RunError> {
+    notes::check_location(config)?;
+    let folder = DataFolder::open(config).map_err(|error| {
+        RunError::new(error.code(), format!("{}: {error}", config.data().display()))
+    })?;
+    let owner = config.owner();
+    if config.engine() == EngineKind::CometBft {
+        create_vote_log(config)?;
+    }
+    let wal = Wal::open(folder.wal, owner).map_err(|e| RunError::new(e.code(), e))?;
+    let opened = Log::open(folder.log, owner).map_err(|e| RunError::new(e.code(), e))?;
+    let mut log = opened.log;
+    let mut snapshots = Snapshots::new(folder.snapshots, owner);
+    if wal.cut > 0 || opened.cut > 0 {
+        info!(wal = wal.cut, log = opened.cut, "cut bytes that a crash had left unfinished");
+    }
+    let has_voted = config.voted_note().is_some_and(|note| note.exists());
+    if !wal.existed && config.file().bootstrap && !has_voted {
+        info!("no vote log: the others know whether this is the first start, or a lost disk");
+    } else if !wal.existed {
+        warn!(code = "disk-lost", "no vote log: the disk was lost; this replica must rejoin");
+    }
+    let reader = log.reader();
+    check_genesis(config, &reader)?;
+    check_settings(config, reader.size())?;
+    // A log that was lost, or cut below the snapshot, is fetched again from the others.
+    let snapshot = newest_snapshot(&mut snapshots)?.filter(|snapshot| {
+        let reached = snapshot.frontier.size() <= reader.size();
+        if !reached {
+            warn!(slot = %snapshot.slot(), "the log does not reach the snapshot: left out");
+        }
+        reached
+    });
+    // Entry 0 is genesis, which every replica makes by itself.
+    let first = snapshot.as_ref().map_or(1, |snapshot| snapshot.frontier.size());
+    let items = items(&reader, first)?;
+    let end = first + items.len() as u64;
+    if end < reader.size() {
+        // It was fetched without them, and the snapshot that was to follow did not come.
+        warn!(entry = end, "requests and answers are missing from there on: fetched again");
+        log.truncate_to(end).map_err(|e| RunError::new(e.code(), e))?;
+    }
+    let certificate = reader.certificate_within().map_err(|e| RunError::new(e.code(), e))?;
+    let recovered = Recovered {
+        records: records(wal.records)?,
+        lost: !wal.existed,
+        has_voted,
+        items,
+        certificate: certificate.map(Arc::new),
+        snapshot: snapshot.map(Arc::new),
+        log_size: reader.size(),
+        nonce: nonce()?,
+    };
+    let (records, items) = (recovered.records.len(), recovered.items.len());
+    info!(records, items, size = reader.size(), "read the disk");
+    Ok(Opened { wal: wal.wal, log, snapshots, recovered })
+}
+
+/// Notes the settings while nothing depends on them yet, and compares them from then on.
+fn check_settings(config: &Config, log_size: u64) -> Result<(), RunError> {
+    if log_size > 1 {
+        notes::check_engine(config)?;
+    } else {
+        notes::note_settings(config);
+    }
+    notes::note_location(config);
+    Ok(())
+}
+
+/// Votes on the order are CometBFT's, in a log of its own. So one that is missing here tells of no
+/// lost vote, and the replica need not rejoin.
+fn create_vote_log(config: &Config) -> Result<(), RunError> {
+    match DataFolder::create(config) {
+        Ok(()) | Err(WalError::Exists) => Ok(()),
+        Err(error) => Err(RunError::new(error.code(), error)),
+    }
+}
+
+/// A log that begins with another policy is that of another cluster, or of this one under other
+/// rules: what it holds could not be executed again.
+fn check_genesis(config: &Config, reader: &LogReader<FileDisk>) -> Result<(), RunError> {
+    if reader.size() == 0 {
+        return Ok(());
+    }
+    let first = reader.item(Index(0)).map_err(|error| RunError::new(error.code(), error))?;
+    match first.map(|item| Entry::parse(&item.entry)) {
+        Some(Ok(Entry { kind: EntryKind::Policy(named), time, .. })) => {
+            config.check_genesis(&named).map_err(|error| RunError::new(error.code(), error))?;
+            let configured = config.file().genesis_ms;
+            if time.0 == configured {
+                return Ok(());
+            }
+            let message = format!("genesis_ms = {configured}; the log begins at {time}");
+            Err(RunError::new("config-genesis-differs", message))
+        }
+        _ => Err(RunError::new("corrupt-log", "entry 0 of the log names no policy")),
+    }
+}
+
+fn records<R: Wire>(records: Vec<WalRecord>) -> Result<Vec<Record<R>>, RunError> {
+    let decode = |record: WalRecord| {
+        Record::from_wire(&record.bytes, RECORD_BYTES_MAX).map_err(|error| {
+            // Its checksum is right, so it is as it was written.
+            let message = format!(
+                "the vote log is intact, and was written under another `engine` or by a later \
+                 release: {error}"
+            );
+            RunError::new("config-data-differs", message)
+        })
+    };
+    records.into_iter().map(decode).collect()
+}
+
+fn newest_snapshot(snapshots: &mut Snapshots<FileDisk>) -> Result<Option<Snapshot>, RunError> {
+    let loaded = snapshots.newest().map_err(|e| RunError::new(e.code(), e))?;
+    for warning in &loaded.warnings {
+        warn!(?warning, "a snapshot cannot be used");
+    }
+    let Some(stored) = loaded.snapshot else { return Ok(None) };
+    let chunks = stored.all_chunks().map_err(|e| RunError::new(e.code(), e))?;
+    let snapshot = Snapshot::read(stored.manifest(), &chunks)
+        .map_err(|error| RunError::new("corrupt-snapshot", error))?;
+    Ok(Some(snapshot))
+}
+
+/// The log from a place on, as far as it can be executed again.
+fn items(reader: &LogReader<FileDisk>, first: u64) -> Result<Vec<LogItem>, RunError> {
+    let failed = |error: LogError| RunError::new(error.code(), error);
+    let mut items = Vec::new();
+    for item in reader.items(Index(first)).map_err(failed)? {
+        items.push(item.map_err(failed)?);
+        if items.last().is_some_and(lacks_exchange) {
+            break;
+        }
+    }
+    items.truncate(executable(&items));
+    Ok(items)
+}
+
+fn nonce() -> Result<Digest, RunError> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(|error| RunError::new("key-randomness", error))?;
+    Ok(Digest(random))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::pbft;
+    use quorate_types::{Batch, Epoch, UnixMillis};
+
+    /// A replica that lost its disk was sent entries without their exchanges, and stopped before
+    /// the snapshot came.
+    #[test]
+    fn what_cannot_be_executed_again_is_cut_and_fetched_anew() {
+        let folder = tempfile::tempdir().unwrap();
+        let plan = quorate_config::Plan::example(folder.path());
+        let config = Config::load(&quorate_config::init(&plan).unwrap().configs[0]).unwrap();
+        let item = |index: u64, kind| {
+            let time = UnixMillis(config.file().genesis_ms + index);
+            let state = Digest::ZERO;
+            let entry = Entry { index: Index(index), epoch: Epoch(0), time, state, kind };
+            LogItem { entry: entry.text(), exchange: None, opening: None }
+        };
+        let mut items = vec![item(0, EntryKind::Policy(config.policy().digest()))];
+        items.extend((1..9).map(|index| item(index, EntryKind::Exchange(Digest::ZERO))));
+        let (disk, _) = DataFolder::without_votes(&config.data()).unwrap();
+        Log::open(disk, config.owner()).unwrap().log.append(&items).unwrap();
+        let opened = open::<pbft::Record<Batch>>(&config).unwrap();
+        assert_eq!((opened.log.size(), opened.recovered.log_size), (1, 1));
+        assert_eq!(opened.recovered.items, []);
+    }
+}

@@ -1,0 +1,106 @@
+//! Which module of a crate may use which.
+
+use crate::tree::{Text, files, none};
+
+/// The modules of `node`. Each may use only those after it.
+const NODE_LAYERS: [&str; 12] = [
+    "run", "api", "driver", "cometbft", "storage", "peers", "inbox", "status", "counter", "link",
+    "error", "codes",
+];
+
+/// A source file's module and the paths in its own crate that it names, from the crate's root.
+struct Module {
+    file: String,
+    path: Vec<String>,
+    uses: Vec<Vec<String>>,
+}
+
+fn modules(crate_name: &str) -> Vec<Module> {
+    let folder = format!("crates/{crate_name}/src/");
+    let found: Vec<_> = files(".rs").iter().filter_map(|it| Module::parse(it, &folder)).collect();
+    assert!(found.iter().filter(|module| !module.uses.is_empty()).count() > 30);
+    found
+}
+
+impl Module {
+    fn parse(source: &Text, folder: &str) -> Option<Self> {
+        let name = source.path.strip_prefix(folder)?.strip_suffix(".rs")?;
+        let parts = name.split('/').filter(|part| !["mod", "lib"].contains(part));
+        let path: Vec<String> = parts.map(str::to_owned).collect();
+        let lines = source.text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let code = lines.collect::<Vec<_>>().join("\n");
+        let (own, tests) = code.split_once("mod tests {").unwrap_or((&code, ""));
+        let mut uses = named_paths(own, &path);
+        uses.extend(named_paths(tests, &[&path[..], &["tests".to_owned()]].concat()));
+        Some(Self { file: source.path.clone(), path, uses })
+    }
+}
+
+/// Resolves every path in `code` that begins with `crate::` or `super::`.
+fn named_paths(code: &str, module: &[String]) -> Vec<Vec<String>> {
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let starts = starts.filter(|(at, _)| !code[..*at].ends_with("::"));
+    let mut found = Vec::new();
+    for (at, _) in starts {
+        expand(&code[at..], module.to_vec(), &mut found);
+    }
+    found
+}
+
+/// Reads one path or group of paths below `base`, and returns the text after it.
+fn expand<'a>(text: &'a str, mut base: Vec<String>, found: &mut Vec<Vec<String>>) -> &'a str {
+    let text = text.trim_start();
+    if let Some(mut rest) = text.strip_prefix('{') {
+        while !rest.trim_start().starts_with('}') {
+            rest = expand(rest, base.clone(), found);
+            rest = rest.trim_start_matches(|c| c != ',' && c != '}').trim_start_matches(',');
+        }
+        return &rest.trim_start()[1..];
+    }
+    let end = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+    let (name, rest) = text.split_at(end);
+    match name {
+        "crate" => base.clear(),
+        "super" => _ = base.pop(),
+        "self" | "" => {}
+        _ => base.push(name.to_owned()),
+    }
+    match rest.strip_prefix("::") {
+        Some(rest) => expand(rest, base, found),
+        None => {
+            found.push(base);
+            rest
+        }
+    }
+}
+
+/// Lists the uses that `allowed` refuses.
+fn refused(modules: &[Module], allowed: impl Fn(&[String], &[String]) -> bool) -> Vec<String> {
+    let uses = modules.iter().flat_map(|module| module.uses.iter().map(move |to| (module, to)));
+    let wrong = uses.filter(|(module, to)| !allowed(&module.path, to));
+    wrong.map(|(module, to)| format!("{}: {}", module.file, to.join("::"))).collect()
+}
+
+/// A re-export of the crate's root is refused too, because it hides the item's layer.
+fn points_down(from: &[String], to: &[String]) -> bool {
+    let layer = |path: &[String]| {
+        path.first().and_then(|name| NODE_LAYERS.iter().position(|layer| layer == name))
+    };
+    layer(from).zip(layer(to)).is_some_and(|(from, to)| from <= to)
+}
+
+#[test]
+fn a_module_of_node_uses_only_the_modules_below_it() {
+    none(refused(&modules("node"), points_down), "imports against the order of node's modules");
+}
+
+#[test]
+fn a_forbidden_import_is_found_in_every_spelling() {
+    let module = |path: &str, text: &str| {
+        Module::parse(&Text { path: path.to_owned(), text: text.to_owned() }, "").unwrap()
+    };
+    let text = "use crate::{\n    link::{self, A as B},\n    api::C,\n};\nuse super::super::run;\n\
+                // crate::api\nfn f() { crate::driver::g(super::H) }\nmod tests { use super::*; }";
+    let found = refused(&[module("storage/a.rs", text)], points_down);
+    assert_eq!(found, ["api::C", "driver::g", "run"].map(|to| format!("storage/a.rs: {to}")));
+}
