@@ -40,10 +40,10 @@
 
 pub mod agreed;
 mod alone;
+mod call_queue;
 mod coding;
 mod connection;
-mod course;
-mod desk;
+mod crashing_requests;
 mod exchange;
 #[cfg(test)]
 mod fake;
@@ -52,17 +52,17 @@ mod findings;
 mod git;
 mod instance;
 mod json;
-mod keeper;
 mod layer2;
 mod listener;
 mod lost;
 mod past;
 pub mod program;
 mod reset;
+mod restore;
 mod review;
 mod saves;
 mod stored;
-mod stumbles;
+mod version_schedule;
 mod worker;
 
 pub use figures::{InstanceFigures, InstanceState, Trouble, write_metrics};

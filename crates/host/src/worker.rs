@@ -2,9 +2,9 @@
 
 use crate::{
     InstanceFigures, Past, Reset, ReviewPlan, Saves, ServiceInstance, Unbatcher,
-    desk::{Desk, Work},
-    keeper::Keeper,
+    call_queue::{CallQueue, Work},
     lost::Lost,
+    restore::Restorer,
 };
 use quorate_ledger::Disk;
 use quorate_replica::acceptance;
@@ -67,16 +67,16 @@ impl Host {
         let (work, waiting) = mpsc::channel(WORK_MAX);
         let Parts { instance, layer2, past, reset, saves, review, fresh, answered } = parts;
         let sight = Arc::new(InstanceFigures::default());
-        let desk = Desk::new(waiting, Arc::clone(&answered));
-        let mut keeper =
-            Keeper::new((instance, layer2), past, reset, saves, review, Arc::clone(&sight));
+        let queue = CallQueue::new(waiting, Arc::clone(&answered));
+        let mut restorer =
+            Restorer::new((instance, layer2), past, reset, saves, review, Arc::clone(&sight));
         if fresh {
-            keeper.begin();
+            restorer.begin();
         } else {
-            keeper.lose(&Lost::Restarted);
+            restorer.lose(&Lost::Restarted);
         }
         let (relapses, figures) = (Relapses::default(), Arc::clone(&sight));
-        let hosting = Hosting { desk, keeper, relapses, figures };
+        let hosting = Hosting { queue, restorer, relapses, figures };
         thread::Builder::new()
             .name("copy".into())
             .spawn(move || runtime.block_on(hosting.run()))?;
@@ -129,8 +129,8 @@ impl Host {
 
 /// What the host's thread runs.
 struct Hosting<D> {
-    desk: Desk,
-    keeper: Keeper<D>,
+    queue: CallQueue,
+    restorer: Restorer<D>,
     relapses: Relapses,
     figures: Arc<InstanceFigures>,
 }
@@ -161,15 +161,15 @@ pub(crate) struct Ended;
 impl<D: Disk> Hosting<D> {
     async fn run(mut self) {
         while self.settle().await.is_ok() && self.wait().await.is_ok() {}
-        self.keeper.end().await;
+        self.restorer.end().await;
     }
 
     /// Waits for what comes next. An instance that dies meanwhile is restored at once, and not at
     /// the next call.
     async fn wait(&mut self) -> Result<(), Ended> {
         tokio::select! {
-            next = self.desk.next() => next,
-            () = self.keeper.watch() => Ok(()),
+            next = self.queue.next() => next,
+            () = self.restorer.watch() => Ok(()),
         }
     }
 
@@ -177,58 +177,58 @@ impl<D: Disk> Hosting<D> {
     async fn settle(&mut self) -> Result<(), Ended> {
         let mut saved = false;
         loop {
-            if self.desk.is_disk_lost() {
-                self.keeper.lose(&Lost::Restarted);
+            if self.queue.is_disk_lost() {
+                self.restorer.lose(&Lost::Restarted);
             }
-            if let Some((slot, kept_up)) = self.desk.agreed() {
-                self.keeper.agreed(slot, kept_up);
+            if let Some((slot, kept_up)) = self.queue.agreed() {
+                self.restorer.agreed(slot, kept_up);
             }
-            if self.desk.first().is_some() || self.keeper.is_recorded() {
-                self.keeper.check_served();
+            if self.queue.first().is_some() || self.restorer.is_recorded() {
+                self.restorer.check_served();
             }
-            if self.keeper.is_stopped() {
-                self.keeper.read_acceptances().await;
+            if self.restorer.is_stopped() {
+                self.restorer.read_acceptances().await;
             }
-            if self.keeper.is_fenced() || self.keeper.is_stopped() {
-                self.desk.give_up();
+            if self.restorer.is_fenced() || self.restorer.is_stopped() {
+                self.queue.give_up();
                 return Ok(());
             }
-            if self.keeper.is_followed()
-                || self.keeper.is_lost()
-                || self.desk.first().is_some_and(|it| self.keeper.is_before(it))
+            if self.restorer.is_followed()
+                || self.restorer.is_lost()
+                || self.queue.first().is_some_and(|it| self.restorer.is_before(it))
             {
                 self.restore().await?;
                 continue;
             }
-            if self.desk.time().is_some_and(|time| self.keeper.waits_for_others(time)) {
-                self.desk.give_up();
+            if self.queue.time().is_some_and(|time| self.restorer.waits_for_others(time)) {
+                self.queue.give_up();
             }
-            let Some((slot, calls)) = self.desk.take() else {
+            let Some((slot, calls)) = self.queue.take() else {
                 // Once a turn: an instance that cannot be saved now is asked again at the next.
-                if saved || !self.keeper.is_save_due() {
+                if saved || !self.restorer.is_save_due() {
                     return Ok(());
                 }
                 saved = true;
                 self.save().await?;
                 continue;
             };
-            let answers = self.keeper.serve(slot, &calls).await;
-            self.desk.answer(slot, answers);
+            let answers = self.restorer.serve(slot, &calls).await;
+            self.queue.answer(slot, answers);
         }
     }
 
     /// Brings the instance to the log's end, with as many attempts as that takes. An instance that
     /// cannot be brought back has one.
     async fn restore(&mut self) -> Result<(), Ended> {
-        let was_lost = self.keeper.is_lost();
-        let rest = self.relapses.pause(was_lost && self.keeper.failed_by_itself());
+        let was_lost = self.restorer.is_lost();
+        let rest = self.relapses.pause(was_lost && self.restorer.failed_by_itself());
         self.pause(rest).await?;
         let mut pause = PAUSE_LEAST;
         while let Err(lost) = self.attempt().await? {
-            self.keeper.fail(&lost);
+            self.restorer.fail(&lost);
             // Nobody need wait for an attempt that may never succeed.
-            self.desk.give_up();
-            if !self.keeper.can_restore() || self.keeper.is_stopped() {
+            self.queue.give_up();
+            if !self.restorer.can_restore() || self.restorer.is_stopped() {
                 return Ok(());
             }
             if matches!(lost, Lost::Replay(_)) {
@@ -249,43 +249,43 @@ impl<D: Disk> Hosting<D> {
     async fn pause(&mut self, pause: Duration) -> Result<(), Ended> {
         let next = Instant::now() + pause;
         while !pause.is_zero()
-            && !self.keeper.has_new_version()
-            && let Ok(held) = timeout_at(next, self.desk.hold(true)).await
+            && !self.restorer.has_new_version()
+            && let Ok(held) = timeout_at(next, self.queue.hold(true)).await
         {
             held?;
-            self.desk.give_up();
+            self.queue.give_up();
         }
         Ok(())
     }
 
     /// Saves the instance's state, while calls that come wait, each for its time.
     async fn save(&mut self) -> Result<(), Ended> {
-        let (keeper, desk) = (&mut self.keeper, &mut self.desk);
-        let mut saving = std::pin::pin!(keeper.save());
+        let (restorer, queue) = (&mut self.restorer, &mut self.queue);
+        let mut saving = std::pin::pin!(restorer.save());
         loop {
             tokio::select! {
                 biased;
                 () = &mut saving => return Ok(()),
-                held = desk.hold(true) => held?,
+                held = queue.hold(true) => held?,
             }
         }
     }
 
     /// One attempt, while calls that come wait, each for its time.
     async fn attempt(&mut self) -> Result<Result<(), Lost>, Ended> {
-        let (keeper, desk) = (&mut self.keeper, &mut self.desk);
+        let (restorer, queue) = (&mut self.restorer, &mut self.queue);
         // All instances change their program at the same place, so nobody else answers meanwhile.
-        let waits_for_version = keeper.is_followed();
-        let mut attempt = std::pin::pin!(keeper.catch_up());
+        let waits_for_version = restorer.is_followed();
+        let mut attempt = std::pin::pin!(restorer.catch_up());
         loop {
             tokio::select! {
                 biased;
                 caught_up = &mut attempt => return Ok(caught_up),
-                held = desk.hold(!waits_for_version) => held?,
+                held = queue.hold(!waits_for_version) => held?,
             }
             // The attempt before this one differed, so this one is not worth waiting for.
             if self.figures.has_findings() {
-                desk.give_up();
+                queue.give_up();
             }
         }
     }

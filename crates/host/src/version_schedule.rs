@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Course {
+pub(super) struct VersionSchedule {
     /// The program as the configuration has it.
     plan: ProgramPlan,
     versions: Versions,
@@ -35,7 +35,7 @@ pub(super) struct Course {
     next: Option<(Digest, UnixMillis)>,
 }
 
-impl Course {
+impl VersionSchedule {
     pub(super) fn new(plan: ProgramPlan) -> Self {
         let versions = Versions::beside(&plan.home);
         versions.tidy();

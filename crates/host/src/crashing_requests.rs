@@ -15,12 +15,12 @@ const LEFT_OUT_MAX: usize = 1_000;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Stumbles {
+pub(super) struct CrashingRequests {
     last: Option<(Index, u32)>,
     left_out: BTreeSet<Index>,
 }
 
-impl Stumbles {
+impl CrashingRequests {
     /// Counts a failure at a request.
     pub(super) fn count(&mut self, index: Index) {
         let before = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
@@ -42,12 +42,12 @@ mod tests {
 
     #[test]
     fn a_request_that_ends_the_instance_each_time_is_left_out_at_last() {
-        let mut stumbles = Stumbles::default();
+        let mut crashing = CrashingRequests::default();
         for _ in 0..2 {
-            stumbles.count(Index(7));
-            assert!(!stumbles.leaves_out(Index(7)));
+            crashing.count(Index(7));
+            assert!(!crashing.leaves_out(Index(7)));
         }
-        stumbles.count(Index(7));
-        assert!(stumbles.leaves_out(Index(7)) && !stumbles.leaves_out(Index(8)));
+        crashing.count(Index(7));
+        assert!(crashing.leaves_out(Index(7)) && !crashing.leaves_out(Index(8)));
     }
 }

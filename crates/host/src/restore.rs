@@ -3,7 +3,7 @@
 
 use super::{
     alone::Alone,
-    course::Course,
+    crashing_requests::CrashingRequests,
     figures::{InstanceFigures, InstanceState, Trouble},
     instance::{NoAnswer, REPEATED_TIMEOUTS, ServiceInstance},
     layer2::{TIMEOUTS, Unbatcher, requests_in},
@@ -13,7 +13,7 @@ use super::{
     reset::Reset,
     review::{Review, ReviewPlan},
     saves::Saves,
-    stumbles::Stumbles,
+    version_schedule::VersionSchedule,
 };
 use quorate_ledger::Disk;
 use quorate_replica::{
@@ -33,8 +33,8 @@ const CRASH_MAX: Duration = Duration::from_millis(200);
 /// Where the service's requests begin: entry 0 is genesis.
 const BEGINNING: Index = Index(1);
 
-/// See the module.
-pub(super) struct Keeper<D> {
+/// Tracks a service instance's state and restores it from the log.
+pub(super) struct Restorer<D> {
     instance: ServiceInstance,
     /// With it every request changes what is held, whatever its method: it moves the clock.
     layer2: Option<Unbatcher>,
@@ -43,7 +43,7 @@ pub(super) struct Keeper<D> {
     /// The instance, where this replica runs it itself.
     program: Option<Program>,
     /// The versions of that program.
-    course: Option<Course>,
+    schedule: Option<VersionSchedule>,
     saves: Option<Saves<D>>,
     sight: Arc<InstanceFigures>,
     /// The instance executed everything before this place, unless it is lost.
@@ -57,7 +57,7 @@ pub(super) struct Keeper<D> {
     /// The last slot whose calls the instance executed, until it is known whether it kept up.
     served: Option<Served>,
     review: Review,
-    stumbles: Stumbles,
+    crashing: CrashingRequests,
     alone: Alone,
     /// Whether the instance was lost by its own doing, and not by a request.
     failed_by_itself: bool,
@@ -92,8 +92,8 @@ struct Served {
     end: Index,
 }
 
-impl<D: Disk> Keeper<D> {
-    /// A keeper of an instance that is at its beginning.
+impl<D: Disk> Restorer<D> {
+    /// Creates a restorer for an instance in its initial state.
     pub(super) fn new(
         (instance, layer2): (ServiceInstance, Option<Unbatcher>),
         past: Past<D>,
@@ -113,7 +113,7 @@ impl<D: Disk> Keeper<D> {
             past,
             reset,
             program: plan.clone().map(Program::new),
-            course: plan.map(Course::new),
+            schedule: plan.map(VersionSchedule::new),
             saves,
             sight,
             next: BEGINNING,
@@ -122,7 +122,7 @@ impl<D: Disk> Keeper<D> {
             listeners: None,
             served: None,
             review,
-            stumbles: Stumbles::default(),
+            crashing: CrashingRequests::default(),
             alone: Alone::default(),
             failed_by_itself: false,
         }
@@ -147,8 +147,9 @@ impl<D: Disk> Keeper<D> {
     pub(super) async fn watch(&mut self) {
         if self.review.is_stopped() {
             self.review.tick().await;
-            let course = self.course.as_ref().zip(self.sight.blocked_at());
-            let is_bypassed = course.is_some_and(|(course, entry)| course.has_state_after(entry));
+            let schedule = self.schedule.as_ref().zip(self.sight.blocked_at());
+            let is_bypassed =
+                schedule.is_some_and(|(schedule, entry)| schedule.has_state_after(entry));
             // An operator may have fixed the instance and restarted it.
             if is_bypassed || self.is_replaced() {
                 self.review.try_again();
@@ -216,24 +217,24 @@ impl<D: Disk> Keeper<D> {
     /// Whether a lost instance may go on with another version of its program than the last attempt
     /// had.
     pub(super) fn has_new_version(&mut self) -> bool {
-        let Some(course) = self.course.as_mut().filter(|_| self.lost) else { return false };
-        course.look_ahead(&self.past).is_ok_and(|()| course.is_followed())
+        let Some(schedule) = self.schedule.as_mut().filter(|_| self.lost) else { return false };
+        schedule.look_ahead(&self.past).is_ok_and(|()| schedule.is_followed())
     }
 
     /// Looks at the log up to the next request that the instance is to execute.
     fn look(&mut self) -> Result<bool, Lost> {
-        let Some(course) = &mut self.course else { return Ok(false) };
-        while !course.is_followed() && course.looked() < self.past.end() {
-            let item = self.past.item(course.looked())?;
-            if course.looked() >= self.next {
-                if self.past.call(course.looked(), &item)?.is_some() {
+        let Some(schedule) = &mut self.schedule else { return Ok(false) };
+        while !schedule.is_followed() && schedule.looked() < self.past.end() {
+            let item = self.past.item(schedule.looked())?;
+            if schedule.looked() >= self.next {
+                if self.past.call(schedule.looked(), &item)?.is_some() {
                     break;
                 }
-                self.next = course.looked().next();
+                self.next = schedule.looked().next();
             }
-            course.look_at(self.past.rules.version, &item);
+            schedule.look_at(self.past.rules.version, &item);
         }
-        Ok(course.is_followed())
+        Ok(schedule.is_followed())
     }
 
     /// What was agreed on about a slot is known. Where the instance did not keep up, its answers
@@ -343,7 +344,8 @@ impl<D: Disk> Keeper<D> {
         }
         loop {
             self.catch_up_in_version().await?;
-            let Some(course) = self.course.as_mut().filter(|course| course.is_followed()) else {
+            let Some(schedule) = self.schedule.as_mut().filter(|schedule| schedule.is_followed())
+            else {
                 self.review.caught_up();
                 return Ok(());
             };
@@ -354,9 +356,9 @@ impl<D: Disk> Keeper<D> {
             // From here on the folder is no longer the instance's, whatever comes of it.
             self.lost = true;
             self.sight.publish(InstanceState::Restoring { next: self.next });
-            let before = course.version();
-            course.follow(self.touched).await?;
-            if course.version() == before {
+            let before = schedule.version();
+            schedule.follow(self.touched).await?;
+            if schedule.version() == before {
                 info!(next = self.next.0, "a checkpoint: the service's program is started anew");
             } else {
                 info!(next = self.next.0, "a new version of the service's program goes on");
@@ -406,8 +408,8 @@ impl<D: Disk> Keeper<D> {
                 found = self.repeat(&call, &logged, start).await?.map(|it| (it, logged));
             }
             self.next = self.next.next();
-            if let Some(course) = &mut self.course {
-                course.look_at(self.past.rules.version, &item);
+            if let Some(schedule) = &mut self.schedule {
+                schedule.look_at(self.past.rules.version, &item);
             }
             if found.is_some() {
                 return Ok(found);
@@ -427,7 +429,7 @@ impl<D: Disk> Keeper<D> {
         start: Start,
     ) -> Result<Option<Difference>, Lost> {
         let (index, reads) = (call.index, only_reads(&call.request));
-        if self.stumbles.leaves_out(index)
+        if self.crashing.leaves_out(index)
             && (reads || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await)
         {
             return Ok(None);
@@ -458,13 +460,13 @@ impl<D: Disk> Keeper<D> {
             Err(lost) if !lost.is_requests_doing() || self.layer2.is_some() => return Err(lost),
             Err(lost) => lost,
         };
-        self.stumbles.count(index);
+        self.crashing.count(index);
         if reads {
             // A read may write all the same, so an unready program gets time before it is left out.
             self.review.wait_longer();
         }
         if reads
-            || !self.stumbles.leaves_out(index)
+            || !self.crashing.leaves_out(index)
             || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await
         {
             return Err(lost);
@@ -528,15 +530,15 @@ impl<D: Disk> Keeper<D> {
         };
         let mut next = BEGINNING;
         self.layer2.iter_mut().for_each(Unbatcher::reset);
-        if let (Some(program), Some(course)) = (&mut self.program, &mut self.course) {
+        if let (Some(program), Some(schedule)) = (&mut self.program, &mut self.schedule) {
             program.end().await;
-            let version = course.start(&self.past).await;
-            self.sight.publish_version(course.version());
+            let version = schedule.start(&self.past).await;
+            self.sight.publish_version(schedule.version());
             *program = version?;
             let at = program.start_anew().await?;
             self.sight.publish_address(&at);
             self.instance.move_to(at);
-            next = course.looked();
+            next = schedule.looked();
         } else {
             reset.run().await?;
         }
@@ -581,8 +583,8 @@ impl<D: Disk> Keeper<D> {
             if call.index < self.next {
                 break;
             }
-            if let Some(course) = &mut self.course {
-                course.pass(call.index);
+            if let Some(schedule) = &mut self.schedule {
+                schedule.pass(call.index);
             }
             if let Some(answer) = acceptance::recorded(&call.request) {
                 served.answers.push((call.index, answer.clone()));

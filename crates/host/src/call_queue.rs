@@ -25,7 +25,7 @@ pub(super) enum Work {
 }
 
 /// See the module.
-pub(super) struct Desk {
+pub(super) struct CallQueue {
     work: Receiver<Work>,
     waiting: Option<Waiting>,
     /// The last that was told; what was told before, the log says too.
@@ -40,7 +40,7 @@ struct Waiting {
     until: Instant,
 }
 
-impl Desk {
+impl CallQueue {
     pub(super) fn new(work: Receiver<Work>, answered: Answered) -> Self {
         Self { work, waiting: None, agreed: None, is_disk_lost: false, answered }
     }
