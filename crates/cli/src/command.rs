@@ -38,7 +38,6 @@ use crate::{
     failure::{Exit, Failure},
     program::Program,
 };
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// What can be asked for.
 #[derive(clap::Subcommand)]
@@ -150,44 +149,4 @@ impl Command {
             Self::Version(command) => command.run(program, console),
         }
     }
-}
-
-/// Completes at the first signal that asks for an end, of the terminal's too.
-pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let (end, mut hangup) = (end_signal()?, listen(SignalKind::hangup())?);
-    Ok(async move {
-        tokio::select! {
-            () = end => {}
-            _ = hangup.recv() => {}
-        }
-    })
-}
-
-/// Completes at SIGINT or SIGTERM: for what outlives its terminal, and has its log opened anew by
-/// SIGHUP.
-pub(crate) fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-fn listen(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::failed("runtime", error))
-}
-
-/// Runs a command's asynchronous part, on this thread.
-pub(crate) fn block_on<F>(future: F) -> Result<F::Output, Failure>
-where
-    F: Future,
-{
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::failed("runtime", format!("no event loop: {error}")))?;
-    Ok(runtime.block_on(future))
 }

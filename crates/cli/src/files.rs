@@ -1,13 +1,19 @@
 //! Files that commands are given or write, and paths that are mistaken for URLs.
 
 use crate::failure::Failure;
+use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
 use std::{
     fs, io,
     net::{Ipv4Addr, ToSocketAddrs as _},
-    path::Path,
+    path::{Path, PathBuf},
+    thread::sleep,
+    time::{Duration, Instant},
 };
+
+/// How long the programs of instances may still write to their folders.
+const REMOVE_MAX: Duration = Duration::from_secs(3);
 
 /// The text of a file, however an editor saved it.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
@@ -106,6 +112,38 @@ fn cannot_be_host(first: &str) -> bool {
 
 fn resolves(host: &str) -> bool {
     (host, 80).to_socket_addrs().is_ok()
+}
+
+/// Reads the exchange that `quorate curl --save` wrote into a folder.
+pub(crate) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), Failure> {
+    let (request, response) = (dir.join("request.http"), dir.join("response.http"));
+    let read = |path: &Path| fs::read(path).map_err(|error| Failure::file(path, &error));
+    let within = |path: &Path, error: quorate_proof::SavedError| {
+        Failure::not_verified(error.code(), format!("{}: {error}", path.display()))
+    };
+    let sent = parse_request(&read(&request)?).map_err(|error| within(&request, error))?;
+    let received = parse_response(&read(&response)?, &sent.method);
+    Ok((sent, received.map_err(|error| within(&response, error))?))
+}
+
+/// Creates a temporary folder whose name begins with `prefix`.
+pub(crate) fn fresh_folder(prefix: &str) -> Result<PathBuf, Failure> {
+    let mut random = [0; 8];
+    getrandom::fill(&mut random).map_err(|error| {
+        Failure::failed("key-randomness", format_args!("no randomness: {error}"))
+    })?;
+    let name = format!("{prefix}-{:016x}", u64::from_le_bytes(random));
+    let path = std::env::temp_dir().join(name);
+    fs::create_dir(&path).map_err(|error| Failure::file(&path, &error))?;
+    Ok(path)
+}
+
+/// Removes a folder, and retries while a program that is ending still writes to it.
+pub(crate) fn remove_folder(path: &Path) {
+    let until = Instant::now() + REMOVE_MAX;
+    while fs::remove_dir_all(path).is_err() && path.exists() && Instant::now() < until {
+        sleep(Duration::from_millis(50));
+    }
 }
 
 #[cfg(test)]

@@ -1,17 +1,20 @@
 //! The command line of Quorate, for every program that wants it: the binary `quorate`, and programs
 //! that bring a service in Rust.
 //!
-//! | file | holds |
+//! | module | job |
 //! |---|---|
-//! | [`program`] | a program: its services, and its way from arguments to an exit code |
-//! | `command` | the commands, a file each, and the table of them |
-//! | `console` | what goes to standard output and standard error, as text or JSON |
-//! | `log` | where the events of a replica or a proxy go |
-//! | `failure` | exit codes, and errors with a code and a hint |
-//! | `files` | text files that commands are given |
-//! | `trust` | which policy is believed |
-//! | `verdict` | what is said of a verified exchange |
-//! | `keys`, `http` | clients' keys; requests that nobody proves |
+//! | [`program`] | turns a program's arguments into an exit code |
+//! | `command` | defines the commands, one file each; no command imports another |
+//! | `arguments`, `setup` | parse the arguments that several commands take |
+//! | `runtime` | runs asynchronous code, and waits for signals |
+//! | `console`, `log` | write results and events, as text or JSON |
+//! | `failure` | defines exit codes, and errors with a code and a hint |
+//! | `files`, `keys` | read and write files and clients' keys |
+//! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
+//! | `http`, `status`, `operations` | send unproven requests, fetch a status, send an operator's orders |
+//! | `audit`, `backup` | check a whole log, and a backup's manifest |
+//! | `sequencer_file` | reads `sequencer.toml` |
+//! | `session` | holds what the commands of the session tier share |
 //!
 //! A command is a struct of arguments with `run(self, &Console) -> Result<Exit, Failure>`; one that
 //! needs the program's services gets the [`Program`] before. Results go to standard output,
@@ -20,6 +23,9 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod arguments;
+mod audit;
+mod backup;
 mod command;
 mod console;
 mod failure;
@@ -27,7 +33,13 @@ mod files;
 mod http;
 mod keys;
 mod log;
+mod operations;
 pub mod program;
+mod runtime;
+mod sequencer_file;
+mod session;
+mod setup;
+mod status;
 mod trust;
 mod verdict;
 

@@ -1,5 +1,6 @@
 //! What is said of a verified exchange.
 
+use crate::failure::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
     Origin, Verdict, digest_value,
@@ -7,7 +8,7 @@ use quorate_proof::{
 };
 use quorate_types::FaultModel;
 use serde::Serialize;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A verdict in JSON, and as one line.
 #[derive(Clone, Debug, Serialize)]
@@ -197,6 +198,28 @@ impl SoftReport {
              {development}"
         )
     }
+}
+
+/// Returns the JSON output for a failed verification.
+pub(crate) fn unverified(failure: &Failure) -> serde_json::Value {
+    serde_json::json!({
+        "verified": false,
+        "code": failure.code,
+        "reason": failure.message,
+    })
+}
+
+/// Refuses an answer that was agreed more than `max_age_s` seconds ago.
+pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(), Failure> {
+    let Some(most_s) = max_age_s else { return Ok(()) };
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let age_s = now.as_secs().saturating_sub(verdict.facts.time.seconds());
+    if age_s <= most_s {
+        return Ok(());
+    }
+    let message = format!("the answer was agreed {age_s} s ago; at most {most_s} s are accepted");
+    Err(Failure::not_verified("too-old", message)
+        .hint("a gateway may replay old answers; ask another, and see whether the clock is right"))
 }
 
 #[cfg(test)]

@@ -94,6 +94,21 @@ fn a_module_of_node_uses_only_the_modules_below_it() {
     none(refused(&modules("node"), points_down), "imports against the order of node's modules");
 }
 
+/// Outside `command/`, only the table of commands may name a command.
+fn keeps_commands_apart(from: &[String], to: &[String]) -> bool {
+    match to {
+        [folder, name, ..] if folder == "command" && name != "Command" => {
+            from == ["command"] || from.starts_with(&to[..2])
+        }
+        _ => true,
+    }
+}
+
+#[test]
+fn no_command_imports_another_command() {
+    none(refused(&modules("cli"), keeps_commands_apart), "imports of a command");
+}
+
 #[test]
 fn a_forbidden_import_is_found_in_every_spelling() {
     let module = |path: &str, text: &str| {
@@ -103,4 +118,6 @@ fn a_forbidden_import_is_found_in_every_spelling() {
                 // crate::api\nfn f() { crate::driver::g(super::H) }\nmod tests { use super::*; }";
     let found = refused(&[module("storage/a.rs", text)], points_down);
     assert_eq!(found, ["api::C", "driver::g", "run"].map(|to| format!("storage/a.rs: {to}")));
+    let command = module("command/a/b.rs", "use super::{C, super::d::E};\nuse crate::files;");
+    assert_eq!(refused(&[command], keeps_commands_apart), ["command/a/b.rs: command::d::E"]);
 }

@@ -1,9 +1,11 @@
 //! `quorate accept-difference`: an operator accepts a difference between a replay and the log.
 
-use super::{block_on, deploy::Target, status};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    operations::{Target, post},
+    runtime::block_on,
+    status,
     trust::CacertArgument,
 };
 use quorate_client::{Authorities, Endpoint};
@@ -119,8 +121,7 @@ impl AcceptDifference {
             sign_acceptance(&mut new, keys, origin)
                 .map_err(|error| Failure::failed(error.code(), error))?;
         }
-        let RecordedAcceptance { entry } =
-            super::deploy::post(&endpoint, "/accept-difference", &new).await?;
+        let RecordedAcceptance { entry } = post(&endpoint, "/accept-difference", &new).await?;
         let before = status.instance.and_then(|instance| instance.difference);
         Ok(Recorded { endpoint, replica: status.replica, entry, before })
     }

@@ -1,7 +1,7 @@
 //! `quorate archive`: the certified log in files that can be verified without the cluster.
 
-use super::audit::{self, archive::failure};
 use crate::{
+    audit::{self, archive::failure},
     console::Console,
     failure::{Exit, Failure},
 };

@@ -12,11 +12,12 @@ mod load;
 mod saved;
 mod tally;
 
-use super::{block_on, curl::parse_url};
 use crate::{
+    arguments::{duration, parse_url},
     console::Console,
     failure::{Exit, Failure},
     keys::{key_failure, signer_of},
+    runtime::block_on,
     trust,
 };
 use connection::{Connection, Judge, Pace};
@@ -110,22 +111,6 @@ pub(crate) struct Bench {
     requests: Option<u32>,
     #[command(flatten)]
     policy: trust::PolicyArgument,
-}
-
-/// Reads `10s`, `500ms`, `2m`, or a number of seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let end = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let scale = match unit {
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" | "" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(format!("`{unit}` is no unit of time; use us, ms, s, m or h")),
-    };
-    let number: f64 = number.trim().parse().map_err(|_| format!("`{text}` is no duration"))?;
-    Duration::try_from_secs_f64(number * scale).map_err(|_| format!("`{text}` is no duration"))
 }
 
 impl Bench {

@@ -2,13 +2,16 @@
 
 mod layer2;
 
-use super::{block_on, verify::check_age, verify::unverified};
 use crate::{
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
     files,
     http::PER_MEBIBYTE,
-    keys, trust, verdict,
+    keys,
+    runtime::block_on,
+    trust,
+    verdict::{self, check_age, unverified},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -374,23 +377,4 @@ fn field(text: &str) -> Result<(String, String), Failure> {
             .hint("write it as 'Name: value'")
     })?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
-}
-
-/// Reads the URL of an instance of a service, to which nobody speaks TLS.
-pub(crate) fn parse_instance(text: &str) -> Result<Url, Failure> {
-    let url = parse_url(text)?;
-    if url.endpoint.is_by_tls() {
-        let message = format!("`{text}` is not an http:// URL: instances are asked without TLS");
-        return Err(Failure::usage("url-scheme", message));
-    }
-    Ok(url)
-}
-
-/// Reads a URL argument.
-pub(crate) fn parse_url(text: &str) -> Result<Url, Failure> {
-    if files::is_path(text) {
-        return Err(Failure::usage("url-authority", format!("`{text}` is a path, not a URL"))
-            .hint("this argument takes a URL, such as http://127.0.0.1:7400"));
-    }
-    Url::parse(text).map_err(|error| Failure::usage(error.code(), &error))
 }

@@ -1,28 +1,22 @@
 //! `quorate deploy`: a new version of the program that the replicas run.
 
-use super::{block_on, curl::parse_url, status};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
-    http,
-    trust::{CacertArgument, way_out},
+    operations::{Target, post},
+    runtime::block_on,
+    status::{self, accepted},
+    trust::CacertArgument,
 };
-use quorate_client::{Authorities, Endpoint, plain};
-use quorate_config::Config;
+use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DeploymentStatus, NewVersion, Status, TakenVersion};
 use quorate_node::sign_version;
-use quorate_types::{Committee, FaultModel};
-use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{
-    fmt::Write as _,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
-
-/// How long a replica may take to take in files, or to have an acceptance ordered.
-const TAKE_MAX: Duration = Duration::from_secs(120);
 
 /// How long it is waited for the new version to run, beyond what its start may take.
 const RUN_MAX: Duration = Duration::from_secs(90);
@@ -58,15 +52,6 @@ pub(crate) struct Deploy {
     url: String,
 }
 
-/// The replicas that are told, by their operations listeners.
-pub(super) struct Target {
-    pub(super) operations: Vec<Endpoint>,
-    /// The folder of the keys, and the chain's origin, where they are needed.
-    pub(super) keys: Option<(PathBuf, String)>,
-    /// How many replicas must accept.
-    pub(super) needed: usize,
-}
-
 /// How a deployment stands.
 enum Progress {
     /// Others have to accept.
@@ -93,7 +78,7 @@ impl Deploy {
                 signature: None,
             };
             let (TakenVersion { version, is_running, .. }, told) =
-                target.propose(new, console).await?;
+                propose(&target, new, console).await?;
             if !console.is_json() {
                 console.line(format_args!("version   {version}"));
             }
@@ -110,108 +95,55 @@ fn folder(path: &Path) -> Result<PathBuf, Failure> {
     if found.is_dir() { Ok(found) } else { Err(wrong()) }
 }
 
-impl Target {
-    pub(super) fn of_config(path: &Path) -> Result<Self, Failure> {
-        let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
-        let operations = config.file().listen.operations.to_string();
-        let endpoint = Endpoint::parse(&operations)
-            .map_err(|error| Failure::usage("config-value", format!("{operations}: {error}")))?;
-        Ok(Self {
-            operations: vec![endpoint],
-            keys: Some((config.keys(), config.policy().origin_text().to_owned())),
-            needed: 1,
-        })
-    }
-
-    pub(super) async fn of_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
-        let status = status::of(authorities, &parse_url(url)?.endpoint).await?;
-        let others = status.peers.iter().map(|peer| peer.operations.as_ref());
-        let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
-        let Some(all) = all.filter(|_| status.development) else {
-            let message = "this is no cluster for development, of which one command tells all";
-            return Err(Failure::usage("deploy-config", message)
-                .hint("each organisation names its own replica: --config quorate.toml"));
-        };
-        let operations = all.into_iter().map(|url| parse_url(url).map(|url| url.endpoint));
-        let model = match status.fault_model.as_str() {
-            "hybrid" => FaultModel::Hybrid,
-            _ => FaultModel::Bft,
-        };
-        let committee = Committee::new(status.replicas, model)
-            .map_err(|error| Failure::failed("config-no-quorum", error))?;
-        let needed = committee.quorum();
-        Ok(Self { operations: operations.collect::<Result<_, _>>()?, keys: None, needed })
-    }
-
-    /// Has all take the version in, and then accept it: so all have it when it goes on.
-    async fn propose(
-        &self,
-        mut new: NewVersion,
-        console: &Console,
-    ) -> Result<(TakenVersion, Vec<Endpoint>), Failure> {
-        let (mut told, mut last, mut is_news) = (Vec::new(), None, false);
-        for endpoint in &self.operations {
-            match self.give(endpoint, &new).await {
-                Ok(taken) => {
-                    is_news |= taken.is_new || !taken.is_running;
-                    last = Some(taken);
-                    told.push(endpoint.clone());
-                }
-                // One that is down does not keep the others from it.
-                Err(failure) if self.needed > 1 && failure.code == "connect" => {
-                    console.note(format_args!(
-                        "{endpoint} cannot be reached; run the same command again when it can"
-                    ));
-                }
-                Err(failure) => return Err(failure),
+/// Has all take the version in, and then accept it: so all have it when it goes on.
+async fn propose(
+    target: &Target,
+    mut new: NewVersion,
+    console: &Console,
+) -> Result<(TakenVersion, Vec<Endpoint>), Failure> {
+    let (mut told, mut last, mut is_news) = (Vec::new(), None, false);
+    for endpoint in &target.operations {
+        match give(target, endpoint, &new).await {
+            Ok(taken) => {
+                is_news |= taken.is_new || !taken.is_running;
+                last = Some(taken);
+                told.push(endpoint.clone());
             }
-        }
-        let Some(taken) = last.filter(|_| told.len() >= self.needed) else {
-            let message = format!("{} replicas have to accept, and too few answer", self.needed);
-            return Err(Failure::failed("deploy-unanswered", message));
-        };
-        if !is_news {
-            let message = format!("the service runs this very version, {}", taken.version);
-            return Err(Failure::failed("deploy-same-version", message)
-                .hint("the command line and the files are those that it was given last"));
-        }
-        new.accept = true;
-        for endpoint in &told {
-            if self.give(endpoint, &new).await?.version != taken.version {
-                let message = "the files changed while they were read";
-                return Err(Failure::failed("deploy-outdated", message));
+            // One that is down does not keep the others from it.
+            Err(failure) if target.needed > 1 && failure.code == "connect" => {
+                console.note(format_args!(
+                    "{endpoint} cannot be reached; run the same command again when it can"
+                ));
             }
+            Err(failure) => return Err(failure),
         }
-        Ok((taken, told))
     }
-
-    async fn give(&self, to: &Endpoint, new: &NewVersion) -> Result<TakenVersion, Failure> {
-        let mut new = new.clone();
-        if let Some((keys, origin)) = &self.keys {
-            sign_version(&mut new, keys, origin)
-                .map_err(|error| Failure::failed(error.code(), error))?;
+    let Some(taken) = last.filter(|_| told.len() >= target.needed) else {
+        let message = format!("{} replicas have to accept, and too few answer", target.needed);
+        return Err(Failure::failed("deploy-unanswered", message));
+    };
+    if !is_news {
+        let message = format!("the service runs this very version, {}", taken.version);
+        return Err(Failure::failed("deploy-same-version", message)
+            .hint("the command line and the files are those that it was given last"));
+    }
+    new.accept = true;
+    for endpoint in &told {
+        if give(target, endpoint, &new).await?.version != taken.version {
+            let message = "the files changed while they were read";
+            return Err(Failure::failed("deploy-outdated", message));
         }
-        post(to, "/deploy", &new).await
     }
+    Ok((taken, told))
 }
 
-/// Gives an order to a replica's operations listener, and returns its answer.
-pub(super) async fn post<T: DeserializeOwned>(
-    to: &Endpoint,
-    path: &str,
-    order: &impl Serialize,
-) -> Result<T, Failure> {
-    let body =
-        serde_json::to_vec(order).map_err(|error| Failure::failed("deploy-malformed", error))?;
-    let response =
-        plain(to, http::json_call("POST", path, body), TAKE_MAX).await.map_err(|error| {
-            Failure::failed(error.code(), format!("{to}: {error}")).hint(way_out(&error))
-        })?;
-    if response.status != 200 {
-        return Err(http::unexpected(to, &response));
+async fn give(target: &Target, to: &Endpoint, new: &NewVersion) -> Result<TakenVersion, Failure> {
+    let mut new = new.clone();
+    if let Some((keys, origin)) = &target.keys {
+        sign_version(&mut new, keys, origin)
+            .map_err(|error| Failure::failed(error.code(), error))?;
     }
-    serde_json::from_slice(&response.body)
-        .map_err(|error| Failure::failed("answer-unexpected", format!("{to}: {error}")))
+    post(to, "/deploy", &new).await
 }
 
 /// Waits until the replicas that were told run the version; not for other organisations, nor for
@@ -311,19 +243,4 @@ fn say(console: &Console, version: &str, progress: &Progress) {
             );
         }
     }
-}
-
-/// Who accepts which version, in a line.
-pub(super) fn accepted(status: &DeploymentStatus) -> String {
-    let mut versions: Vec<_> = status.accepted.iter().map(|it| &it.version).collect();
-    versions.sort();
-    versions.dedup();
-    let mut out = String::new();
-    for version in versions {
-        let who = status.accepted.iter().filter(|it| it.version == *version);
-        let who: Vec<_> = who.map(|it| format!("r{}", it.replica)).collect();
-        let _ = write!(out, "{} by {}; ", version.get(..16).unwrap_or(version), who.join(", "));
-    }
-    let _ = write!(out, "{} of them are needed", status.needed);
-    out
 }

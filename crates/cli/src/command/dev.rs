@@ -16,12 +16,13 @@ mod probe;
 mod session;
 mod unused;
 
-use super::{block_on, init};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
-    files,
+    files::{self, fresh_folder, remove_folder},
     program::Program,
+    runtime::block_on,
+    setup,
 };
 use cluster::{Cluster, Event, Replica};
 use quorate_client::{HeldPin, Pins, Url};
@@ -38,13 +39,8 @@ use serde_json::json;
 use std::{
     fs::{self, File, OpenOptions},
     path::{Path, PathBuf},
-    thread::sleep,
-    time::{Duration, Instant},
 };
 use tokio::sync::mpsc;
-
-/// How long the programs of instances may still write to their folders.
-const REMOVE_MAX: Duration = Duration::from_secs(3);
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -72,7 +68,7 @@ pub(crate) struct Dev {
     #[arg(long)]
     service: Option<String>,
     #[command(flatten)]
-    program: init::ProgramArguments,
+    program: setup::ProgramArguments,
     /// Keep the state in this folder, and resume what is there; without it, a folder that is
     /// removed at the end
     #[arg(long)]
@@ -84,7 +80,7 @@ pub(crate) struct Dev {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
-    answers: init::AnswerArguments,
+    answers: setup::AnswerArguments,
     /// Do not start a replica again that died
     #[arg(long)]
     no_restart: bool,
@@ -195,7 +191,7 @@ impl Dev {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_least()),
             dir: dir.to_owned(),
             engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
-            service: init::service_for(program, self.service.clone())?,
+            service: setup::service_for(program, self.service.clone())?,
             program: self.program.choice(Some(Path::new(".")))?,
             port: self.port.unwrap_or(7400),
             hosts: Vec::new(),
@@ -204,7 +200,7 @@ impl Dev {
         };
         let layer2 = self.layer2.make_keys(dir)?;
         let made = quorate_config::init_with_layer2(&plan, &layer2);
-        made.map(drop).map_err(|error| init::failure(&error))
+        made.map(drop).map_err(|error| setup::failure(&error))
     }
 
     /// The processes of a cluster that is there, if its ports are free.
@@ -272,15 +268,6 @@ impl Dev {
     }
 }
 
-/// Removes a folder in which a program may still be ending. A hard end leaves it to whoever cleans
-/// the folder for temporary files.
-pub(super) fn remove_folder(path: &Path) {
-    let until = Instant::now() + REMOVE_MAX;
-    while fs::remove_dir_all(path).is_err() && path.exists() && Instant::now() < until {
-        sleep(Duration::from_millis(50));
-    }
-}
-
 impl Folder {
     fn open(dir: Option<&Path>) -> Result<Self, Failure> {
         let (path, temporary) = match dir {
@@ -302,18 +289,6 @@ impl Folder {
         })?;
         Ok(Self { path, temporary, _lock: file })
     }
-}
-
-/// A new folder for temporary files, whose name begins like this.
-pub(super) fn fresh_folder(prefix: &str) -> Result<PathBuf, Failure> {
-    let mut random = [0; 8];
-    getrandom::fill(&mut random).map_err(|error| {
-        Failure::failed("key-randomness", format_args!("no randomness: {error}"))
-    })?;
-    let name = format!("{prefix}-{:016x}", u64::from_le_bytes(random));
-    let path = std::env::temp_dir().join(name);
-    fs::create_dir(&path).map_err(|error| Failure::file(&path, &error))?;
-    Ok(path)
 }
 
 /// The policy is pinned for every gateway, so that `quorate curl` verifies without a word; the pins

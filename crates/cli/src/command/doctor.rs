@@ -15,10 +15,11 @@ mod instances;
 mod replay;
 mod report;
 
-use super::{block_on, init::ProgramArguments, stop_signal};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    runtime::{block_on, stop_signal},
+    setup::ProgramArguments,
 };
 use instances::{Service, Surroundings};
 use quorate_config::Config;

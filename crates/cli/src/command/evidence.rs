@@ -48,7 +48,7 @@ struct Ack {
     #[command(flatten)]
     place: Place,
     /// Against which replica: r0, r1, ..
-    #[arg(value_parser = super::fault::replica)]
+    #[arg(value_parser = crate::arguments::replica)]
     replica: u16,
     /// Only evidence of this charge
     #[arg(long)]

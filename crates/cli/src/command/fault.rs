@@ -1,10 +1,12 @@
 //! `quorate fault`: visible faults, in development clusters.
 
-use super::{block_on, curl::parse_url, status};
 use crate::{
+    arguments::{parse_url, replica},
     console::Console,
     failure::{Exit, Failure},
     http,
+    runtime::block_on,
+    status,
 };
 use quorate_client::{Call, Endpoint};
 use quorate_gateway::Fault;
@@ -72,12 +74,6 @@ struct Kind {
     /// Answer requests with old valid answers
     #[arg(long)]
     replay: bool,
-}
-
-/// Reads the name of a replica.
-pub(super) fn replica(text: &str) -> Result<u16, String> {
-    let number = text.strip_prefix('r').unwrap_or(text).parse();
-    number.map_err(|_| "a replica is named r0, r1 and so on".to_owned())
 }
 
 impl FaultCommand {

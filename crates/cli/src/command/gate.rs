@@ -1,16 +1,16 @@
 //! `quorate gate`: the voting gate before PostgreSQL.
 
-use super::{
-    end_signal,
-    session::{Certificate, public_keys, say_incident, serve_metrics},
-};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
     log::LogArgument,
+    runtime::end_signal,
+    session::{Certificate, database, gate_failure, public_keys, say_incident, serve_metrics},
 };
-use quorate_session::gate::{AUDIT_LOG, Database, Gate as Server, GateError, Options, Summary};
-use quorate_session::seal::PublicKey;
+use quorate_session::{
+    gate::{AUDIT_LOG, Gate as Server, GateError, Options, Summary},
+    seal::PublicKey,
+};
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -66,26 +66,6 @@ pub(crate) struct Gate {
     log: LogArgument,
 }
 
-/// A gate that does not open, as a command says it.
-pub(super) fn failure(error: &GateError) -> Failure {
-    let failure = match error {
-        GateError::Replicas(_) | GateError::Keys(_) => Failure::usage(error.code(), error),
-        _ => Failure::failed(error.code(), error),
-    };
-    match error {
-        GateError::Database { .. } => failure.hint("does the database run, and may this user in?"),
-        GateError::Listen { .. } => failure.hint("name another --listen"),
-        _ => failure,
-    }
-}
-
-/// The database of a URL.
-pub(super) fn database(url: &str) -> Result<Database, Failure> {
-    Database::parse(url).map_err(|error| {
-        Failure::usage("gate-upstream", error).hint("postgres://USER:PASSWORD@HOST:PORT/NAME")
-    })
-}
-
 impl Gate {
     /// Serves until it is told to stop.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
@@ -112,7 +92,7 @@ impl Gate {
             let stop = end_signal()?;
             options.tls = self.certificate.load()?;
             let upstream = options.upstream.to_string();
-            let gate = Server::open(options).await.map_err(|error| failure(&error))?;
+            let gate = Server::open(options).await.map_err(|error| gate_failure(&error))?;
             self.say_ready(console, &gate, &upstream);
             let counters = gate.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;

@@ -4,14 +4,11 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
     program::Program,
+    setup::{AnswerArguments, ProgramArguments, failure, service_for},
 };
-use quorate_config::{
-    AnswerRules, InitError, InstanceTable, Joined, Made, Plan, init::ProgramChoice, is_outside,
-    service_named,
-};
-use quorate_host::program::Readiness;
+use quorate_config::{Joined, Made, Plan};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -60,96 +57,6 @@ pub(crate) struct Init {
     answers: AnswerArguments,
 }
 
-/// A program that the replicas run themselves.
-#[derive(clap::Args)]
-pub(super) struct ProgramArguments {
-    /// The service, as the command line that starts it: each replica runs an instance of its own,
-    /// watches and restores it. `{port}` is replaced by the port to listen at (also in PORT),
-    /// `{i}` by the replica's number, `{dir}` by the instance's private folder
-    #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
-    run: Option<String>,
-    /// The folder of the program's files. Each instance works in a copy of it
-    #[arg(long, value_name = "DIR", requires = "run")]
-    files: Option<PathBuf>,
-    /// For a program that keeps its state in files alone: start it anew after every so many entries
-    /// of the log, with the files that it wrote. They replace the requests before
-    #[arg(long, value_name = "ENTRIES", requires = "run")]
-    checkpoint_entries: Option<u64>,
-    /// For a program that listens before it is ready: a text that it prints once it is
-    #[arg(long, value_name = "TEXT", requires = "run")]
-    ready_output: Option<String>,
-    /// For such a program that prints nothing: how long to wait after each start
-    #[arg(long, value_name = "MS", requires = "run")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
-    start_wait_ms: Option<u64>,
-}
-
-impl ProgramArguments {
-    /// Whether a cluster was made with another program than is asked for.
-    pub(super) fn differs(&self, table: &InstanceTable) -> bool {
-        let files = self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default());
-        self.run.is_some() && self.run != table.run
-            || files.is_some() && files != table.files
-            || self.checkpoint_entries.is_some()
-                && self.checkpoint_entries != table.checkpoint_entries
-            || self.ready_output.is_some() && self.ready_output != table.ready_output
-            || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
-    }
-
-    /// What they say, with files that each replica gets a copy of, or else those of this folder.
-    pub(super) fn choice(&self, here: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
-        let Some(run) = &self.run else { return Ok(None) };
-        let files = self.files.as_deref().or(here);
-        let files = files.map(|path| {
-            let found = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
-            let wrong = || Failure::file(path, &std::io::ErrorKind::NotADirectory.into());
-            if found.is_dir() { Ok(found) } else { Err(wrong()) }
-        });
-        let with_files = here.is_none();
-        let (files, checkpoint_entries) = (files.transpose()?, self.checkpoint_entries);
-        let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
-        let readiness = Readiness { output: self.ready_output.clone(), wait };
-        Ok(Some(ProgramChoice {
-            run: run.clone(),
-            files,
-            with_files,
-            checkpoint_entries,
-            readiness,
-        }))
-    }
-}
-
-/// What proofs cover of the answers of a service that runs outside. It stands in the policy, and is
-/// fixed with it.
-#[derive(clap::Args)]
-pub(super) struct AnswerArguments {
-    /// Put JSON contents of instances into one spelling: members in the order of their names, no
-    /// blanks
-    #[arg(long)]
-    canonical_json: bool,
-    /// A response field to which instances give different values: dropped, so not covered by proofs
-    #[arg(long, value_name = "NAME")]
-    volatile_field: Vec<String>,
-    /// A further request field that instances see and proofs cover, in lower case
-    #[arg(long, value_name = "NAME")]
-    request_field: Vec<String>,
-    /// A further response field that clients see and proofs cover, in lower case
-    #[arg(long, value_name = "NAME")]
-    response_field: Vec<String>,
-}
-
-impl AnswerArguments {
-    /// The rules that they make.
-    pub(super) fn rules(&self) -> AnswerRules {
-        AnswerRules {
-            canonical_json: self.canonical_json,
-            volatile_fields: self.volatile_field.iter().cloned().collect(),
-            request_fields: self.request_field.clone(),
-            response_fields: self.response_field.clone(),
-        }
-    }
-}
-
 impl Init {
     /// Makes the cluster's files.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
@@ -175,33 +82,6 @@ impl Init {
         report(program, console, &made);
         Ok(Exit::Done)
     }
-}
-
-/// The service of a new cluster: one that this program has, or one that runs outside.
-pub(super) fn service_for(program: &Program, asked: Option<String>) -> Result<String, Failure> {
-    let services = program.services();
-    let service = asked.unwrap_or_else(|| services.first().to_owned());
-    if !is_outside(&service) {
-        service_named(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
-    }
-    Ok(service)
-}
-
-/// What `init` and `dev` say when no cluster could be made.
-pub(super) fn failure(error: &InitError) -> Failure {
-    let exit = match error {
-        InitError::Ports { .. }
-        | InitError::Hosts { .. }
-        | InitError::OneInstance(_)
-        | InitError::Joint(_)
-        | InitError::Config(_) => Exit::Usage,
-        InitError::Exists(_)
-        | InitError::Files(_)
-        | InitError::Key(_)
-        | InitError::Ledger(_)
-        | InitError::Write { .. } => Exit::Failed,
-    };
-    Failure { exit, ..Failure::failed(error.code(), error) }
 }
 
 fn report(program: &Program, console: &Console, made: &Made) {

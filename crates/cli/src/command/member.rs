@@ -1,10 +1,10 @@
 //! `quorate member new`.
 
-use super::init::failure;
 use crate::{
     console::Console,
     failure::{Exit, Failure},
     program::Program,
+    setup::failure,
 };
 use quorate_config::NewMember;
 use serde_json::json;

@@ -1,9 +1,10 @@
 //! `quorate policy`: what is believed, and why.
 
-use super::{block_on, curl::parse_url};
 use crate::{
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
+    runtime::block_on,
     trust::{self, PolicyArgument, pin_failure},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -12,12 +12,13 @@ mod public_url;
 mod standing;
 mod upstream;
 
-use super::{curl::parse_url, end_signal};
 use crate::{
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
     http::PER_MEBIBYTE,
     log::LogArgument,
+    runtime::end_signal,
     trust,
 };
 use public_url::ServiceUrl;

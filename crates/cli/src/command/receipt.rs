@@ -1,20 +1,22 @@
 //! `quorate receipt`: the final receipt of an answer that a sequencer gave.
 
-use super::{block_on, curl::parse_url};
 use crate::{
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
-    http, trust, verdict,
+    files::read_saved,
+    http,
+    runtime::block_on,
+    trust, verdict,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
 use quorate_proof::{
-    ReceivedResponse, SentRequest, Strict, parse_request, parse_response,
+    Strict,
     receipt::{FinalReceipt, verify_final},
     write_response,
 };
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -112,18 +114,6 @@ impl Receipt {
             tokio::time::sleep(PAUSE).await;
         }
     }
-}
-
-/// The exchange that `quorate curl --save` wrote into a folder.
-pub(super) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), Failure> {
-    let (request, response) = (dir.join("request.http"), dir.join("response.http"));
-    let read = |path: &Path| fs::read(path).map_err(|error| Failure::file(path, &error));
-    let within = |path: &Path, error: quorate_proof::SavedError| {
-        Failure::not_verified(error.code(), format!("{}: {error}", path.display()))
-    };
-    let sent = parse_request(&read(&request)?).map_err(|error| within(&request, error))?;
-    let received = parse_response(&read(&response)?, &sent.method);
-    Ok((sent, received.map_err(|error| within(&response, error))?))
 }
 
 /// Checks a receipt with a saved exchange, and puts it into the response.

@@ -1,14 +1,13 @@
 //! `quorate restore`: a data folder, made of a backup.
 
-use super::{
-    audit, block_on,
-    snapshot::{failure, manifest::Manifest},
-};
 use crate::{
+    audit,
+    backup::{Manifest, failure},
     console::Console,
     failure::{Exit, Failure},
     files,
     program::Program,
+    runtime::block_on,
 };
 use quorate_config::Config;
 use quorate_ledger::Owner;

@@ -8,13 +8,15 @@
 
 mod front;
 
-use super::{curl::parse_url, end_signal};
 use crate::{
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
     keys::key_failure,
     log::LogArgument,
     program::Program,
+    runtime::end_signal,
+    sequencer_file::SequencerFile,
     trust,
 };
 use front::Front;
@@ -28,9 +30,8 @@ use quorate_rollup::{
     execute::Executor,
     member::Settings,
     run::{InstanceJob, Parts, base::Base, start},
-    thresholds::{BODY_BYTES_MAX, Thresholds},
+    thresholds::BODY_BYTES_MAX,
 };
-use serde::{Deserialize, Serialize};
 use std::{
     io::Read as _,
     net::SocketAddr,
@@ -55,61 +56,6 @@ pub(crate) struct Sequencer {
     /// End when standard input ends
     #[arg(long, hide = true)]
     with_parent: bool,
-}
-
-/// The text of `sequencer.toml`. Paths are relative to the file.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct SequencerFile {
-    /// Its position among the members in the policy.
-    pub(crate) member: u8,
-    /// The chain's policy.
-    pub(crate) policy: PathBuf,
-    /// Its key, a client's key file.
-    pub(crate) key: PathBuf,
-    /// Where its records lie.
-    pub(crate) data: PathBuf,
-    /// The service, the same as the replicas'.
-    pub(crate) service: String,
-    /// With `service = "program"`: the `quorate.toml` of a replica on this machine. The member runs
-    /// an instance of that replica's program, with the secret that all instances have in common.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) program_of: Option<PathBuf>,
-    /// Where clients ask.
-    pub(crate) gateway: SocketAddr,
-    /// Where the other member connects.
-    pub(crate) link: SocketAddr,
-    /// Where the other member listens for that.
-    pub(crate) peer: SocketAddr,
-    /// The replicas' gateways.
-    pub(crate) replicas: Vec<String>,
-    /// Whether answers wait until both members have synced their disks. Else both have written
-    /// them: that outlives their processes, and not a power failure at both.
-    pub(crate) synced: bool,
-    /// Smaller sizes than the defaults.
-    #[serde(default, skip_serializing_if = "Thresholds::is_default")]
-    pub(crate) thresholds: Thresholds,
-}
-
-impl SequencerFile {
-    pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
-        let text = std::fs::read_to_string(path).map_err(|error| Failure::file(path, &error))?;
-        let mut file: Self = toml::from_str(&text).map_err(|error| {
-            let message = format!("{}: {}", path.display(), error.to_string().trim_end());
-            Failure::usage("sequencer-config", message)
-        })?;
-        file.thresholds.check().map_err(|error| {
-            Failure::usage("sequencer-config", format!("{}: {error}", path.display()))
-        })?;
-        let folder = path.parent().unwrap_or(Path::new("."));
-        for path in [&mut file.policy, &mut file.key, &mut file.data]
-            .into_iter()
-            .chain(&mut file.program_of)
-        {
-            *path = folder.join(&*path);
-        }
-        Ok(file)
-    }
 }
 
 impl Sequencer {

@@ -3,34 +3,23 @@
 //! | file | holds |
 //! |---|---|
 //! | this | arguments, and the client side itself |
-//! | [`instance`] | a middle tier's program: started, and kept running |
 //! | [`sealed`] | keys, a middle tier's door, exchanges that were saved |
 
-mod instance;
 mod sealed;
 
-pub(super) use instance::{Closed, Ended, Event, Instance, say};
-pub(super) use sealed::{client_keys, public_keys};
-
-use super::{curl::parse_url, end_signal};
 use crate::{
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
     log::LogArgument,
+    runtime::end_signal,
+    session::{Certificate, Limits, client_keys, front_failure, say_incident, serve_metrics},
     trust::CacertArgument,
 };
-use quorate_client::{Authorities, Endpoint};
-use quorate_session::{
-    Incident, Tls,
-    front::{Front, FrontError, Options},
-    metrics,
-};
+use quorate_client::Endpoint;
+use quorate_session::front::Front;
 use serde_json::json;
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
-use tokio::net::TcpListener;
-
-/// The longest content of a request and of a reply, in bytes.
-pub(super) const BODY_BYTES_MAX: usize = 16 << 20;
+use std::{net::SocketAddr, path::PathBuf};
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -78,109 +67,6 @@ pub(crate) struct Session {
     log: LogArgument,
 }
 
-/// How often the files of a certificate are checked for a renewal.
-const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
-
-/// The certificate of a listener.
-#[derive(clap::Args)]
-#[group(id = "session-certificate")]
-pub(super) struct Certificate {
-    /// Take only connections with TLS, and show this certificate (PEM); a renewal needs no restart
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    tls_cert: Option<PathBuf>,
-    /// The certificate's private key (PEM)
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
-}
-
-impl Certificate {
-    /// Reads the files, and watches them on the current runtime.
-    pub(super) fn load(&self) -> Result<Option<Tls>, Failure> {
-        let Some((certificate, key)) = self.tls_cert.clone().zip(self.tls_key.clone()) else {
-            return Ok(None);
-        };
-        let loaded = quorate_gateway::Tls::load(quorate_gateway::TlsFiles { certificate, key });
-        let loaded = loaded.map_err(|error| Failure::usage(error.code(), error))?;
-        let tls = Tls::new(loaded.server_config());
-        tokio::spawn(loaded.watch(CERTIFICATE_PERIOD));
-        Ok(Some(tls))
-    }
-}
-
-/// What a client side does at the same time, and for how long.
-#[derive(clap::Args)]
-#[group(id = "session-limits")]
-pub(super) struct Limits {
-    /// How many requests are in progress at once: no more than the smallest connection pool of a
-    /// middle tier, or requests could wait for each other
-    #[arg(long, value_name = "N", default_value_t = 4)]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    at_once: u16,
-    /// How many seconds middle tiers have for a request
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
-    max_time: u64,
-}
-
-impl Limits {
-    /// A client side that listens here and asks these.
-    pub(super) fn options(&self, listen: SocketAddr, replicas: Vec<Endpoint>) -> Options {
-        Options {
-            listen,
-            replicas,
-            at_once: usize::from(self.at_once),
-            timeout: Duration::from_secs(self.max_time),
-            body_bytes_max: BODY_BYTES_MAX,
-            keys: Vec::new(),
-            save: None,
-            votes: true,
-            tls: None,
-            authorities: Authorities::of_system(),
-        }
-    }
-}
-
-/// Has figures told where an address is given.
-pub(super) async fn serve_metrics(
-    at: Option<SocketAddr>,
-    text: impl Fn() -> String + Send + Sync + 'static,
-) -> Result<(), Failure> {
-    if let Some(at) = at {
-        let listener = TcpListener::bind(at).await.map_err(|error| {
-            Failure::failed("session-listen", format!("{at}: {error}"))
-                .hint("name another --metrics")
-        })?;
-        tokio::spawn(metrics::serve(listener, text));
-    }
-    Ok(())
-}
-
-/// A client side that does not open, as a command says it.
-pub(super) fn failure(error: &FrontError) -> Failure {
-    match error {
-        FrontError::Replicas(_) => Failure::usage(error.code(), error)
-            .hint("name each middle tier by a --replica of its own"),
-        FrontError::Keys { .. } => Failure::usage(error.code(), error),
-        FrontError::Listen { .. } => {
-            Failure::failed(error.code(), error).hint("name another --listen")
-        }
-    }
-}
-
-/// Tells what a replica did otherwise.
-pub(super) fn say_incident(console: &Console, incident: &Incident) {
-    let Incident { replica, request, about, reason } = incident;
-    if console.is_json() {
-        let event = if replica.is_some() { "deviation" } else { "no-agreement" };
-        console.json(&json!({
-            "event": event, "id": replica, "request": request, "about": about, "reason": reason,
-        }));
-        return;
-    }
-    let who = replica.map_or("no f+1 agree".to_owned(), |id| format!("r{id} differs"));
-    console.line(format_args!("{who}: {reason}\n  in {about}\n  request {request}"));
-}
-
 impl Session {
     /// Serves until it is told to stop.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
@@ -222,7 +108,7 @@ impl Session {
                 options.authorities.check().map_err(|it| Failure::usage(it.code(), it))?;
             }
             let scheme = if options.tls.is_some() { "https" } else { "http" };
-            let front = Front::open(options).await.map_err(|error| failure(&error))?;
+            let front = Front::open(options).await.map_err(|error| front_failure(&error))?;
             if console.is_json() {
                 console.json(&json!({ "event": "ready", "listen": front.address() }));
             } else {

@@ -1,10 +1,5 @@
 //! `quorate snapshot`: a backup of what a quorum certified.
 //!
-//! | file | holds |
-//! |---|---|
-//! | this | arguments, and the copy |
-//! | [`manifest`] | what lies in a backup, file by file, with hashes |
-//!
 //! ```text
 //! BACKUP/log/           the log up to a certified head, and its certificates
 //! BACKUP/snapshots/     the newest snapshot, if there is one
@@ -14,16 +9,15 @@
 //!
 //! `log` and `snapshots` have the form of a data folder, so `quorate audit` reads a backup.
 
-pub(super) mod manifest;
-
-use super::{audit, block_on};
 use crate::{
+    audit,
+    backup::{FORMAT, Manifest, failure, file_names},
     console::Console,
     failure::{Exit, Failure},
     files,
     program::Program,
+    runtime::block_on,
 };
-use manifest::{FORMAT, Manifest, file_names};
 use quorate_config::Config;
 use quorate_ledger::FileDisk;
 use quorate_node::{
@@ -158,13 +152,4 @@ fn copy_once(config: &Config, dir: &Path) -> Result<backup::Copied, BackupError>
         owner: config.owner(),
     };
     backup::copy(&audit::read_only(&config.data(), config.owner())?, &to, config.policy())
-}
-
-/// Damage is exit 3, everything else exit 1 or 2.
-pub(super) fn failure(error: &BackupError) -> Failure {
-    match error {
-        BackupError::Exists(_) => Failure::usage(error.code(), error),
-        _ if error.is_damage() => Failure::not_verified(error.code(), error),
-        _ => Failure::failed(error.code(), error),
-    }
 }

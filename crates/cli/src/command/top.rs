@@ -11,10 +11,12 @@ mod board;
 mod frame;
 mod screen;
 
-use super::{bench::duration, block_on, curl::parse_url, status};
 use crate::{
+    arguments::{duration, parse_url},
     console::Console,
     failure::{Exit, Failure},
+    runtime::block_on,
+    status,
     trust::CacertArgument,
 };
 use board::{Board, Heard, Picture};

@@ -8,10 +8,10 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
     trust,
-    verdict::{self, AnyReport},
+    verdict::{self, AnyReport, check_age, unverified},
 };
 use quorate_proof::{
-    Policy, SavedError, Strict, Verdict, parse_request, parse_response,
+    Policy, SavedError, Strict, parse_request, parse_response,
     receipt::{ReceiptError, final_receipt, verify_final, verify_soft},
     resaved::{Edit, restored},
     verify,
@@ -19,7 +19,6 @@ use quorate_proof::{
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 /// Arguments.
@@ -173,28 +172,6 @@ impl PolicyFile {
         })?;
         trust::read_policy(&path)
     }
-}
-
-/// The JSON of what is not verified.
-pub(crate) fn unverified(failure: &Failure) -> serde_json::Value {
-    serde_json::json!({
-        "verified": false,
-        "code": failure.code,
-        "reason": failure.message,
-    })
-}
-
-/// Refuses what was agreed longer ago than the caller accepts.
-pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(), Failure> {
-    let Some(most_s) = max_age_s else { return Ok(()) };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let age_s = now.as_secs().saturating_sub(verdict.facts.time.seconds());
-    if age_s <= most_s {
-        return Ok(());
-    }
-    let message = format!("the answer was agreed {age_s} s ago; at most {most_s} s are accepted");
-    Err(Failure::not_verified("too-old", message)
-        .hint("a gateway may replay old answers; ask another, and see whether the clock is right"))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {

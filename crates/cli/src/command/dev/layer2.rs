@@ -2,7 +2,7 @@
 
 use super::cluster::Replica;
 use crate::{
-    command::sequencer::SequencerFile, console::Console, failure::Failure, http, keys::key_failure,
+    console::Console, failure::Failure, http, keys::key_failure, sequencer_file::SequencerFile,
 };
 use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};

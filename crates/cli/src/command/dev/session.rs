@@ -1,14 +1,16 @@
 //! `quorate dev --session`: middle tiers, gate and client side on one machine.
 
-use super::{Dev, Folder, remove_folder};
+use super::{Dev, Folder};
 use crate::{
-    command::{
-        gate,
-        session::{self, Closed, Ended, Event, Instance, Limits, say, say_incident},
-        stop_signal,
-    },
     console::Console,
     failure::{Exit, Failure},
+    files::remove_folder,
+    runtime::stop_signal,
+    session::{
+        self, Limits,
+        instance::{Closed, Ended, Event, Instance, say},
+        say_incident,
+    },
 };
 use quorate_client::Endpoint;
 use quorate_config::init::ProgramChoice;
@@ -91,7 +93,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let mut stop = std::pin::pin!(stop_signal()?);
     let n = dev.replicas.unwrap_or(3);
     let port = dev.port.unwrap_or(8400).min(u16::MAX - 1);
-    let database = gate::database(dev.session.database.as_deref().unwrap_or_default())?;
+    let database = session::database(dev.session.database.as_deref().unwrap_or_default())?;
     let closed_ports = database.tcp_port().into_iter().collect();
     let options = Options {
         // Programs may not connect to ports that the system hands out: other instances have those.
@@ -106,7 +108,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
         vote_timeout: Duration::from_secs(10),
         idle_timeout: Duration::from_secs(60),
     };
-    let gate = Gate::open(options).await.map_err(|error| gate::failure(&error))?;
+    let gate = Gate::open(options).await.map_err(|error| session::gate_failure(&error))?;
     let choice = dev.program.choice(Some(Path::new(".")))?.unwrap_or_default();
     let planned = instances(&choice, folder, &gate, n, closed_ports)?;
 
@@ -135,7 +137,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
             fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
             options.save = Some(folder.clone());
         }
-        let front = Front::open(options).await.map_err(|error| session::failure(&error))?;
+        let front = Front::open(options).await.map_err(|error| session::front_failure(&error))?;
         say_ready(console, &choice, folder, front.address(), &started);
         let (mut front_incidents, mover) = (front.incidents(), front.mover());
         tokio::spawn(front.run());

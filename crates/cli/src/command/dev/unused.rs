@@ -1,7 +1,7 @@
 //! A cluster that `dev --dir` made and that never came up, for example because its program does not
 //! start. It holds nothing, so a run with other options makes a new one instead of refusing.
 
-use crate::{command::audit, failure::Failure, files};
+use crate::{audit, failure::Failure, files};
 use quorate_config::Config;
 use quorate_ledger::Log;
 use std::{

@@ -2,11 +2,9 @@
 
 use super::{cause::NAMES, compare::Said};
 use crate::{
-    command::{
-        curl::parse_instance,
-        dev::{fresh_folder, remove_folder},
-    },
+    arguments::parse_instance,
     failure::Failure,
+    files::{fresh_folder, remove_folder},
 };
 use quorate_client::Endpoint;
 use quorate_config::{

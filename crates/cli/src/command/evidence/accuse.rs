@@ -1,10 +1,13 @@
 //! `quorate evidence accuse`: evidence against a sequencer, from what a client saved.
 
 use crate::{
-    command::{block_on, curl::parse_url, receipt::read_saved},
+    arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
-    http, trust,
+    files::read_saved,
+    http,
+    runtime::block_on,
+    trust,
 };
 use quorate_client::Endpoint;
 use quorate_proof::{Policy, receipt::layer_members};

@@ -4,7 +4,7 @@ use super::{
     public_url::ServiceUrl,
     standing::{Outcome, Standing},
 };
-use crate::command::verify::check_age;
+use crate::verdict::check_age;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Answer, Call, Client, Endpoint, SendError};
 use quorate_gateway::{Counters, Fetched, Upstream, codes};

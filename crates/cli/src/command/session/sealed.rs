@@ -1,15 +1,16 @@
 //! Keys between the client side and middle tiers, a middle tier's door, and what was saved.
 
-use super::{BODY_BYTES_MAX, Certificate, Closed, Ended, Event, Instance, say};
 use crate::{
-    command::{
-        curl::parse_instance,
-        dev::{fresh_folder, remove_folder},
-        end_signal,
-    },
+    arguments::parse_instance,
     console::Console,
     failure::{Exit, Failure},
-    files,
+    files::{self, fresh_folder, remove_folder},
+    runtime::end_signal,
+    session::{
+        BODY_BYTES_MAX, Certificate, client_keys,
+        instance::{Closed, Ended, Event, Instance, say},
+        keys_failure,
+    },
 };
 use quorate_client::Endpoint;
 use quorate_config::init::ProgramChoice;
@@ -19,7 +20,7 @@ use quorate_session::{
     door::Door,
     gate::{Database, Relay},
     saved::Saved,
-    seal::{CLIENT_KEYS, ClientKey, GATE_KEYS, KeysError, PublicKey, TierKey, make_keys},
+    seal::{CLIENT_KEYS, ClientKey, GATE_KEYS, KeysError, TierKey, make_keys},
 };
 use serde_json::json;
 use std::{
@@ -77,20 +78,6 @@ pub(super) struct Arguments {
     check: Option<PathBuf>,
 }
 
-fn failure(error: &KeysError) -> Failure {
-    Failure::usage(error.code(), error).hint("`quorate session --make-keys DIR` makes keys")
-}
-
-/// The client side's keys.
-pub(crate) fn client_keys(path: &Path) -> Result<Vec<ClientKey>, Failure> {
-    ClientKey::read(path).map_err(|error| failure(&error))
-}
-
-/// The middle tiers' public keys.
-pub(crate) fn public_keys(path: &Path) -> Result<Vec<PublicKey>, Failure> {
-    PublicKey::read(path).map_err(|error| failure(&error))
-}
-
 impl Arguments {
     /// Whether one of these is to be done.
     pub(super) fn is_asked(&self) -> bool {
@@ -136,7 +123,7 @@ impl Arguments {
 
     fn serve(&self, listen: Listen<'_>, console: &Console) -> Result<Exit, Failure> {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
-        let key = TierKey::read(&keys.join(TIER_KEY)).map_err(|error| failure(&error))?;
+        let key = TierKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
         let url = runtime.block_on(self.relay(&key))?;
@@ -223,7 +210,7 @@ impl Arguments {
 
 /// A folder for each middle tier, with its own key and what all have in common.
 fn make_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
-    make_keys(folder, replicas).map_err(|error| failure(&error))?;
+    make_keys(folder, replicas).map_err(|error| keys_failure(&error))?;
     let secret = Share::generate().map(|share| CommonSecret::of([&share]));
     let secret = secret.map_err(|error| Failure::failed(error.code(), error))?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

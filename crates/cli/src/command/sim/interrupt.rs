@@ -1,6 +1,6 @@
 //! Ctrl-C, which ends early and still tells; pressed again, it ends at once.
 
-use crate::{command::block_on, failure::Failure};
+use crate::{failure::Failure, runtime::block_on};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},

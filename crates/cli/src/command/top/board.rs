@@ -1,6 +1,6 @@
 //! What each replica said last, and the picture that it makes.
 
-use crate::{command::status::charge, failure::Failure};
+use crate::{failure::Failure, status::charge};
 use quorate_client::Endpoint;
 use quorate_gateway::{Lane, LastHead, Layer2Status, Status};
 use quorate_types::{Committee, FaultModel};

@@ -1,7 +1,7 @@
 //! A picture as lines of text.
 
 use super::board::{Picture, Row, Said};
-use crate::command::status::{heights_text, lanes_text, leader_text};
+use crate::status::{heights_text, lanes_text, leader_text};
 use std::fmt::Write as _;
 
 /// How a line looks.

@@ -2,7 +2,7 @@
 
 use super::PolicyFile;
 use crate::{
-    command::audit::{archive::Files, walk::check_exchange},
+    audit::{archive::Files, walk::check_exchange},
     console::Console,
     failure::{Exit, Failure},
 };

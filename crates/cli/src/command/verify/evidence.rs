@@ -7,10 +7,11 @@
 
 mod layer2;
 
-use super::{PolicyFile, read, unverified};
+use super::{PolicyFile, read};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    verdict::unverified,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;

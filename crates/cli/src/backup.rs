@@ -4,6 +4,7 @@
 //! by file. That nobody changed anything on purpose, the audit of log and snapshot shows.
 
 use crate::failure::Failure;
+use quorate_node::backup::BackupError;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -13,10 +14,10 @@ use std::{
 };
 
 /// The form of backups that this version writes, and the only one it reads.
-pub(in crate::command) const FORMAT: &str = "quorate-backup/1";
+pub(crate) const FORMAT: &str = "quorate-backup/1";
 
 /// The manifest's name in the backup.
-pub(in crate::command) const NAME: &str = "manifest.json";
+pub(crate) const NAME: &str = "manifest.json";
 
 /// A manifest is smaller: a backup has some twenty files.
 const BYTES_MAX: u64 = 1 << 20;
@@ -24,35 +25,35 @@ const BYTES_MAX: u64 = 1 << 20;
 /// `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(in crate::command) struct Manifest {
+pub(crate) struct Manifest {
     /// [`FORMAT`].
-    pub(in crate::command) format: String,
+    pub(crate) format: String,
     /// The origin of the chain.
-    pub(in crate::command) origin: String,
+    pub(crate) origin: String,
     /// Whose data it was.
-    pub(in crate::command) replica: u16,
+    pub(crate) replica: u16,
     /// What executes the requests.
-    pub(in crate::command) service: String,
+    pub(crate) service: String,
     /// How many entries there are, all of them certified.
-    pub(in crate::command) size: u64,
+    pub(crate) size: u64,
     /// The certified root over them.
-    pub(in crate::command) root: String,
+    pub(crate) root: String,
     /// The slot of the last one.
-    pub(in crate::command) slot: u64,
+    pub(crate) slot: u64,
     /// Its agreed time, in Unix milliseconds.
-    pub(in crate::command) time: u64,
+    pub(crate) time: u64,
     /// The slot of the snapshot, if there is one.
-    pub(in crate::command) snapshot: Option<u64>,
+    pub(crate) snapshot: Option<u64>,
     /// The version that wrote it.
-    pub(in crate::command) version: String,
+    pub(crate) version: String,
     /// All other files, by path.
-    pub(in crate::command) files: Vec<Listed>,
+    pub(crate) files: Vec<Listed>,
 }
 
 /// One file.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(in crate::command) struct Listed {
+pub(crate) struct Listed {
     /// Below the backup, with `/`.
     path: String,
     bytes: u64,
@@ -74,12 +75,12 @@ impl fmt::Display for Manifest {
 
 impl Manifest {
     /// Whether a folder is a backup at all.
-    pub(in crate::command) fn is_in(dir: &Path) -> bool {
+    pub(crate) fn is_in(dir: &Path) -> bool {
         dir.join(NAME).is_file()
     }
 
     /// Writes it, durably, as the backup's last file.
-    pub(in crate::command) fn write(&self, dir: &Path) -> Result<(), Failure> {
+    pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
         let path = dir.join(NAME);
         let failed = |error: io::Error| Failure::file(&path, &error);
         let mut text = serde_json::to_string_pretty(self).map_err(|e| failed(e.into()))?;
@@ -92,7 +93,7 @@ impl Manifest {
     }
 
     /// Reads it, and compares every file of the backup with what it says.
-    pub(in crate::command) fn checked(dir: &Path) -> Result<Self, Failure> {
+    pub(crate) fn checked(dir: &Path) -> Result<Self, Failure> {
         let manifest = Self::read(dir)?;
         let damaged = |what: String| Failure::not_verified("backup-damaged", what);
         let found = file_names(dir)?;
@@ -144,7 +145,7 @@ impl Manifest {
 }
 
 /// All files of a backup but the manifest, by path, with their hashes.
-pub(in crate::command) fn file_names(dir: &Path) -> Result<Vec<Listed>, Failure> {
+pub(crate) fn file_names(dir: &Path) -> Result<Vec<Listed>, Failure> {
     let mut files = Vec::new();
     collect(dir, "", &mut files)?;
     files.retain(|file| file.path != NAME);
@@ -179,6 +180,15 @@ fn hashed(at: PathBuf, path: String) -> Result<Listed, Failure> {
         .map_err(|error| Failure::file(&at, &error))?;
     let sha256 = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(Listed { path, bytes, sha256 })
+}
+
+/// Turns a backup error into a failure: damage gives exit code 3, everything else 1 or 2.
+pub(crate) fn failure(error: &BackupError) -> Failure {
+    match error {
+        BackupError::Exists(_) => Failure::usage(error.code(), error),
+        _ if error.is_damage() => Failure::not_verified(error.code(), error),
+        _ => Failure::failed(error.code(), error),
+    }
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use std::{
 };
 
 /// A folder's log and newest snapshot. Nothing in the folder is changed.
-pub(super) struct Folder {
+pub(crate) struct Folder {
     disk: FileDisk,
     reader: LogReader<Overlay>,
     /// Where snapshots lie, if the folder holds any.
@@ -44,7 +44,7 @@ fn service_beside(log: &Path) -> Option<String> {
 
 impl Folder {
     /// Opens `DIR/log`, or `DIR/data/log` of a replica's folder.
-    pub(super) fn open(dir: PathBuf, policy: &Policy) -> Result<Self, Stop> {
+    pub(crate) fn open(dir: PathBuf, policy: &Policy) -> Result<Self, Stop> {
         let log = [dir.join("log"), dir.join("data/log"), dir.clone()];
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
@@ -85,7 +85,7 @@ impl Folder {
     }
 
     /// Takes the service that a backup's manifest names.
-    pub(super) fn name_service(&mut self, service: String) {
+    pub(crate) fn name_service(&mut self, service: String) {
         self.service = Some(service);
     }
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// In JSON, and as text.
 #[derive(Serialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     verified: bool,
     origin: String,
     development: bool,
@@ -71,7 +71,7 @@ impl Report {
     }
 
     /// `audited: 617 entries, ..`, and what was not done.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let executed = match (&self.not_re_executed, &self.re_executed_by) {
             (Some(reason), _) => format!("not re-executed: {reason}"),
             (None, Some(instance)) => match self.accepted_differences {

@@ -1,7 +1,7 @@
 //! An archive, as an audit reads it: files that `quorate archive` or a replica wrote, each of which
 //! proves itself.
 
-use super::{By, Finding, Stop, told, walk::Walk};
+use super::{By, Finding, Stop, report, walk::Walk};
 use crate::{console::Console, failure::Failure};
 use quorate_ledger::{
     FileDisk,
@@ -17,7 +17,7 @@ use std::{
 };
 
 /// Files of an archive that follow each other.
-pub(in crate::command) struct Files {
+pub(crate) struct Files {
     folder: PathBuf,
     disk: FileDisk,
     parts: Vec<Part>,
@@ -25,7 +25,7 @@ pub(in crate::command) struct Files {
 
 impl Files {
     /// Those of a folder, or one of them by its path; `None` where nothing there is an archive.
-    pub(in crate::command) fn find(path: &Path) -> Result<Option<Self>, Failure> {
+    pub(crate) fn find(path: &Path) -> Result<Option<Self>, Failure> {
         let named = path.file_name().and_then(|name| name.to_str()).and_then(Part::parse);
         let (folder, only) = match named.filter(|_| path.is_file()) {
             Some(part) => (path.parent().unwrap_or(Path::new("")), Some(part)),
@@ -47,28 +47,24 @@ impl Files {
     }
 
     /// The files in order. There is at least one.
-    pub(in crate::command) fn parts(&self) -> &[Part] {
+    pub(crate) fn parts(&self) -> &[Part] {
         &self.parts
     }
 
     /// Opens a file.
-    pub(in crate::command) fn open(
-        &self,
-        part: Part,
-        policy: &Policy,
-    ) -> Result<Archived<FileDisk>, Failure> {
+    pub(crate) fn open(&self, part: Part, policy: &Policy) -> Result<Archived<FileDisk>, Failure> {
         let archived = Archived::open(self.disk.clone(), part, policy);
         archived.map_err(|error| self.failure(&error))
     }
 
     /// What is wrong, with the folder where it is.
-    pub(in crate::command) fn failure(&self, error: &ArchiveError) -> Failure {
+    pub(crate) fn failure(&self, error: &ArchiveError) -> Failure {
         failure(&self.folder, error)
     }
 }
 
 /// What is wrong inside an archive is exit 3, what the system refuses exit 1.
-pub(in crate::command) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
+pub(crate) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
     let folder = folder.display();
     match error {
         ArchiveError::Log(_) => Failure::failed(error.code(), error),
@@ -81,7 +77,7 @@ pub(in crate::command) fn failure(folder: &Path, error: &ArchiveError) -> Failur
 }
 
 /// Damage is a finding; what the operating system refuses is a failure.
-pub(super) fn stop(failure: Failure) -> Stop {
+pub(crate) fn stop(failure: Failure) -> Stop {
     match failure.exit {
         crate::failure::Exit::NotVerified => {
             Finding { index: None, code: code_of(&failure), reason: failure.message }.into()
@@ -112,13 +108,13 @@ pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Wit
 }
 
 /// Audits an archive, from an entry on.
-pub(super) async fn audit(
+pub(crate) async fn audit(
     policy: &Policy,
     files: &Files,
     from: u64,
     (services, by): (&Services, By),
     console: &Console,
-) -> Result<told::Report, Stop> {
+) -> Result<report::Report, Stop> {
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
@@ -176,5 +172,5 @@ pub(super) async fn audit(
     }
     let count = files.parts().len();
     let notes = vec![format!("{count} files of an archive, which publishes no tiles")];
-    Ok(told::Report::new(policy, &certified, walked, notes, started.elapsed()))
+    Ok(report::Report::new(policy, &certified, walked, notes, started.elapsed()))
 }

@@ -380,7 +380,7 @@ impl<'a> Walk<'a> {
 ///
 /// # Errors
 /// One sentence.
-pub(in crate::command) fn check_exchange(
+pub(crate) fn check_exchange(
     policy: &Policy,
     digest: &Digest,
     exchange: &Exchange,

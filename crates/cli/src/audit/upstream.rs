@@ -2,11 +2,9 @@
 
 use super::{Stop, differences::Differences};
 use crate::{
-    command::{
-        curl::parse_instance,
-        dev::{fresh_folder, remove_folder},
-    },
+    arguments::parse_instance,
     failure::Failure,
+    files::{fresh_folder, remove_folder},
 };
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config};
@@ -29,7 +27,7 @@ use std::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See the module.
-pub(super) struct Upstream {
+pub(crate) struct Upstream {
     url: String,
     policy: Policy,
     rules: Rules,
@@ -62,7 +60,7 @@ impl Drop for Started {
 impl Upstream {
     /// The instance at a URL, which nobody called yet. The policy tells what is covered of its
     /// answers, a replica's configuration how long they may be.
-    pub(super) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
+    pub(crate) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
         let asked = parse_instance(url)?;
         if asked.path != "/" || asked.query != "?" {
             let message = format!("`{url}` names more than a host and a port");
@@ -73,7 +71,7 @@ impl Upstream {
     }
 
     /// An instance of the program that a replica runs, started as the replica does.
-    pub(super) async fn start(path: &Path, policy: &Policy) -> Result<Self, Failure> {
+    pub(crate) async fn start(path: &Path, policy: &Policy) -> Result<Self, Failure> {
         let config = load(path, policy)?;
         let folder = fresh_folder("quorate-audit")?;
         let mut started = Started { program: None, folder: folder.clone() };

@@ -14,7 +14,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// A gateway or a folder.
-pub(super) enum Source {
+pub(crate) enum Source {
     Gateway(Box<Gateway>),
     Folder(Box<Folder>),
 }
@@ -47,7 +47,7 @@ impl Exchanges {
 
 impl Source {
     /// A gateway.
-    pub(super) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
+    pub(crate) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
         let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
         let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options)
@@ -163,7 +163,7 @@ struct ShownEngine {
 }
 
 /// A gateway's log.
-pub(super) struct Gateway {
+pub(crate) struct Gateway {
     client: Client,
     endpoint: Endpoint,
     withheld: Option<String>,

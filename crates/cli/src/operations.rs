@@ -1,0 +1,79 @@
+//! Sends an operator's orders to the operations listeners of replicas.
+
+use crate::{arguments::parse_url, failure::Failure, http, status, trust::way_out};
+use quorate_client::{Authorities, Endpoint, plain};
+use quorate_config::Config;
+use quorate_types::{Committee, FaultModel};
+use serde::{Serialize, de::DeserializeOwned};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// How long a replica may take to copy files, or to have an acceptance ordered.
+const TAKE_MAX: Duration = Duration::from_secs(120);
+
+/// The replicas that get an order.
+pub(crate) struct Target {
+    /// Their operations listeners.
+    pub(crate) operations: Vec<Endpoint>,
+    /// The folder of the keys, and the chain's origin, if orders must be signed.
+    pub(crate) keys: Option<(PathBuf, String)>,
+    /// How many replicas must accept.
+    pub(crate) needed: usize,
+}
+
+impl Target {
+    /// Returns the replica of a `quorate.toml`.
+    pub(crate) fn of_config(path: &Path) -> Result<Self, Failure> {
+        let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
+        let operations = config.file().listen.operations.to_string();
+        let endpoint = Endpoint::parse(&operations)
+            .map_err(|error| Failure::usage("config-value", format!("{operations}: {error}")))?;
+        Ok(Self {
+            operations: vec![endpoint],
+            keys: Some((config.keys(), config.policy().origin_text().to_owned())),
+            needed: 1,
+        })
+    }
+
+    /// Returns all replicas of the development cluster that has a gateway at `url`.
+    pub(crate) async fn of_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
+        let status = status::of(authorities, &parse_url(url)?.endpoint).await?;
+        let others = status.peers.iter().map(|peer| peer.operations.as_ref());
+        let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
+        let Some(all) = all.filter(|_| status.development) else {
+            let message = "this is no cluster for development, of which one command tells all";
+            return Err(Failure::usage("deploy-config", message)
+                .hint("each organisation names its own replica: --config quorate.toml"));
+        };
+        let operations = all.into_iter().map(|url| parse_url(url).map(|url| url.endpoint));
+        let model = match status.fault_model.as_str() {
+            "hybrid" => FaultModel::Hybrid,
+            _ => FaultModel::Bft,
+        };
+        let committee = Committee::new(status.replicas, model)
+            .map_err(|error| Failure::failed("config-no-quorum", error))?;
+        let needed = committee.quorum();
+        Ok(Self { operations: operations.collect::<Result<_, _>>()?, keys: None, needed })
+    }
+}
+
+/// Sends an order to a replica's operations listener, and returns its answer.
+pub(crate) async fn post<T: DeserializeOwned>(
+    to: &Endpoint,
+    path: &str,
+    order: &impl Serialize,
+) -> Result<T, Failure> {
+    let body =
+        serde_json::to_vec(order).map_err(|error| Failure::failed("deploy-malformed", error))?;
+    let response =
+        plain(to, http::json_call("POST", path, body), TAKE_MAX).await.map_err(|error| {
+            Failure::failed(error.code(), format!("{to}: {error}")).hint(way_out(&error))
+        })?;
+    if response.status != 200 {
+        return Err(http::unexpected(to, &response));
+    }
+    serde_json::from_slice(&response.body)
+        .map_err(|error| Failure::failed("answer-unexpected", format!("{to}: {error}")))
+}

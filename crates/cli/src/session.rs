@@ -1,0 +1,161 @@
+//! The parts of the session tier that `session`, `gate` and `dev --session` share.
+
+pub(crate) mod instance;
+
+use crate::{console::Console, failure::Failure};
+use quorate_client::{Authorities, Endpoint};
+use quorate_session::{
+    Incident, Tls,
+    front::{FrontError, Options},
+    gate::{Database, GateError},
+    metrics,
+    seal::{ClientKey, KeysError, PublicKey},
+};
+use serde_json::json;
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tokio::net::TcpListener;
+
+/// The largest body of a request or a reply, in bytes.
+pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
+
+/// How often the files of a certificate are checked for a renewal.
+const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
+
+/// The certificate of a listener.
+#[derive(clap::Args)]
+#[group(id = "session-certificate")]
+pub(crate) struct Certificate {
+    /// Take only connections with TLS, and show this certificate (PEM); a renewal needs no restart
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The certificate's private key (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+impl Certificate {
+    /// Reads the files, and watches them on the current runtime.
+    pub(crate) fn load(&self) -> Result<Option<Tls>, Failure> {
+        let Some((certificate, key)) = self.tls_cert.clone().zip(self.tls_key.clone()) else {
+            return Ok(None);
+        };
+        let loaded = quorate_gateway::Tls::load(quorate_gateway::TlsFiles { certificate, key });
+        let loaded = loaded.map_err(|error| Failure::usage(error.code(), error))?;
+        let tls = Tls::new(loaded.server_config());
+        tokio::spawn(loaded.watch(CERTIFICATE_PERIOD));
+        Ok(Some(tls))
+    }
+}
+
+/// How many requests a client side handles at once, and for how long.
+#[derive(clap::Args)]
+#[group(id = "session-limits")]
+pub(crate) struct Limits {
+    /// How many requests are in progress at once: no more than the smallest connection pool of a
+    /// middle tier, or requests could wait for each other
+    #[arg(long, value_name = "N", default_value_t = 4)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    at_once: u16,
+    /// How many seconds middle tiers have for a request
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+    max_time: u64,
+}
+
+impl Limits {
+    /// Returns the options of a client side that listens on `listen` and calls `replicas`.
+    pub(crate) fn options(&self, listen: SocketAddr, replicas: Vec<Endpoint>) -> Options {
+        Options {
+            listen,
+            replicas,
+            at_once: usize::from(self.at_once),
+            timeout: Duration::from_secs(self.max_time),
+            body_bytes_max: BODY_BYTES_MAX,
+            keys: Vec::new(),
+            save: None,
+            votes: true,
+            tls: None,
+            authorities: Authorities::of_system(),
+        }
+    }
+}
+
+/// Serves metrics, if an address is given.
+pub(crate) async fn serve_metrics(
+    at: Option<SocketAddr>,
+    text: impl Fn() -> String + Send + Sync + 'static,
+) -> Result<(), Failure> {
+    if let Some(at) = at {
+        let listener = TcpListener::bind(at).await.map_err(|error| {
+            Failure::failed("session-listen", format!("{at}: {error}"))
+                .hint("name another --metrics")
+        })?;
+        tokio::spawn(metrics::serve(listener, text));
+    }
+    Ok(())
+}
+
+/// Explains why a client side did not start.
+pub(crate) fn front_failure(error: &FrontError) -> Failure {
+    match error {
+        FrontError::Replicas(_) => Failure::usage(error.code(), error)
+            .hint("name each middle tier by a --replica of its own"),
+        FrontError::Keys { .. } => Failure::usage(error.code(), error),
+        FrontError::Listen { .. } => {
+            Failure::failed(error.code(), error).hint("name another --listen")
+        }
+    }
+}
+
+/// Explains why a gate did not start.
+pub(crate) fn gate_failure(error: &GateError) -> Failure {
+    let failure = match error {
+        GateError::Replicas(_) | GateError::Keys(_) => Failure::usage(error.code(), error),
+        _ => Failure::failed(error.code(), error),
+    };
+    match error {
+        GateError::Database { .. } => failure.hint("does the database run, and may this user in?"),
+        GateError::Listen { .. } => failure.hint("name another --listen"),
+        _ => failure,
+    }
+}
+
+/// Explains why keys could not be read or written.
+pub(crate) fn keys_failure(error: &KeysError) -> Failure {
+    Failure::usage(error.code(), error).hint("`quorate session --make-keys DIR` makes keys")
+}
+
+/// Reads the client side's keys.
+pub(crate) fn client_keys(path: &Path) -> Result<Vec<ClientKey>, Failure> {
+    ClientKey::read(path).map_err(|error| keys_failure(&error))
+}
+
+/// Reads the middle tiers' public keys.
+pub(crate) fn public_keys(path: &Path) -> Result<Vec<PublicKey>, Failure> {
+    PublicKey::read(path).map_err(|error| keys_failure(&error))
+}
+
+/// Parses a database's URL.
+pub(crate) fn database(url: &str) -> Result<Database, Failure> {
+    Database::parse(url).map_err(|error| {
+        Failure::usage("gate-upstream", error).hint("postgres://USER:PASSWORD@HOST:PORT/NAME")
+    })
+}
+
+/// Reports a middle tier that differed from the others.
+pub(crate) fn say_incident(console: &Console, incident: &Incident) {
+    let Incident { replica, request, about, reason } = incident;
+    if console.is_json() {
+        let event = if replica.is_some() { "deviation" } else { "no-agreement" };
+        console.json(&json!({
+            "event": event, "id": replica, "request": request, "about": about, "reason": reason,
+        }));
+        return;
+    }
+    let who = replica.map_or("no f+1 agree".to_owned(), |id| format!("r{id} differs"));
+    console.line(format_args!("{who}: {reason}\n  in {about}\n  request {request}"));
+}

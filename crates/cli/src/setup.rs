@@ -1,0 +1,128 @@
+//! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
+
+use crate::{
+    failure::{Exit, Failure},
+    program::Program,
+};
+use quorate_config::{
+    AnswerRules, InitError, InstanceTable, init::ProgramChoice, is_outside, service_named,
+};
+use quorate_host::program::Readiness;
+use std::path::{Path, PathBuf};
+
+/// A program that the replicas run themselves.
+#[derive(clap::Args)]
+pub(crate) struct ProgramArguments {
+    /// The service, as the command line that starts it: each replica runs an instance of its own,
+    /// watches and restores it. `{port}` is replaced by the port to listen at (also in PORT),
+    /// `{i}` by the replica's number, `{dir}` by the instance's private folder
+    #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
+    run: Option<String>,
+    /// The folder of the program's files. Each instance works in a copy of it
+    #[arg(long, value_name = "DIR", requires = "run")]
+    files: Option<PathBuf>,
+    /// For a program that keeps its state in files alone: start it anew after every so many entries
+    /// of the log, with the files that it wrote. They replace the requests before
+    #[arg(long, value_name = "ENTRIES", requires = "run")]
+    checkpoint_entries: Option<u64>,
+    /// For a program that listens before it is ready: a text that it prints once it is
+    #[arg(long, value_name = "TEXT", requires = "run")]
+    ready_output: Option<String>,
+    /// For such a program that prints nothing: how long to wait after each start
+    #[arg(long, value_name = "MS", requires = "run")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    start_wait_ms: Option<u64>,
+}
+
+impl ProgramArguments {
+    /// Whether a cluster was created with a different program than these arguments name.
+    pub(crate) fn differs(&self, table: &InstanceTable) -> bool {
+        let files = self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default());
+        self.run.is_some() && self.run != table.run
+            || files.is_some() && files != table.files
+            || self.checkpoint_entries.is_some()
+                && self.checkpoint_entries != table.checkpoint_entries
+            || self.ready_output.is_some() && self.ready_output != table.ready_output
+            || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
+    }
+
+    /// Returns the program. With `here`, replicas use the files in place, by default those in
+    /// `here`. Without it, each replica gets a copy.
+    pub(crate) fn choice(&self, here: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
+        let Some(run) = &self.run else { return Ok(None) };
+        let files = self.files.as_deref().or(here);
+        let files = files.map(|path| {
+            let found = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
+            let wrong = || Failure::file(path, &std::io::ErrorKind::NotADirectory.into());
+            if found.is_dir() { Ok(found) } else { Err(wrong()) }
+        });
+        let with_files = here.is_none();
+        let (files, checkpoint_entries) = (files.transpose()?, self.checkpoint_entries);
+        let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
+        let readiness = Readiness { output: self.ready_output.clone(), wait };
+        Ok(Some(ProgramChoice {
+            run: run.clone(),
+            files,
+            with_files,
+            checkpoint_entries,
+            readiness,
+        }))
+    }
+}
+
+/// Which parts of the answers of an HTTP program the proofs cover. The policy fixes them.
+#[derive(clap::Args)]
+pub(crate) struct AnswerArguments {
+    /// Put JSON contents of instances into one spelling: members in the order of their names, no
+    /// blanks
+    #[arg(long)]
+    canonical_json: bool,
+    /// A response field to which instances give different values: dropped, so not covered by proofs
+    #[arg(long, value_name = "NAME")]
+    volatile_field: Vec<String>,
+    /// A further request field that instances see and proofs cover, in lower case
+    #[arg(long, value_name = "NAME")]
+    request_field: Vec<String>,
+    /// A further response field that clients see and proofs cover, in lower case
+    #[arg(long, value_name = "NAME")]
+    response_field: Vec<String>,
+}
+
+impl AnswerArguments {
+    /// Returns the rules that the arguments describe.
+    pub(crate) fn rules(&self) -> AnswerRules {
+        AnswerRules {
+            canonical_json: self.canonical_json,
+            volatile_fields: self.volatile_field.iter().cloned().collect(),
+            request_fields: self.request_field.clone(),
+            response_fields: self.response_field.clone(),
+        }
+    }
+}
+
+/// Returns the service of a new cluster, which must be built in or an HTTP program.
+pub(crate) fn service_for(program: &Program, asked: Option<String>) -> Result<String, Failure> {
+    let services = program.services();
+    let service = asked.unwrap_or_else(|| services.first().to_owned());
+    if !is_outside(&service) {
+        service_named(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
+    }
+    Ok(service)
+}
+
+/// Turns an error in creating a cluster into a failure with the right exit code.
+pub(crate) fn failure(error: &InitError) -> Failure {
+    let exit = match error {
+        InitError::Ports { .. }
+        | InitError::Hosts { .. }
+        | InitError::OneInstance(_)
+        | InitError::Joint(_)
+        | InitError::Config(_) => Exit::Usage,
+        InitError::Exists(_)
+        | InitError::Files(_)
+        | InitError::Key(_)
+        | InitError::Ledger(_)
+        | InitError::Write { .. } => Exit::Failed,
+    };
+    Failure { exit, ..Failure::failed(error.code(), error) }
+}

@@ -1,0 +1,161 @@
+//! Fetches a replica's status, and describes the parts of it that several commands print.
+
+use crate::{failure::Failure, http};
+use quorate_client::{Authorities, Endpoint};
+use quorate_gateway::{DeploymentStatus, Lane, Layer2Status, SequencerStatus, Status};
+use serde_json::Value;
+use std::fmt::Write as _;
+
+/// Fetches the status from a gateway or an operations listener.
+pub(crate) async fn of(authorities: &Authorities, endpoint: &Endpoint) -> Result<Status, Failure> {
+    parse(document(authorities, endpoint).await?, endpoint)
+}
+
+/// Parses a status document that came from `endpoint`.
+pub(crate) fn parse(document: Value, endpoint: &Endpoint) -> Result<Status, Failure> {
+    serde_json::from_value(document)
+        .map_err(|error| Failure::failed("status-malformed", format!("{endpoint}: {error}")))
+}
+
+/// Fetches the status document of a gateway or an operations listener.
+///
+/// The gateway's path comes first, because a gateway would order `/status` for the service.
+pub(crate) async fn document(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+) -> Result<Value, Failure> {
+    let mut response =
+        http::fetch_with(authorities, endpoint, "/.well-known/quorate/status").await?;
+    if response.status == 404 {
+        response = http::fetch_with(authorities, endpoint, "/status").await?;
+    }
+    if response.status != 200 {
+        return Err(http::unexpected(endpoint, &response));
+    }
+    serde_json::from_slice(&response.body).map_err(|error| {
+        Failure::failed("status-malformed", format!("{endpoint}: {error}"))
+            .hint("is this a gateway or an operations listener of Quorate?")
+    })
+}
+
+/// Describes the lanes that have a problem. Returns `None` if the engine has no lanes.
+pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
+    let trouble = |&Lane { owner, leader, probation, .. }: &Lane| match leader {
+        None => Some(format!("r{owner}'s changes its view")),
+        Some(leader) if leader != owner => Some(format!("r{owner}'s is led by r{leader}")),
+        _ if probation > 0 => Some(format!("r{owner}'s is on probation for {probation} batches")),
+        _ => None,
+    };
+    let led = lanes.iter().filter(|lane| lane.leader == Some(lane.owner)).count();
+    let all = format!("{led} of {} led by their owners", lanes.len());
+    let parts = [all].into_iter().chain(lanes.iter().filter_map(trouble));
+    (!lanes.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
+}
+
+/// Says which sequencer leads layer 2, and which one stands by.
+pub(crate) fn leader_text(layer2: &Layer2Status) -> String {
+    let role = |it: &SequencerStatus| it.role.clone().unwrap_or_else(|| "SILENT".to_owned());
+    let Some(leader) = &layer2.leader else {
+        let members = layer2.members.iter().map(|it| format!("{} {}", it.name, role(it)));
+        return format!("NOBODY LEADS: {}", members.collect::<Vec<_>>().join(", "));
+    };
+    let others = layer2.members.iter().filter(|it| it.name != *leader);
+    let others = others.map(|it| format!(", {} {}", it.name, role(it))).collect::<String>();
+    let alone = if layer2.paired { "" } else { ", alone" };
+    format!("{leader} leads in epoch {}{alone}{others}", layer2.epoch)
+}
+
+/// Describes the progress of both layers.
+pub(crate) fn heights_text(layer2: &Layer2Status) -> String {
+    let Layer2Status { soft, settled, unposted_bytes, oldest_pending_ms, .. } = layer2;
+    let unposted = match soft.saturating_sub(*settled) {
+        0 => "all of it final".to_owned(),
+        some => {
+            format!("{some} not final: {unposted_bytes} bytes, the oldest {oldest_pending_ms} ms")
+        }
+    };
+    format!("soft height {soft}, final height {settled}, {unposted}")
+}
+
+/// Says in one line which replica accepts which version.
+pub(crate) fn accepted(status: &DeploymentStatus) -> String {
+    let mut versions: Vec<_> = status.accepted.iter().map(|it| &it.version).collect();
+    versions.sort();
+    versions.dedup();
+    let mut out = String::new();
+    for version in versions {
+        let who = status.accepted.iter().filter(|it| it.version == *version);
+        let who: Vec<_> = who.map(|it| format!("r{}", it.replica)).collect();
+        let _ = write!(out, "{} by {}; ", version.get(..16).unwrap_or(version), who.join(", "));
+    }
+    let _ = write!(out, "{} of them are needed", status.needed);
+    out
+}
+
+/// Summarises the evidence against a replica, or how its instance differed from the others.
+pub(crate) fn charge(evidence: &Value) -> String {
+    if let Some(how) = evidence.get("copy").and_then(Value::as_str) {
+        let slot = evidence.get("slot").map_or("?".to_owned(), Value::to_string);
+        let how = if how == "silent" { "gave no answer" } else { "answered otherwise" };
+        return format!("its instance of the service {how} in slot {slot}");
+    }
+    let charge = evidence.get("charge").and_then(Value::as_str);
+    let messages = evidence.get("messages").and_then(Value::as_array).map_or(0, Vec::len);
+    match charge {
+        Some(charge) => format!("{charge}, proven by {messages} messages (see --output json)"),
+        None => evidence.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn both_layers_are_told_in_two_lines() {
+        let member = |name: &str, role: Option<&str>| SequencerStatus {
+            name: name.to_owned(),
+            url: String::new(),
+            role: role.map(str::to_owned),
+        };
+        let mut layer2 = Layer2Status {
+            leader: Some("s0".to_owned()),
+            epoch: 2,
+            paired: true,
+            soft: 120,
+            settled: 118,
+            unposted_bytes: 900,
+            oldest_pending_ms: 40,
+            members: vec![member("s0", Some("leading")), member("s1", Some("standby"))],
+        };
+        assert_eq!(leader_text(&layer2), "s0 leads in epoch 2, s1 standby");
+        let heights = "soft height 120, final height 118, 2 not final: 900 bytes, the oldest 40 ms";
+        assert_eq!(heights_text(&layer2), heights);
+        (layer2.paired, layer2.settled, layer2.members[1].role) = (false, 120, None);
+        assert_eq!(leader_text(&layer2), "s0 leads in epoch 2, alone, s1 SILENT");
+        assert_eq!(heights_text(&layer2), "soft height 120, final height 120, all of it final");
+        layer2.leader = None;
+        assert_eq!(leader_text(&layer2), "NOBODY LEADS: s0 leading, s1 SILENT");
+    }
+
+    #[test]
+    fn lanes_are_named_where_something_is_wrong_with_them() {
+        let lane =
+            |owner, leader, probation| Lane { owner, view: 0, leader, batches: 9, probation };
+        let lanes =
+            [lane(0, Some(0), 0), lane(1, None, 0), lane(2, Some(3), 5), lane(3, Some(3), 7)];
+        let text = "2 of 4 led by their owners; r1's changes its view; r2's is led by r3; \
+                    r3's is on probation for 7 batches";
+        assert_eq!((lanes_text(&lanes).as_deref(), lanes_text(&[])), (Some(text), None));
+    }
+
+    #[test]
+    fn a_lie_is_told_from_a_copy_that_stands_apart() {
+        let lie = json!({ "charge": "double-vote", "messages": ["", ""] });
+        assert_eq!(charge(&lie), "double-vote, proven by 2 messages (see --output json)");
+        let apart = |how: &str| charge(&json!({ "copy": how, "slot": 7 }));
+        assert_eq!(apart("differs"), "its instance of the service answered otherwise in slot 7");
+        assert_eq!(apart("silent"), "its instance of the service gave no answer in slot 7");
+    }
+}
