@@ -1,6 +1,7 @@
 //! Files that commands are given or write, and paths that are mistaken for URLs.
 
 use crate::failure::Failure;
+use quorate_client::{Pins, Url};
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
@@ -75,22 +76,47 @@ pub(crate) fn check_exists(path: &Path) -> Result<(), Failure> {
 pub(crate) fn is_path(text: &str) -> bool {
     let Some((first, _)) = possible_host(text) else { return false };
     let is_there = Path::new(text).exists() || Path::new(first).is_dir();
-    cannot_be_host(first) || Path::new(text).is_file() || is_there && !resolves(first)
+    cannot_be_host(first) || Path::new(text).is_file() || is_there && !has_known_host(text)
 }
 
-/// Refuses an argument that may be a folder or a URL, names no folder, and is no URL either.
+/// Refuses an argument that may be a path or a URL, and looks like a mistyped path.
 pub(crate) fn check_is_url(text: &str) -> Result<(), Failure> {
-    if !is_meant_as_path(text, resolves) {
+    if !is_meant_as_path(text, has_known_host) {
         return Ok(());
     }
     let error = Path::new(text).metadata().err().unwrap_or(io::ErrorKind::NotADirectory.into());
-    Err(Failure::file(Path::new(text), &error)
-        .hint("a gateway's URL begins with http:// or https://"))
+    let hint = match is_ambiguous(text) {
+        true => format!("this was read as a path; if it is a gateway's URL, write http://{text}"),
+        false => "a gateway's URL begins with http:// or https://".to_owned(),
+    };
+    Err(Failure::file(Path::new(text), &error).hint(hint))
 }
 
-fn is_meant_as_path(text: &str, resolves: impl Fn(&str) -> bool) -> bool {
+/// Adds the other reading to the failure of a URL that may have been a mistyped path.
+pub(crate) fn or_missing_path(text: &str, mut failure: Failure) -> Failure {
+    if failure.code != "file" && is_ambiguous(text) && !Path::new(text).exists() {
+        failure.message += &format!("; `{text}` was read as a URL, because no such file exists");
+    }
+    failure
+}
+
+/// A text without a scheme is a URL if its host is known, unless it leads into a local folder.
+fn is_meant_as_path(text: &str, has_known_host: impl Fn(&str) -> bool) -> bool {
     possible_host(text).is_some_and(|(first, rest)| {
-        cannot_be_host(first) || !rest.is_empty() || Path::new(text).exists() || !resolves(first)
+        let is_local = Path::new(text).is_file() || !rest.is_empty() && Path::new(first).is_dir();
+        cannot_be_host(first) || is_local || !has_known_host(text)
+    })
+}
+
+fn is_ambiguous(text: &str) -> bool {
+    possible_host(text).is_some_and(|(first, _)| !cannot_be_host(first))
+}
+
+/// Whether a policy is pinned for the URL's host, or its name resolves.
+fn has_known_host(text: &str) -> bool {
+    Url::parse(text).is_ok_and(|Url { endpoint, .. }| {
+        Pins::of_user().is_ok_and(|pins| pins.path(&endpoint).exists())
+            || endpoint.address().to_socket_addrs().is_ok()
     })
 }
 
@@ -108,10 +134,6 @@ fn possible_host(text: &str) -> Option<(&str, &str)> {
 
 fn cannot_be_host(first: &str) -> bool {
     first.is_empty() || first.starts_with(['.', '~'])
-}
-
-fn resolves(host: &str) -> bool {
-    (host, 80).to_socket_addrs().is_ok()
 }
 
 /// Reads the exchange that `quorate curl --save` wrote into a folder.
@@ -152,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_missing_path_is_told_from_a_url_without_a_scheme() {
-        let is_path = |text| is_meant_as_path(text, |host| host == "shop.example");
+        let is_path = |text| is_meant_as_path(text, |url| url.starts_with("shop.example"));
         for path in ["r0/dta", "backup", "backup.old", "./a", "/a", "~/a", "b-2026-01-01T10:00:00"]
         {
             assert!(is_path(path), "{path}");
@@ -160,5 +182,10 @@ mod tests {
         for url in ["http://a", "a:7400/", "127.0.0.1", "[::1]:1", "localhost", "shop.example/"] {
             assert!(!is_path(url), "{url}");
         }
+        assert!(!is_path("shop.example/kv/a") && !is_path("a:7400/kv/a"));
+        assert!(is_meant_as_path("src/missing", |_| true), "a local folder beats a host");
+        let failed = |text| or_missing_path(text, Failure::failed("connect", "refused")).message;
+        assert!(failed("backup.zip").ends_with("was read as a URL, because no such file exists"));
+        assert_eq!([failed("a:7400/b"), failed("http://a")], ["refused"; 2]);
     }
 }

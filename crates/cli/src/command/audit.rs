@@ -6,6 +6,7 @@ use crate::{
     backup::Manifest,
     console::Console,
     failure::{Exit, Failure},
+    files,
     program::Program,
     runtime::block_on,
     trust,
@@ -62,7 +63,7 @@ impl Audit {
                 }
                 Ok(Exit::Done)
             }
-            Err(Stop::Failed(failure)) => Err(failure),
+            Err(Stop::Failed(failure)) => Err(files::or_missing_path(&self.source, failure)),
             Err(Stop::Found(finding)) => {
                 let (index, code) = (finding.index, finding.code);
                 let failure = finding.failure();
@@ -125,7 +126,7 @@ impl Audit {
             }
             return Ok((policy, Source::Folder(Box::new(folder))));
         }
-        crate::files::check_is_url(&self.source)?;
+        files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
         let trusted = self.policy.find(&endpoint).await?;
         let source = Source::gateway(endpoint, &trusted.policy, self.policy.authorities());

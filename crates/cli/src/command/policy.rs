@@ -4,6 +4,7 @@ use crate::{
     arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
+    files,
     runtime::block_on,
     trust::{self, PolicyArgument, pin_failure},
 };
@@ -105,8 +106,9 @@ impl Show {
             (_, Some(path)) => (trust::read_policy(&path)?, Ground::Given(path)),
             (Some(url), None) => {
                 let (text, url) = (url, parse_url(url)?);
-                crate::files::check_is_url(text)?;
-                let trusted = block_on(self.policy.find(&url.endpoint))??;
+                files::check_is_url(text)?;
+                let trusted = block_on(self.policy.find(&url.endpoint))?
+                    .map_err(|failure| files::or_missing_path(text, failure))?;
                 (trusted.policy, trusted.ground)
             }
             (None, None) => {

@@ -32,6 +32,18 @@ fn a_path_is_never_taken_for_a_url() {
 }
 
 #[test]
+fn a_url_without_a_scheme_is_a_url_if_its_host_is_known() {
+    let person = Person::new();
+    let unknown = person.run(&["policy", "show", "shop.invalid/kv/a"]).fails(1, "file");
+    assert!(unknown.stderr.contains("write http://shop.invalid/kv/a"), "{unknown:?}");
+    for host in ["shop.invalid", "shop.invalid:7400"] {
+        person.run(&["policy", "pin", &example("policy.txt"), host]).exits(0);
+        person.run(&["policy", "show", host]).exits(0);
+        person.run(&["policy", "show", &format!("{host}/kv/a")]).exits(0);
+    }
+}
+
+#[test]
 fn a_changed_setting_is_neither_a_corrupt_log_nor_a_lost_disk() {
     let (person, port) = (Person::new(), free_ports());
     let mut dev = Dev::start(&person, &["--dir", "c", "--port", &port.to_string()]);
