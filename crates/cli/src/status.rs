@@ -92,6 +92,11 @@ pub(crate) fn accepted(status: &DeploymentStatus) -> String {
     out
 }
 
+/// Whether an entry of `divergent` only says that a replica's instance gave no answer.
+pub(crate) fn is_silence(evidence: &Value) -> bool {
+    evidence["copy"] == "silent"
+}
+
 /// Summarises the evidence against a replica, or how its instance differed from the others.
 pub(crate) fn charge(evidence: &Value) -> String {
     if let Some(how) = evidence.get("copy").and_then(Value::as_str) {

@@ -7,11 +7,13 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
     runtime::block_on,
-    status::{accepted, charge, document, heights_text, lanes_text, leader_text, parse},
+    status::{
+        accepted, charge, document, heights_text, is_silence, lanes_text, leader_text, parse,
+    },
     trust::CacertArgument,
 };
 use quorate_config::AnswerRules;
-use quorate_gateway::{DeploymentStatus, InstanceStatus, LogStatus, Status};
+use quorate_gateway::{DeploymentStatus, Divergent, InstanceStatus, LogStatus, Peer, Status};
 use quorate_types::FaultModel;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -84,14 +86,7 @@ fn text(status: &Status) -> String {
         .iter()
         .map(|peer| format!("r{} {}", peer.id, if peer.connected { "up" } else { "DOWN" }));
     line("peers", peers.collect::<Vec<_>>().join(", "));
-    match status.divergent.as_slice() {
-        [] => line("divergent", "none".to_owned()),
-        divergent => {
-            for one in divergent {
-                line("DIVERGENT", format!("r{}: {}", one.id, charge(&one.evidence)));
-            }
-        }
-    }
+    divergent(&status.divergent, &status.peers).into_iter().for_each(|(name, it)| line(name, it));
     for one in &status.acknowledged {
         line("acknowledged", format!("r{}: {}", one.id, charge(&one.evidence)));
     }
@@ -123,6 +118,24 @@ fn text(status: &Status) -> String {
     }
     line("version", status.version.clone());
     out
+}
+
+/// The lines about replicas and instances that differ from the others, or that gave no answer.
+fn divergent(all: &[Divergent], peers: &[Peer]) -> Vec<(&'static str, String)> {
+    let (silent, differing): (Vec<_>, Vec<_>) = all.iter().partition(|it| is_silence(&it.evidence));
+    let named = |one: &Divergent| format!("r{}: {}", one.id, charge(&one.evidence));
+    let mut lines: Vec<_> = differing.into_iter().map(|one| ("DIVERGENT", named(one))).collect();
+    if lines.is_empty() {
+        lines.push(("divergent", "none".to_owned()));
+    }
+    for one in silent {
+        let cause = match peers.iter().any(|peer| peer.id == one.id && !peer.connected) {
+            true => "the link to that replica is down",
+            false => "the line `copy` in the status of that replica says why",
+        };
+        lines.push(("SILENT", format!("{}; {cause}", named(one))));
+    }
+    lines
 }
 
 /// What a sequencer of layer 2 says of itself.
@@ -171,4 +184,21 @@ fn ahead_text(replica: u16, ahead_ms: u64) -> String {
         seconds / 60,
         seconds % 60,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_instance_that_gave_no_answer_is_silent_and_not_divergent() {
+        let one = |id, how: &str| Divergent { id, evidence: json!({ "copy": how, "slot": 7 }) };
+        let peers = [Peer { id: 2, connected: false, operations: None }];
+        let lines = divergent(&[one(1, "silent"), one(2, "silent")], &peers);
+        assert_eq!(lines[0], ("divergent", "none".to_owned()));
+        assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica says why"));
+        assert!(lines[2].0 == "SILENT" && lines[2].1.ends_with("that replica is down"));
+        assert_eq!(divergent(&[one(1, "differs")], &peers)[0].0, "DIVERGENT");
+    }
 }

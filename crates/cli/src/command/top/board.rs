@@ -1,6 +1,9 @@
 //! What each replica said last, and the picture that it makes.
 
-use crate::{failure::Failure, status::charge};
+use crate::{
+    failure::Failure,
+    status::{charge, is_silence},
+};
 use quorate_client::Endpoint;
 use quorate_gateway::{Lane, LastHead, Layer2Status, Status};
 use quorate_types::{Committee, FaultModel};
@@ -142,6 +145,9 @@ pub(super) struct Said {
 pub(super) struct Accused {
     pub(super) id: u16,
     pub(super) charge: String,
+    /// Whether its instance only gave no answer.
+    #[serde(skip)]
+    pub(super) is_silent: bool,
     /// Who says so.
     pub(super) by: Vec<u16>,
 }
@@ -388,11 +394,13 @@ fn accused(said: &BTreeMap<u16, &Status>) -> Vec<Accused> {
     let mut all: BTreeMap<u16, Accused> = BTreeMap::new();
     for (by, status) in said {
         for one in &status.divergent {
-            let accused = all.entry(one.id).or_insert_with(|| Accused {
-                id: one.id,
-                charge: charge(&one.evidence),
-                by: Vec::new(),
-            });
+            let (charge, is_silent) = (charge(&one.evidence), is_silence(&one.evidence));
+            let new = Accused { id: one.id, charge, is_silent, by: Vec::new() };
+            let accused = all.entry(one.id).or_insert_with(|| new.clone());
+            // One replica's report of silence must not hide another one's evidence.
+            if accused.is_silent && !is_silent {
+                *accused = new;
+            }
             if !accused.by.contains(by) {
                 accused.by.push(*by);
             }

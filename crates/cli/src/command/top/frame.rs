@@ -73,14 +73,12 @@ pub(super) fn frame(picture: &Picture, width: usize, height: usize) -> Vec<Line>
         );
         line(Tone::Alarm, text);
     }
-    match picture.divergent.as_slice() {
-        [] => line(Tone::Plain, "divergent: none".to_owned()),
-        divergent => {
-            for one in divergent {
-                let by = names(&one.by);
-                line(Tone::Alarm, format!("DIVERGENT: r{}: {} (told by {by})", one.id, one.charge));
-            }
-        }
+    if picture.divergent.iter().all(|one| one.is_silent) {
+        line(Tone::Plain, "divergent: none".to_owned());
+    }
+    for one in &picture.divergent {
+        let (kind, by) = (if one.is_silent { "SILENT" } else { "DIVERGENT" }, names(&one.by));
+        line(Tone::Alarm, format!("{kind}: r{}: {} (told by {by})", one.id, one.charge));
     }
     line(Tone::Plain, "q ends".to_owned());
     lines.truncate(height);
