@@ -49,6 +49,9 @@ use std::{
 /// The most bytes of one frame on a link between replicas. It limits `ordering.window`.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
 
+/// The file in `keys/` that shows that the keys have voted.
+pub(crate) const VOTED_NOTE: &str = "voted.txt";
+
 /// The text of `quorate.toml`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -595,7 +598,7 @@ impl Config {
     /// The file beside the keys that tells that they have voted, in a cluster that begins by asking
     /// all members whether any has.
     pub fn voted_note(&self) -> Option<PathBuf> {
-        self.file.bootstrap.then(|| self.keys().join("voted.txt"))
+        self.file.bootstrap.then(|| self.keys().join(VOTED_NOTE))
     }
 
     /// Where the gateway's certificate lies, if it has one.

@@ -21,7 +21,7 @@ mod public;
 pub use public::PublicMember;
 
 use crate::{
-    config::{Config, ConfigFile},
+    config::{Config, ConfigFile, VOTED_NOTE},
     init::{
         FILES, InitError, NewCluster, POLICY, PORT_STEP, Plan, begin, commit, config_file,
         config_text, copy_program, settle, write_new,
@@ -92,16 +92,14 @@ pub enum JointError {
     )]
     NotListed(PathBuf),
     /// The keys serve another cluster.
-    #[error(
-        "the keys in {} serve a cluster in which {difference}; a member file serves one cluster: \
-         for another, every member makes a new one",
-        path.display()
-    )]
+    #[error("the keys in {} serve a cluster in which {difference}; {way_out}", path.display())]
     Used {
         /// The folder.
         path: PathBuf,
         /// The first difference.
         difference: String,
+        /// What the operator can do.
+        way_out: String,
     },
 }
 
@@ -245,9 +243,27 @@ fn use_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> 
         Some(Difference { field, ours, theirs }) => {
             let said = |it: &Option<String>| it.clone().unwrap_or("not set".to_owned());
             let difference = format!("`{field}` is {}, not {}", said(ours), said(theirs));
-            Err(JointError::Used { path: keys.to_owned(), difference }.into())
+            Err(JointError::Used { path: keys.to_owned(), difference, way_out: way_out(plan) }
+                .into())
         }
     }
+}
+
+/// Says how to get another cluster. Keys that never voted only need the earlier run undone.
+fn way_out(plan: &Plan) -> String {
+    if plan.dir.join("keys").join(VOTED_NOTE).exists() {
+        return "they have voted there. For that cluster, repeat the earlier command. For another \
+                one, every member runs `quorate member new` in a new folder"
+            .to_owned();
+    }
+    let made = ["keys/cluster.txt", "keys/common.key", "quorate.toml", POLICY, FILES, "data"];
+    let made: Vec<_> = made.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
+    format!(
+        "if the earlier command had a mistake and this replica has never voted, on any machine, \
+         stop it, move these out of {} and run this command again: {}. The member files stay valid",
+        plan.dir.display(),
+        made.join(", ")
+    )
 }
 
 fn now() -> Duration {

@@ -128,8 +128,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
         "member-used",
         "These keys already serve a cluster with other members or settings; `keys/cluster.txt` says \
          which. Keys that voted in one cluster must not vote in another. Run the same command as \
-         before to repair that one. For another cluster, every member runs `quorate member new` in \
-         a new folder.",
+         before to repair that one. If the first command had a mistake and the replica never \
+         voted, move away the files that the message lists, and run the corrected command; the \
+         other members change nothing. Otherwise every member runs `quorate member new` in a new \
+         folder.",
     ),
     (
         "config-genesis-differs",

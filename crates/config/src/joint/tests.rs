@@ -144,6 +144,21 @@ fn a_member_file_serves_one_cluster_and_the_same_command_may_come_again() {
 }
 
 #[test]
+fn the_advice_after_a_typo_works_and_is_not_given_for_keys_that_have_voted() {
+    let (all, names) = (Organisations::new(), ["a", "b", "c", "d"]);
+    let typo = Plan { name: "shpo.example".to_owned(), ..all.plan("a") };
+    join(&typo, &all.files(&names)).unwrap();
+    let advice = all.join("a", &names).unwrap_err().to_string();
+    let (listed, _) = advice.split_once("again: ").unwrap().1.split_once(". ").unwrap();
+    listed.split(", ").for_each(|name| fs::remove_file(all.dir("a").join(name)).unwrap());
+    let [a, b] = ["a", "b"].map(|name| all.join(name, &names).unwrap());
+    assert_eq!(a.fingerprint, b.fingerprint);
+    fs::write(all.dir("a").join("keys").join(VOTED_NOTE), "").unwrap();
+    let advice = join(&typo, &all.files(&names)).unwrap_err().to_string();
+    assert!(advice.contains("member new") && !advice.contains("move these"), "{advice}");
+}
+
+#[test]
 fn keys_are_made_once_and_are_their_owners_alone() {
     let all = Organisations::new();
     assert_eq!(new_member(&all.member("a")).unwrap_err().code(), "init-exists");

@@ -115,7 +115,7 @@ impl Layer2Arguments {
                 .map_err(|error| Failure::failed("sequencer-config", error))?;
             fs::create_dir_all(folder.join("data"))
                 .map_err(|error| Failure::file(&folder, &error))?;
-            fs::write(&config, text).map_err(|error| Failure::file(&config, &error))?;
+            crate::files::write(&config, text)?;
             super::probe::port_is_free(file.gateway)?;
             super::probe::port_is_free(file.link)?;
             Ok(Member { name, gateway: file.gateway, config, log: folder.join("sequencer.log") })

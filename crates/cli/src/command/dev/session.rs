@@ -171,7 +171,10 @@ impl Doors {
     fn new(is_sealed: bool, folder: &Path, n: u16) -> Result<Self, Failure> {
         let keys = folder.join("keys/sealed");
         if is_sealed && !keys.exists() {
-            make_keys(&keys, n).map_err(|error| Failure::failed(error.code(), error))?;
+            // A run that fails half-way must not leave a folder with some of the keys.
+            crate::files::create_one(&keys, |staged| {
+                make_keys(staged, n).map_err(|error| Failure::failed(error.code(), error))
+            })?;
         }
         Ok(Self { keys: is_sealed.then_some(keys), running: BTreeMap::new() })
     }
