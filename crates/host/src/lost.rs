@@ -41,11 +41,8 @@ pub(super) enum Lost {
     /// It was restored, and answered a replayed request differently from the log.
     #[error("the instance's replay differs from the log: it answers {0}")]
     Replay(Box<Difference>),
-    /// An answer differs as accepted, but the instance may not have been ready.
-    #[error(
-        "the accepted difference in entry {0} could hide a lost write: the replay waits \
-         `start_timeout_ms`"
-    )]
+    /// The replay would pass over an entry, but the instance may not have been ready.
+    #[error("passing over entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
     MaybeEarly(Index),
     /// It executed what counts as not executed.
     #[error("it executed a request that too few other instances answered")]

@@ -429,49 +429,71 @@ impl<D: Disk> Restorer<D> {
         start: Start,
     ) -> Result<Option<Difference>, Lost> {
         let (index, reads) = (call.index, only_reads(&call.request));
-        if self.crashing.leaves_out(index)
-            && (reads || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await)
-        {
-            return Ok(None);
-        }
-        let lost = match self.execute(call, Times::Again).await {
-            Ok(answer) => {
-                let Some(answer) = departure(&self.past.rules, answer, logged) else {
-                    return Ok(None);
-                };
-                let mut it = Difference::between(index, logged, &answer);
-                if self.layer2.is_some() {
-                    it.detail += &requests_in(logged);
-                }
-                let is_accepted =
-                    self.review.is_accepted(index, logged, it.parts, &self.past).await;
-                // A write that an unready program drops may differ in the accepted parts alone, and
-                // so may the only read that shows the loss.
-                let is_risky = is_accepted
-                    && start != Start::Lagging
-                    && !(reads && self.layer2.is_none() && self.review.is_named(index, logged));
-                if is_risky && !self.review.require_longest_wait() {
-                    return Err(Lost::MaybeEarly(index));
-                }
-                return Ok((!is_accepted).then_some(it));
+        if self.crashing.leaves_out(index) {
+            if reads {
+                return self.pass_over(index, start).map(|()| None);
             }
-            Err(lost) if self.is_harmless(call, &lost) => return Ok(None),
+            if self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await {
+                return Ok(None);
+            }
+        }
+        let mut difference = match self.execute(call, Times::Again).await {
+            Ok(answer) => match departure(&self.past.rules, answer, logged) {
+                Some(answer) => Difference::between(index, logged, &answer),
+                None => return Ok(None),
+            },
+            // An instance that only lagged has kept its state, so it may be late like any other.
+            Err(late) if self.is_harmless(call, &late) && start == Start::Lagging => {
+                return Ok(None);
+            }
+            // After a restore, this read may be the only request that shows a lost write.
+            Err(late) if self.is_harmless(call, &late) => {
+                Difference::unanswered(index, logged, &late.to_string())
+            }
             // No batch can be left out: all later ones build on it.
             Err(lost) if !lost.is_requests_doing() || self.layer2.is_some() => return Err(lost),
-            Err(lost) => lost,
+            Err(lost) => return self.count_crash(call, logged, lost).await.map(Some),
         };
-        self.crashing.count(index);
-        if reads {
+        if self.layer2.is_some() {
+            difference.detail += &requests_in(logged);
+        }
+        if !self.review.is_accepted(index, logged, difference.parts, &self.past).await {
+            return Ok(Some(difference));
+        }
+        // A write that an unready program drops may differ in the accepted parts alone, and so may
+        // the only read that shows the loss.
+        if !(reads && self.layer2.is_none() && self.review.is_named(index, logged)) {
+            self.pass_over(index, start)?;
+        }
+        Ok(None)
+    }
+
+    /// Lets a restore pass over an entry only if the program had the longest time to get ready.
+    fn pass_over(&mut self, index: Index, start: Start) -> Result<(), Lost> {
+        let is_safe = start == Start::Lagging || self.review.require_longest_wait();
+        if is_safe { Ok(()) } else { Err(Lost::MaybeEarly(index)) }
+    }
+
+    /// Counts a request that the instance did not survive. A write that keeps crashing it becomes a
+    /// difference; otherwise the attempt just fails.
+    async fn count_crash(
+        &mut self,
+        call: &Call,
+        logged: &Exchange,
+        lost: Lost,
+    ) -> Result<Difference, Lost> {
+        self.crashing.count(call.index);
+        if only_reads(&call.request) {
             // A read may write all the same, so an unready program gets time before it is left out.
             self.review.wait_longer();
+            return Err(lost);
         }
-        if reads
-            || !self.crashing.leaves_out(index)
-            || self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await
+        if !self.crashing.leaves_out(call.index)
+            || self.review.is_accepted(call.index, logged, Parts::NO_ANSWER, &self.past).await
         {
             return Err(lost);
         }
-        Ok(Some(Difference::unanswered(index, logged, &lost.to_string())))
+        Ok(Difference::unanswered(call.index, logged, &lost.to_string()))
     }
 
     /// Decides what follows from a difference that is not accepted.

@@ -232,3 +232,19 @@ async fn a_read_that_no_operator_named_counts_only_in_an_attempt_with_the_longes
         assert_eq!(resets, attempts, "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_replayed_read_that_times_out_keeps_the_instance_from_serving_until_it_is_accepted() {
+    let fake = Fake::start(|request, _| match request.starts_with("GET /read ") {
+        true => Deed::Hang,
+        false => Deed::Say(ok("ok")),
+    })
+    .await;
+    let past = [("/a", said("ok")), ("/read", said("1"))];
+    let mut scene = Scene::new(&fake.address, reset_of(&fake), false, &past);
+    let accept = "quorate accept-difference --entry 2 --differs no-answer";
+    assert_eq!(scene.stops().await.accept, accept);
+    assert_eq!(scene.call(3, &[(3, "/b")]).await, [None]);
+    scene.accept(0..3, 2, "no-answer", &[]);
+    scene.comes_to(InstanceState::InStep { next: Index(6) }).await;
+}

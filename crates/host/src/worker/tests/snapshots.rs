@@ -200,7 +200,7 @@ async fn a_snapshot_is_kept_when_the_instance_dies_once_in_a_read() {
 async fn a_snapshot_is_kept_when_a_read_takes_too_long() {
     let (shelf, scene) = restart_before_a_read(vec![Deed::Hang]).await;
     scene.comes_to(InstanceState::InStep { next: Index(5) }).await;
-    shelf.heard_from(5, &["PUT /load", "POST /c", "GET /read"]).await;
+    shelf.heard_from(5, &["PUT /load", "POST /c", "GET /read"].repeat(2)).await;
 }
 
 #[tokio::test]
