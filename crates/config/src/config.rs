@@ -49,6 +49,9 @@ use std::{
 /// The most bytes of one frame on a link between replicas. It limits `ordering.window`.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
 
+/// The highest `copy.start_wait_ms`.
+pub const START_WAIT_MS_MAX: u64 = 3_600_000;
+
 /// The file in `keys/` that shows that the keys have voted.
 pub(crate) const VOTED_NOTE: &str = "voted.txt";
 
@@ -730,7 +733,7 @@ fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("snapshots.install_lag", file.snapshots.install_lag, 1..=1 << 40),
         ("copy.call_timeout_ms", file.instance.call_timeout_ms, 10..=600_000),
         ("copy.start_timeout_ms", file.instance.start_timeout_ms, 100..=3_600_000),
-        ("copy.start_wait_ms", file.instance.start_wait_ms.unwrap_or(0), 0..=3_600_000),
+        ("copy.start_wait_ms", file.instance.start_wait_ms.unwrap_or(0), 0..=START_WAIT_MS_MAX),
         ("copy.checkpoint_entries", file.instance.checkpoint_entries.unwrap_or(10), 10..=1 << 40),
         ("copy.snapshot_entries", file.instance.snapshot_entries, 1..=1 << 40),
         ("copy.snapshot_bytes_max", wide(file.instance.snapshot_bytes_max), 1..=1 << 30),

@@ -29,8 +29,8 @@ pub mod settings;
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{
     Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, Listen,
-    LogTable, Ordering, PROGRAM, Restore, Snapshots, TlsTable, chain_limits, counter_lock_beside,
-    is_development_name, is_outside, service_named,
+    LogTable, Ordering, PROGRAM, Restore, START_WAIT_MS_MAX, Snapshots, TlsTable, chain_limits,
+    counter_lock_beside, is_development_name, is_outside, service_named,
 };
 pub use init::{InitError, Made, Plan, init, init_with_layer2};
 pub use joint::{Joined, JointError, NewMember, join, new_member};

@@ -385,6 +385,12 @@ pub struct NewVersion {
     pub run: String,
     /// The folder of its files, which the replica must be able to read.
     pub files: Option<PathBuf>,
+    /// `copy.ready_output` for this version, in place of the configured text. Empty for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_output: Option<String>,
+    /// `copy.start_wait_ms` for this version, in place of the configured wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_wait_ms: Option<u64>,
     /// Whether the operator accepts it. Else the replica only takes it in.
     pub accept: bool,
     /// By the replica's vote key, so that nobody else on the machine speaks for the operator; not

@@ -307,7 +307,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     (
         "program-not-ready",
         "The service's program listens, but has not printed the text of `copy.ready_output` within \
-         `copy.start_timeout_ms`. Compare that text with its output, letter case included.",
+         `copy.start_timeout_ms`. Compare that text with its output, letter case included. If a \
+         new version prints another text, run `quorate deploy` with `--ready-output`.",
     ),
     (
         "program-files",

@@ -9,6 +9,7 @@ use crate::{
     trust::CacertArgument,
 };
 use quorate_client::{Authorities, Endpoint};
+use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, Status, TakenVersion};
 use quorate_node::sign_version;
 use serde_json::json;
@@ -23,6 +24,9 @@ const RUN_MAX: Duration = Duration::from_secs(90);
 
 /// How often the replicas are asked how it goes.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The code of a program that listens, and has not printed that it is ready.
+const NOT_READY: &str = "program-not-ready";
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -42,6 +46,13 @@ pub(crate) struct Deploy {
     /// none
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
+    /// A text that this version prints once it is ready; '' for none [default: as configured]
+    #[arg(long, value_name = "TEXT")]
+    ready_output: Option<String>,
+    /// How long to wait after each start of this version [default: as configured]
+    #[arg(long, value_name = "MS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=START_WAIT_MS_MAX))]
+    start_wait_ms: Option<u64>,
     /// The quorate.toml of this organisation's replica, which runs on this machine
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
     config: Option<PathBuf>,
@@ -74,6 +85,8 @@ impl Deploy {
             let new = NewVersion {
                 run: self.run.clone(),
                 files: self.files.as_deref().or(here).map(folder).transpose()?,
+                ready_output: self.ready_output.clone(),
+                start_wait_ms: self.start_wait_ms,
                 accept: false,
                 signature: None,
             };
@@ -101,7 +114,8 @@ async fn propose(
     mut new: NewVersion,
     console: &Console,
 ) -> Result<(TakenVersion, Vec<Endpoint>), Failure> {
-    let (mut told, mut last, mut is_news) = (Vec::new(), None, false);
+    let mut is_news = new.ready_output.is_some() || new.start_wait_ms.is_some();
+    let (mut told, mut last) = (Vec::new(), None);
     for endpoint in &target.operations {
         match give(target, endpoint, &new).await {
             Ok(taken) => {
@@ -196,11 +210,16 @@ async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress
                 let message = format!("the new version waits at r{}: {reason}", status.replica);
                 return Err(Failure::failed(code, message));
             }
+            // The failure may be that of a start before the readiness was corrected.
+            Some((code, _)) if is_old && !is_over && code == NOT_READY => sleep(LOOK_EVERY).await,
             Some((code, reason)) if is_over || code.starts_with("program-") => {
                 let message =
                     format!("the new version does not run at r{}: {reason}", status.replica);
-                return Err(Failure::failed(code, message)
-                    .hint("the way back: deploy the old command line and files again"));
+                let hint = match code.as_str() {
+                    NOT_READY => "repeat this command with --ready-output and the new text",
+                    _ => "the way back: deploy the old command line and files again",
+                };
+                return Err(Failure::failed(code, message).hint(hint));
             }
             _ if is_over => {
                 let message = format!("r{} does not run the new version yet", status.replica);

@@ -3,6 +3,7 @@
 //! ```text
 //! DATA/versions/VERSION/line     the version's command line
 //! DATA/versions/VERSION/files/   its files, as they were accepted
+//! DATA/versions/VERSION/ready    when it is ready, if its deployment said so
 //! DATA/versions/first            which of them `quorate.toml` names
 //! DATA/versions/kept-ENTRY/      what the instance held before that entry
 //!     work/, home/               the program's folders then; not there if it was asked nothing
@@ -18,19 +19,22 @@
 //! program never changed go; then the new version's files come, but for those whose place is taken
 //! by what the program wrote.
 
-use super::{FilesError, ProgramPlan, copy_files, files};
+use super::{FilesError, ProgramPlan, Readiness, copy_files, files};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
-use quorate_system::files::{make_folder, sync_parent};
+use quorate_system::files::{make_folder, replace, sync_parent};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
 use sha2::{Digest as _, Sha256};
 use std::{
     fs::{self, File, Metadata},
     io::{self, Read as _},
-    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _, fs::symlink},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{PermissionsExt as _, symlink},
+    },
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 /// Where the service's requests begin: entry 0 is genesis.
@@ -38,6 +42,9 @@ const BEGINNING: Index = Index(1);
 
 /// What Python makes beside a program's files, for each machine anew.
 pub(super) const MADE_ANEW: &str = "__pycache__";
+
+/// The file with a version's own `ready_output` and `start_wait_ms`.
+const READY: &str = "ready";
 
 /// The file that names the version of the configuration.
 const FIRST: &str = "first";
@@ -142,6 +149,36 @@ impl Versions {
         Ok((version, true))
     }
 
+    /// Stores when a version is ready, in place of what the configuration says. Without any
+    /// setting, what was stored before stays.
+    ///
+    /// # Errors
+    /// [`FilesError`].
+    pub fn set_readiness(
+        &self,
+        version: &Digest,
+        output: Option<String>,
+        wait_ms: Option<u64>,
+    ) -> Result<(), FilesError> {
+        if output.is_none() && wait_ms.is_none() {
+            return Ok(());
+        }
+        let path = self.folder(version).join(READY);
+        let bytes = serde_json::json!([output, wait_ms]).to_string();
+        let written = replace(&[(&path, bytes.as_bytes())]).map_err(|(_, error)| error);
+        written.and_then(|()| sync_parent(&path)).map_err(FilesError::at(&path))
+    }
+
+    fn readiness(&self, version: &Digest, configured: &Readiness) -> Readiness {
+        let bytes = fs::read(self.folder(version).join(READY)).unwrap_or_default();
+        let (output, wait_ms): (Option<String>, Option<u64>) =
+            serde_json::from_slice(&bytes).unwrap_or_default();
+        Readiness {
+            output: output.or_else(|| configured.output.clone()),
+            wait: wait_ms.map_or(configured.wait, Duration::from_millis),
+        }
+    }
+
     /// Whether a version is here.
     pub(crate) fn holds(&self, version: &Digest) -> bool {
         self.folder(version).exists()
@@ -181,7 +218,8 @@ impl Versions {
             None => agreed,
         });
         let files = Some(files(&base.version));
-        Some(ProgramPlan { line, files, inherits, agreed, ..plan.clone() })
+        let readiness = self.readiness(&base.version, &plan.readiness);
+        Some(ProgramPlan { line, files, inherits, agreed, readiness, ..plan.clone() })
     }
 
     /// How to start the program as the beginning of the log was executed, as far as that is known

@@ -2,6 +2,7 @@
 //! it, and has its acceptance ordered ([`quorate_replica::deploy`]).
 
 use crate::api::backend::{Inner, Node, blocking};
+use quorate_config::START_WAIT_MS_MAX;
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, Backend, DeploymentStatus, NewVersion, TakenVersion};
 use quorate_host::{
@@ -32,7 +33,11 @@ pub fn sign_version(version: &mut NewVersion, keys: &Path, origin: &str) -> Resu
 
 fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
-    domain.statement("quorate-new-version/1", &(&version.run, files, version.accept))
+    let order = (&version.run, files, version.accept);
+    match (&version.ready_output, version.start_wait_ms) {
+        (None, None) => domain.statement("quorate-new-version/1", &order),
+        readiness => domain.statement("quorate-new-version/2", &(order, readiness)),
+    }
 }
 
 /// What is told of deployments; nothing before the first was proposed.
@@ -61,7 +66,12 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
             trouble.and(instance.version())
         });
         let (versions, run, files) = (Versions::beside(&plan.home), new.run, new.files);
-        let added = blocking(move || versions.add(&run, files.as_deref())).await?;
+        let added = blocking(move || {
+            let (version, is_new) = versions.add(&run, files.as_deref())?;
+            let noted = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
+            noted.map(|()| (version, is_new))
+        });
+        let added = added.await?;
         let (version, is_new) =
             added.map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
         let deployments = inner.deployments();
@@ -146,6 +156,9 @@ impl<M> Inner<M> {
         if new.run.trim().is_empty() {
             let detail = "a version of the program needs a command line";
             return Err(Refusal::new(400, "deploy-malformed", detail));
+        }
+        if new.start_wait_ms.is_some_and(|ms| ms > START_WAIT_MS_MAX) {
+            return Err(Refusal::new(400, "deploy-malformed", "start_wait_ms is above one hour"));
         }
         Ok(plan)
     }

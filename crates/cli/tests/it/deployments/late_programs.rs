@@ -45,7 +45,7 @@ server.serve_forever()
 "#;
 
 #[test]
-fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_or_a_restart() {
+fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_or_a_deployment() {
     let (person, Some(line)) = (Person::new(), run_line()) else { return };
     // The shell stays the program's parent, and ends before it.
     let line = format!("{}; true", line.strip_prefix("exec ").unwrap());
@@ -66,4 +66,12 @@ fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_or_a_resta
         run.exit == 0
     });
     assert!(count.parse::<u32>().unwrap() >= 13, "{count} of 13 writes are left");
+
+    // The next version prints another line, and again loses nothing.
+    scene.person.write("app/counter.py", LATE.replace("the count is loaded", "ready now"));
+    let url = gateway(&scene.ready, 0);
+    let deploy = ["deploy", "--run", &scene.line, "--files", "app", "--ready-output", "ready now"];
+    wait_for("all replicas", || (0..4).all(|i| scene.status(i).is_some()));
+    scene.person.run(&[&deploy[..], &[&url]].concat()).exits(0);
+    assert_eq!(scene.person.run(&["curl", &url]).exits(0).stdout, count);
 }

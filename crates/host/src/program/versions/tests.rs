@@ -1,5 +1,4 @@
 use super::*;
-use std::time::Duration;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
