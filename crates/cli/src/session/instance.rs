@@ -97,8 +97,13 @@ impl Instance {
         Ok(Self { plan, loading })
     }
 
-    /// Runs it, and starts it again when it ends, until it is told to end.
-    pub(crate) async fn keep(self, events: mpsc::Sender<Event>, mut end: watch::Receiver<bool>) {
+    /// Runs the program until `end` is set. With `restart`, starts it again whenever it exits.
+    pub(crate) async fn keep(
+        self,
+        restart: bool,
+        events: mpsc::Sender<Event>,
+        mut end: watch::Receiver<bool>,
+    ) {
         let (id, loading) = (self.plan.number, self.loading);
         // The command line is shown as it was typed.
         let ended = |error: &ProgramError| Ended {
@@ -116,10 +121,12 @@ impl Instance {
                     Err(error) => error,
                 };
                 let _ = events.send(Event::Ended(id, ended(&error))).await;
-                sleep(PAUSE).await;
+                if restart {
+                    sleep(PAUSE).await;
+                }
             };
             tokio::select! {
-                () = round => {}
+                () = round => if !restart { break },
                 _ = end.wait_for(|end| *end) => break,
             }
         }
@@ -149,6 +156,27 @@ pub(crate) fn say(console: &Console, event: &Event) {
         Event::Started(id, _) => console.line(format_args!("r{id}'s instance runs again")),
         Event::Ended(id, Ended { reason, .. }) => {
             console.line(format_args!("r{id}'s instance ended: {reason}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_instance_that_ended_is_started_again_only_if_that_is_asked_for() {
+        for restart in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            let (path, url) = (folder.path(), "postgres://r0:secret@127.0.0.1:1/shop");
+            // Without the common secret, every start fails before a process exists.
+            let agreed = Agreed::at_the_beginning(path.to_owned(), 0);
+            let (choice, folders) = (ProgramChoice::default(), (path.join("home"), path));
+            let instance = Instance::new(&choice, url, folders, agreed, Closed::default()).unwrap();
+            let ((events, mut coming), (_end, ended)) = (mpsc::channel(1), watch::channel(false));
+            tokio::spawn(instance.keep(restart, events, ended));
+            assert!(matches!(coming.recv().await, Some(Event::Ended(..))));
+            assert_eq!(coming.recv().await.is_some(), restart);
         }
     }
 }

@@ -116,7 +116,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let (end, ended) = watch::channel(false);
     let mut running = JoinSet::new();
     for instance in planned {
-        running.spawn(instance.keep(events.clone(), ended.clone()));
+        running.spawn(instance.keep(!dev.no_restart, events.clone(), ended.clone()));
     }
     let mut gate_incidents = gate.incidents();
     tokio::spawn(gate.run());
