@@ -97,6 +97,9 @@ impl Deploy {
             }
             let progress = wait(&told, &version, is_running).await?;
             say(console, &version, &progress);
+            if is_running && !console.is_json() && matches!(progress, Progress::Runs(_)) {
+                console.note("this version was already deployed: a quorum had accepted it");
+            }
             Ok(Exit::Done)
         })?
     }
@@ -114,8 +117,7 @@ async fn propose(
     mut new: NewVersion,
     console: &Console,
 ) -> Result<(TakenVersion, Vec<Endpoint>), Failure> {
-    let mut is_news = new.ready_output.is_some() || new.start_wait_ms.is_some();
-    let (mut told, mut last) = (Vec::new(), None);
+    let (mut told, mut last, mut is_news) = (Vec::new(), None, false);
     for endpoint in &target.operations {
         match give(target, endpoint, &new).await {
             Ok(taken) => {
@@ -136,7 +138,11 @@ async fn propose(
         let message = format!("{} replicas have to accept, and too few answer", target.needed);
         return Err(Failure::failed("deploy-unanswered", message));
     };
-    if !is_news {
+    // One organisation cannot know whether the others have already made the quorum, and any
+    // operator may correct when a deployed version is ready.
+    let may_repeat =
+        target.keys.is_some() || new.ready_output.is_some() || new.start_wait_ms.is_some();
+    if !(is_news || may_repeat && is_deployed(&told, &taken.version).await?) {
         let message = format!("the service runs this very version, {}", taken.version);
         return Err(Failure::failed("deploy-same-version", message)
             .hint("the command line and the files are those that it was given last"));
@@ -149,6 +155,13 @@ async fn propose(
         }
     }
     Ok((taken, told))
+}
+
+/// Whether the newest deployment that a quorum decided is of this version.
+async fn is_deployed(replicas: &[Endpoint], version: &str) -> Result<bool, Failure> {
+    let Some(replica) = replicas.first() else { return Ok(false) };
+    let status = status::of(&Authorities::of_system(), replica).await?;
+    Ok(status.deployment.and_then(|it| it.version).is_some_and(|it| it == version))
 }
 
 async fn give(target: &Target, to: &Endpoint, new: &NewVersion) -> Result<TakenVersion, Failure> {

@@ -191,6 +191,8 @@ fn an_operator_who_accepts_a_version_just_after_the_quorum_is_told_that_it_runs(
         for run in runs {
             run.exits(0);
         }
+        let late = accept(3).exits(0);
+        assert!(late.stderr.contains("already deployed"), "{late:?}");
         assert_eq!(scene.count(0).exits(0).stdout, format!("{count} by version {count}"));
         scene.settles(count);
     }
