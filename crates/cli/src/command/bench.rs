@@ -20,7 +20,7 @@ use crate::{
     runtime::block_on,
     trust,
 };
-use connection::{Connection, Judge, Pace};
+use connection::{Connection, Judge, Pace, SOFT};
 use load::Load;
 use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};
@@ -177,6 +177,11 @@ impl Bench {
                 "bench-not-verified",
                 format!("{} answers did not verify", report.unverified),
             )),
+            (0, 0) if report.errors.contains_key(SOFT) => {
+                let message = "the target is a sequencer, whose answers have no proof yet";
+                Err(Failure::failed("bench-no-answers", message)
+                    .hint("measure a sequencer with --unproven"))
+            }
             (0, 0) => Err(Failure::failed("bench-no-answers", "not one request was answered")
                 .hint("is the cluster running? `quorate status URL`")),
             (0, _) => Ok(Exit::Done),

@@ -111,6 +111,11 @@ fn an_answer_is_soft_at_once_and_final_a_moment_later() {
     assert!(run.stderr.starts_with("verified: "), "{run:?}");
     assert_eq!(run.stdout, "a");
 
+    let leader = sequencer(&ready, paired_leader(&ready));
+    let bench = ["bench", "--target", &leader, "--rate", "10", "--warm-up", "0", "--duration", "1"];
+    let run = person.run(&bench).fails(1, "bench-no-answers");
+    assert!(run.stderr.contains("is a sequencer") && run.stderr.contains("--unproven"), "{run:?}");
+
     // Who is ignored asks any replica, and learns where its answer will be.
     let url = format!("{}/kv/a", gateway(&ready, 2));
     let run = person.run(&["curl", &url]).exits(0);

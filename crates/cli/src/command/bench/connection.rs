@@ -17,6 +17,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// What the answer of a sequencer counts as: it has a soft receipt, and no proof.
+pub(super) const SOFT: &str = "soft-receipt";
+
 /// When requests are due, for all connections together.
 pub(super) struct Pace {
     /// Between two requests; `None`: as soon as a connection is free.
@@ -100,6 +103,7 @@ impl Judge {
     fn refusal(&self, head: &http::response::Parts, body: &[u8]) -> Option<String> {
         let status = head.status.as_u16();
         match self {
+            Self::Proven if head.headers.contains_key("quorate-soft") => Some(SOFT.to_owned()),
             Self::Proven => {
                 (!head.headers.contains_key("quorate-index")).then(|| refusal_code(status, body))
             }

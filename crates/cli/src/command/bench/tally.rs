@@ -108,7 +108,7 @@ pub(super) struct Report<'a> {
     requests_per_second: f64,
     latency_ms: Latency,
     statuses: BTreeMap<u16, u64>,
-    errors: BTreeMap<String, u64>,
+    pub(super) errors: BTreeMap<String, u64>,
     failed: u64,
     /// Answers whose proof was checked and is wrong.
     pub(super) unverified: u64,
