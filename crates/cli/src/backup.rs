@@ -85,11 +85,7 @@ impl Manifest {
         let failed = |error: io::Error| Failure::file(&path, &error);
         let mut text = serde_json::to_string_pretty(self).map_err(|e| failed(e.into()))?;
         text.push('\n');
-        fs::write(&path, text).map_err(failed)?;
-        for durable in [&path, dir] {
-            fs::File::open(durable).and_then(|file| file.sync_all()).map_err(failed)?;
-        }
-        Ok(())
+        quorate_system::files::write(&path, text).map_err(failed)
     }
 
     /// Reads it, and compares every file of the backup with what it says.

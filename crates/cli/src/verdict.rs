@@ -6,9 +6,10 @@ use quorate_proof::{
     Origin, Verdict, digest_value,
     receipt::{FinalVerdict, SoftVerdict},
 };
+use quorate_system::clock::since_epoch;
 use quorate_types::FaultModel;
 use serde::Serialize;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// A verdict in JSON, and as one line.
 #[derive(Clone, Debug, Serialize)]
@@ -212,8 +213,7 @@ pub(crate) fn unverified(failure: &Failure) -> serde_json::Value {
 /// Refuses an answer that was agreed more than `max_age_s` seconds ago.
 pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(), Failure> {
     let Some(most_s) = max_age_s else { return Ok(()) };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let age_s = now.as_secs().saturating_sub(verdict.facts.time.seconds());
+    let age_s = since_epoch().as_secs().saturating_sub(verdict.facts.time.seconds());
     if age_s <= most_s {
         return Ok(());
     }

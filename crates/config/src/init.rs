@@ -25,13 +25,15 @@ use quorate_host::program::{FilesError, Readiness, copy_files};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
-use quorate_system::files::{self, Staging};
+use quorate_system::{
+    clock::wall_clock,
+    files::{self, Staging},
+};
 use quorate_types::{Chain, ReplicaId};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 /// Ports of operations listeners and of replica links lie so far above those of gateways.
@@ -313,8 +315,7 @@ fn config_files(
         .zip(secrets)
         .map(|((id, host), secrets)| member(plan, id, host, secrets, development))
         .collect();
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let genesis_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+    let genesis_ms = wall_clock().0;
     let aliases = aliases(plan, hosts);
     let cluster = NewCluster { chain, genesis_ms, aliases, members, bootstrap: false };
     let file = |(replica, host): (u16, &String)| {

@@ -30,11 +30,12 @@ use crate::{
     settings::{Difference, SharedSettings},
 };
 use quorate_proof::sha256;
+use quorate_system::clock::since_epoch;
 use quorate_types::{Chain, Digest, ReplicaId};
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 /// The public file in an organisation's folder.
@@ -150,7 +151,7 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
         }
     }
     let secrets = Secrets::generate()?;
-    let public = PublicMember::new(member, &secrets, now());
+    let public = PublicMember::new(member, &secrets, since_epoch());
     public.check(&path)?;
     let staging = begin(&member.dir)?;
     secrets.save(&staging.path().join("keys"))?;
@@ -167,7 +168,7 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
 pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     let mut members = files
         .iter()
-        .map(|path| PublicMember::read(path, now() + CLOCK_SKEW_MAX))
+        .map(|path| PublicMember::read(path, since_epoch() + CLOCK_SKEW_MAX))
         .collect::<Result<Vec<_>, _>>()?;
     members.sort_by(|a, b| (&a.name, &a.vote).cmp(&(&b.name, &b.vote)));
     let keys = plan.dir.join("keys");
@@ -264,10 +265,6 @@ fn way_out(plan: &Plan) -> String {
         plan.dir.display(),
         made.join(", ")
     )
-}
-
-fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// A hash as people read it to each other: ten groups of five decimal digits.

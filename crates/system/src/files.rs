@@ -1,7 +1,12 @@
-//! Files that are there whole or not at all, and stay after a power loss.
+//! Writes files that are complete or absent, also after a power loss.
 //!
-//! A command that fails half-way must leave nothing that blocks its next run. So a command writes
-//! what must not exist yet through a [`Staging`], and what it may overwrite through [`replace`].
+//! | to write | use |
+//! |---|---|
+//! | a file that Quorate owns | [`write()`], [`write_private`], or [`write_new`] if it must not exist |
+//! | files at paths that a user names | [`replace`] |
+//! | several new files and folders, all or none | [`Staging`] |
+//!
+//! So a command that fails half-way leaves nothing that blocks its next run.
 
 mod staging;
 
@@ -10,10 +15,11 @@ pub use staging::Staging;
 use std::{
     fs::{self, File},
     io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
-/// Makes a folder and those above it; nothing if it is there.
+/// Creates a folder and its missing parents, durably.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
@@ -21,29 +27,44 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
-/// Writes a new file.
+/// Writes or replaces a file, durably. A crash leaves the old file or the new one.
+pub fn write(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
+    write_with_mode(path, bytes.as_ref(), 0o666)
+}
+
+/// As [`write()`], for a file that only this user may read.
+pub fn write_private(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
+    write_with_mode(path, bytes.as_ref(), 0o600)
+}
+
+/// As [`write()`], for a file that must not exist. The caller must be the folder's only writer.
 ///
 /// # Errors
-/// [`io::ErrorKind::AlreadyExists`] when anything stands there. Whoever writes beside keys made
-/// these first, which two processes cannot, so nobody comes between the look and the renaming.
-pub fn write_new(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+/// [`io::ErrorKind::AlreadyExists`] if anything exists at `path`.
+pub fn write_new(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     if path.symlink_metadata().is_ok() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
+    write(path, bytes)
+}
+
+fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".unfinished");
-    let mut file = File::create(&unfinished)?;
-    // What is half written must not keep a full disk full.
-    let written = file.write_all(content.as_ref()).and_then(|()| file.sync_all());
+    // A crash may have left this file. If it cannot be removed, creating it fails and says why.
+    let _ = fs::remove_file(&unfinished);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&unfinished)?;
+    // A half-written file must not keep a full disk full.
+    let written = file.write_all(bytes).and_then(|()| file.sync_all());
     written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
     fs::rename(&unfinished, path)?;
     sync_parent(path)
 }
 
-/// Writes files, in place of any that are there. None changes unless all could be written.
+/// Writes or replaces several files, and keeps their modes. All of them change, or none.
 ///
 /// # Errors
-/// The file that could not be written, and what the system says.
+/// The file that could not be written, and the cause.
 pub fn replace<'a>(files: &[(&'a Path, &[u8])]) -> Result<(), (&'a Path, io::Error)> {
     let mut written = Vec::new();
     let mut write_all = || {
@@ -61,8 +82,8 @@ pub fn replace<'a>(files: &[(&'a Path, &[u8])]) -> Result<(), (&'a Path, io::Err
     write_all().inspect_err(|_| written.iter().for_each(|(path, _)| drop(fs::remove_file(path))))
 }
 
-/// A new file that can take the place of `path`. There is none for a link, a pipe or a device, nor
-/// in a folder that takes no new file: these are written to directly.
+/// Creates a temporary file that can replace `path`. Returns `None` for a link, a pipe or a device,
+/// and in a folder that takes no new file: the caller then writes to `path` directly.
 fn beside(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     let old = path.symlink_metadata().ok();
     let is_special = old.as_ref().is_some_and(|old| !old.is_file() || old.permissions().readonly());
@@ -115,5 +136,17 @@ mod tests {
         assert_eq!(write_new(&file, "other").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&file).unwrap(), "whole\n");
         assert_eq!(fs::read_dir(file.parent().unwrap()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_private_file_replaces_an_open_one_and_is_closed_to_others() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("key");
+        write(&file, "old").unwrap();
+        fs::write(folder.path().join("key.unfinished"), "left by a crash").unwrap();
+        write_private(&file, "new").unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "new");
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
 }

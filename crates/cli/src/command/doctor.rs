@@ -24,12 +24,13 @@ use crate::{
 use instances::{Service, Surroundings};
 use quorate_config::Config;
 use quorate_host::Rules;
-use quorate_types::{Request, UnixMillis};
+use quorate_system::clock::wall_clock;
+use quorate_types::Request;
 use report::Report;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 /// Arguments.
@@ -157,7 +158,7 @@ impl Determinism {
         rules: &Rules,
     ) -> Result<Report, Failure> {
         let start = Duration::from_secs(self.start_time);
-        let (begun, asked) = (now(), replay::with_repeats(requests));
+        let (begun, asked) = (wall_clock(), replay::with_repeats(requests));
         let surroundings = Surroundings::new(begun)?;
         let mut first = surroundings.instance(service, 0, start, rules).await?;
         let first_said = first.ask(requests, &asked, begun).await;
@@ -168,9 +169,4 @@ impl Determinism {
         let ports = [first.port, second.port];
         Ok(Report::new(requests, &asked, [&first_said, &second_said], ports))
     }
-}
-
-fn now() -> UnixMillis {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixMillis(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
 }

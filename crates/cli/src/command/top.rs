@@ -21,10 +21,11 @@ use crate::{
 };
 use board::{Board, Heard, Picture};
 use quorate_client::{Authorities, Endpoint};
+use quorate_system::clock::wall_clock;
 use screen::Screen;
 use std::{
     io::IsTerminal as _,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -239,7 +240,6 @@ impl Watch {
     }
 
     fn picture(&self) -> Picture {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.board.picture(Instant::now(), u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
+        self.board.picture(Instant::now(), wall_clock().0)
     }
 }

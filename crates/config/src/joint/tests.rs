@@ -85,7 +85,7 @@ fn the_fingerprint_is_of_everything_and_can_be_read_aloud() {
     let members: Vec<_> = all
         .files(&["a", "b", "c", "d"])
         .iter()
-        .map(|path| PublicMember::read(path, now() + CLOCK_SKEW_MAX).unwrap())
+        .map(|path| PublicMember::read(path, since_epoch() + CLOCK_SKEW_MAX).unwrap())
         .collect();
     let of = |plan: &Plan, members: &[PublicMember]| {
         spoken(&sha256(agree(plan, members, 0).1.as_bytes()))

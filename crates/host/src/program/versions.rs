@@ -22,7 +22,7 @@
 use super::{FilesError, ProgramPlan, Readiness, copy_files, files};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
-use quorate_system::files::{make_folder, replace, sync_parent};
+use quorate_system::files::{make_folder, sync_parent, write};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -165,8 +165,7 @@ impl Versions {
         }
         let path = self.folder(version).join(READY);
         let bytes = serde_json::json!([output, wait_ms]).to_string();
-        let written = replace(&[(&path, bytes.as_bytes())]).map_err(|(_, error)| error);
-        written.and_then(|()| sync_parent(&path)).map_err(FilesError::at(&path))
+        write(&path, bytes).map_err(FilesError::at(&path))
     }
 
     fn readiness(&self, version: &Digest, configured: &Readiness) -> Readiness {

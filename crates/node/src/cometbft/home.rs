@@ -17,20 +17,17 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
 use quorate_crypto::{ReplicaKeys, SecretKey};
 use quorate_proof::sha256;
-use quorate_system::files;
+use quorate_system::files::{self, write_private};
 use quorate_types::PublicKey;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
-    io::{self, Write as _},
+    fs::{self, File},
+    io,
     net::SocketAddr,
-    os::{
-        fd::AsRawFd as _,
-        unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
-    },
-    path::{Path, PathBuf},
+    os::{fd::AsRawFd as _, unix::fs::DirBuilderExt as _},
+    path::PathBuf,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 use tokio::net::UnixListener;
@@ -153,12 +150,15 @@ impl Home {
                 _ => {}
             }
         }
-        write(&path.join("config/genesis.json"), genesis(config).to_string())?;
-        write(&path.join("config/priv_validator_key.json"), validator(&keys.vote).to_string())?;
+        write_private(&path.join("config/genesis.json"), genesis(config).to_string())?;
+        write_private(
+            &path.join("config/priv_validator_key.json"),
+            validator(&keys.vote).to_string(),
+        )?;
         let node = json!({ "priv_key": private(&keys.tls) });
-        write(&path.join("config/node_key.json"), node.to_string())?;
+        write_private(&path.join("config/node_key.json"), node.to_string())?;
         if !path.join(SIGNED).exists() {
-            write(&path.join(SIGNED), r#"{"height":"0","round":0,"step":0}"#)?;
+            write_private(&path.join(SIGNED), r#"{"height":"0","round":0,"step":0}"#)?;
         }
         Ok(Self {
             heights: HeightsFile::open(&path.join(HEIGHTS))?,
@@ -178,7 +178,7 @@ impl Home {
             text += &format!("{STATE_SYNC}trust_height = {height}\ntrust_hash = \"{hash}\"\n");
         }
         fs::create_dir_all(self.path.join("tmp"))?;
-        write(&self.path.join("config/config.toml"), &text)
+        write_private(&self.path.join("config/config.toml"), &text)
     }
 
     /// Makes sure that CometBFT can replay its last votes ([`wal`]).
@@ -186,7 +186,7 @@ impl Home {
         self.check_stopped()?;
         let signed = signed_height(&fs::read(self.path.join(SIGNED))?).unwrap_or(0);
         match wal::repaired(&self.path.join(WAL), signed.saturating_sub(1))? {
-            Some((path, bytes)) => write(&path, bytes).and_then(|()| files::sync_parent(&path)),
+            Some((path, bytes)) => write_private(&path, bytes),
             None => Ok(()),
         }
     }
@@ -233,16 +233,14 @@ impl Home {
     /// Removes CometBFT's stores, so that it continues from an anchor, or else from genesis.
     pub(super) fn begin_rejoin(&self, anchor: Option<&Anchor>) -> io::Result<()> {
         self.check_stopped()?;
-        let marker = self.path.join(REJOINING);
-        write(&marker, "")?;
-        files::sync_parent(&marker)?;
+        write_private(&self.path.join(REJOINING), "")?;
         self.rejoining.store(true, Relaxed);
         for store in STORES {
             unless_absent(fs::remove_dir_all(self.path.join(store)))?;
         }
         let mut heights = Heights::default();
         if let Some(anchor) = anchor {
-            write(&self.path.join(ANCHOR), anchor.to_json())?;
+            write_private(&self.path.join(ANCHOR), anchor.to_json())?;
             heights = Heights { committed: anchor.height, base: anchor.height.saturating_add(1) };
         }
         self.heights.update(|it| *it = heights)
@@ -261,16 +259,6 @@ impl Home {
 fn unless_absent(removed: io::Result<()>) -> io::Result<()> {
     removed
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-/// Replaces a file that only this user may read.
-fn write(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
-    let unfinished = path.with_extension("unfinished");
-    unless_absent(fs::remove_file(&unfinished))?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
-    file.write_all(bytes.as_ref())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)
 }
 
 fn invalid(what: &dyn std::fmt::Display) -> io::Error {
@@ -380,6 +368,7 @@ fn validator(key: &SecretKey) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
 
     /// The keys are loaded once: another test's child process may hold their lock for a moment.
     fn home(folder: &Path) -> (Home, Config, ReplicaKeys) {

@@ -10,6 +10,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::Divergent;
 use quorate_protocol::Accusation;
+use quorate_system::files::{make_folder, write};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +50,7 @@ impl EvidenceFile {
     /// # Errors
     /// Those of writing a file.
     pub fn acknowledge(&self) -> io::Result<()> {
-        fs::File::create(mark(&self.path))?.sync_all()
+        write(&mark(&self.path), "")
     }
 }
 
@@ -172,11 +173,8 @@ impl Evidence {
     }
 
     fn write(&self, name: &str, divergent: &Divergent) -> io::Result<()> {
-        fs::create_dir_all(&self.folder)?;
-        let unfinished = self.folder.join(format!("{name}.new"));
-        fs::write(&unfinished, serde_json::to_vec_pretty(divergent)?)?;
-        fs::File::open(&unfinished)?.sync_all()?;
-        fs::rename(unfinished, self.folder.join(name))
+        make_folder(&self.folder)?;
+        write(&self.folder.join(name), serde_json::to_vec_pretty(divergent)?)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Kept>> {

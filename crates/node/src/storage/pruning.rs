@@ -20,11 +20,12 @@ use quorate_ledger::{
 };
 use quorate_proof::Entry;
 use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
+use quorate_system::clock::since_epoch;
 use quorate_types::{Index, UnixMillis};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 use tracing::{info, warn};
 
@@ -249,8 +250,7 @@ impl Pruner {
         let Some(saved) = self.saved[0] else { return Ok(0) };
         let mut wanted = 0;
         if let Some(age) = self.keep.age {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            wanted = self.first_since(millis(now.saturating_sub(age)))?;
+            wanted = self.first_since(millis(since_epoch().saturating_sub(age)))?;
         }
         if let Some(bytes) = self.keep.bytes {
             let excess = reader.exchange_bytes()?.saturating_sub(bytes);

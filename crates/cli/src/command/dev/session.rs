@@ -22,13 +22,14 @@ use quorate_session::{
     gate::{AUDIT_LOG, Gate, Options},
     seal::{CLIENT_KEYS, TierKey, make_keys},
 };
+use quorate_system::clock::wall_clock;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -237,8 +238,7 @@ fn instances(
         })?;
     }
     let modules = folder.join("modules");
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let start_ms = u64::try_from(since.as_millis()).unwrap_or(0);
+    let start_ms = wall_clock().0;
     let home = |id: u16| folder.join(format!("r{id}"));
     let instance = |id: u16| {
         let others = (0..n).filter(|other| *other != id).map(home);

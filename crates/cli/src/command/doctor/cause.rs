@@ -1,8 +1,8 @@
 //! What two values that should be equal look like, and how that is cured.
 
+use quorate_system::clock::since_epoch;
 use serde::Serialize;
 use serde_json::Value;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// What the instances' folders and machines are called.
 pub(super) const NAMES: [&str; 2] = ["first", "second"];
@@ -118,7 +118,7 @@ impl Cause {
     }
 
     fn of_numbers(a: f64, b: f64) -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
+        let now = since_epoch().as_secs_f64();
         // Seconds to nanoseconds, within two days of now.
         let is_now = |value: f64| {
             [1.0, 1e3, 1e6, 1e9].iter().any(|unit| (value / unit - now).abs() < 172_800.0)
@@ -202,7 +202,7 @@ mod tests {
         ] {
             assert_eq!(texts(a, b), Cause::Time, "{a}");
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let now = since_epoch();
         let millis = u64::try_from(now.as_millis()).unwrap();
         assert_eq!(Cause::of_scalars(&json!(millis), &json!(millis + 7), [0, 1]), Cause::Time);
         let seconds = now.as_secs_f64();

@@ -22,13 +22,13 @@ use quorate_session::{
     saved::Saved,
     seal::{CLIENT_KEYS, ClientKey, GATE_KEYS, KeysError, TierKey, make_keys},
 };
+use quorate_system::clock::wall_clock;
 use serde_json::json;
 use std::{
     fs,
     io::ErrorKind,
     net::SocketAddr,
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::sync::{mpsc, watch};
 
@@ -213,13 +213,13 @@ fn make_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
     make_keys(folder, replicas).map_err(|error| keys_failure(&error))?;
     let secret = Share::generate().map(|share| CommonSecret::of([&share]));
     let secret = secret.map_err(|error| Failure::failed(error.code(), error))?;
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let made = wall_clock().0;
     for id in 0..replicas {
         let own = folder.join(format!("r{id}"));
         let file = |error| Failure::file(&own, &error);
         fs::create_dir_all(&own).map_err(file)?;
         fs::rename(folder.join(format!("r{id}.key")), own.join(TIER_KEY)).map_err(file)?;
-        fs::write(own.join(MADE), since.as_millis().to_string()).map_err(file)?;
+        fs::write(own.join(MADE), made.to_string()).map_err(file)?;
         secret.create(&own).map_err(|error| Failure::failed(error.code(), error))?;
     }
     Ok(())

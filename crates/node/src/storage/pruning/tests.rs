@@ -73,7 +73,7 @@ impl Place {
         let config = Config::check(file, folder.path().to_owned()).unwrap();
         let disk = FileDisk::open(folder.path().join("log")).unwrap();
         let mut log = Log::open(disk, config.owner()).unwrap().log;
-        let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap()).0;
+        let now = millis(since_epoch()).0;
         for index in 0..ENTRIES {
             let time = if index < ENTRIES / 2 { now - 2 * DAY } else { now - 1000 };
             log.append(&[item(index, time)]).unwrap();
