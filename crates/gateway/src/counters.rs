@@ -1,12 +1,10 @@
 //! What a gateway counts, for the metrics.
 
 use crate::{codes, quota::Quota};
-use std::{
-    fmt::Write as _,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+use quorate_system::metrics::{Kind, declare, sample, single};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 /// Counters of one gateway, shared by all who hold a clone.
@@ -72,27 +70,23 @@ impl Counters {
 
     /// As [`Self::write_metrics`], each name beginning with `of`.
     pub fn write_metrics_of(&self, of: &str, out: &mut String) {
-        let mut one = |name: &str, kind: &str, help: &str, value: u64| {
-            let _ = writeln!(
-                out,
-                "# HELP {of}_{name} {help}\n# TYPE {of}_{name} {kind}\n{of}_{name} {value}"
-            );
-        };
-        one("connections", "gauge", "Open connections.", self.connections() as u64);
-        one("in_flight", "gauge", "Requests in progress.", self.in_flight() as u64);
-        one("requests_total", "counter", "Requests received.", self.requests());
-        one("proven_total", "counter", "Answers sent with a proof.", self.proven());
         let turned_away = self.0.turned_away.load(Relaxed);
-        one("turned_away_total", "counter", "Connections above the limit.", turned_away);
-        let _ = writeln!(
-            out,
-            "# HELP {of}_refusals_total Refusals, by code.\n# TYPE {of}_refusals_total counter"
-        );
+        for (name, kind, help, value) in [
+            ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),
+            ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
+            ("requests_total", Kind::Counter, "Requests received.", self.requests()),
+            ("proven_total", Kind::Counter, "Answers sent with a proof.", self.proven()),
+            ("turned_away_total", Kind::Counter, "Connections above the limit.", turned_away),
+        ] {
+            single(out, &format!("{of}_{name}"), kind, help, value);
+        }
+        let refusals = format!("{of}_refusals_total");
+        declare(out, &refusals, Kind::Counter, "Refusals, by code.");
         let names = codes::ALL.iter().map(|code| code.name).chain(["other"]);
         for (name, count) in names.zip(&self.0.refused) {
             let count = count.load(Relaxed);
             if count > 0 {
-                let _ = writeln!(out, "{of}_refusals_total{{code=\"{name}\"}} {count}");
+                sample(out, &refusals, &[("code", name)], count);
             }
         }
     }

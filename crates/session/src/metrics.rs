@@ -5,9 +5,9 @@ use http::{Response, header};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_system::metrics::{Kind, declare, sample, single};
 use std::{
     convert::Infallible,
-    fmt::Write as _,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -36,18 +36,16 @@ impl PerReplica {
     }
 
     pub(crate) fn write(&self, name: &str, help: &str, text: &mut String) {
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter");
+        declare(text, name, Kind::Counter, help);
         for (replica, count) in self.0.iter().enumerate() {
-            let count = count.load(Ordering::Relaxed);
-            let _ = writeln!(text, "{name}{{replica=\"{replica}\"}} {count}");
+            sample(text, name, &[("replica", &replica.to_string())], count.load(Ordering::Relaxed));
         }
     }
 }
 
 /// Adds a counter to the text.
 pub(crate) fn write(name: &str, help: &str, count: &AtomicU64, text: &mut String) {
-    let count = count.load(Ordering::Relaxed);
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {count}");
+    single(text, name, Kind::Counter, help, count.load(Ordering::Relaxed));
 }
 
 /// Gives the text to whoever asks, until it is dropped.

@@ -1,28 +1,68 @@
-//! Metrics in the text form that Prometheus calls 0.0.4, and no other.
+//! Writes metrics in Prometheus's text format 0.0.4.
+//!
+//! The functions append to any text. [`Exposition`] collects a replica's metrics, whose names all
+//! begin with `quorate_`.
 
 use std::{
     collections::BTreeSet,
     fmt::{Display, Write as _},
 };
 
-/// A text that grows by whole metrics.
+/// The type of a metric.
+#[derive(Clone, Copy, Debug)]
+pub enum Kind {
+    /// A value that only grows while the process runs. Its name ends in `_total`.
+    Counter,
+    /// A value that goes up and down.
+    Gauge,
+    /// A sum and a count, whose samples end in `_sum` and `_count`.
+    Summary,
+}
+
+/// Appends the two lines that precede a metric's samples.
+pub fn declare(out: &mut String, name: &str, kind: Kind, help: &str) {
+    debug_assert!(!matches!(kind, Kind::Counter) || name.ends_with("_total"), "{name}");
+    let kind = match kind {
+        Kind::Counter => "counter",
+        Kind::Gauge => "gauge",
+        Kind::Summary => "summary",
+    };
+    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+}
+
+/// Appends one sample. The values of its labels must need no escaping.
+pub fn sample(out: &mut String, name: &str, labels: &[(&str, &str)], value: impl Display) {
+    let labels: Vec<_> = labels.iter().map(|(label, text)| format!("{label}=\"{text}\"")).collect();
+    let _ = match labels.is_empty() {
+        true => writeln!(out, "{name} {value}"),
+        false => writeln!(out, "{name}{{{}}} {value}", labels.join(",")),
+    };
+}
+
+/// Appends a metric that has one sample and no labels.
+pub fn single(out: &mut String, name: &str, kind: Kind, help: &str, value: impl Display) {
+    declare(out, name, kind, help);
+    sample(out, name, &[], value);
+}
+
+/// The metrics of a replica.
 #[derive(Debug, Default)]
 pub struct Exposition(String);
 
 impl Exposition {
-    /// What the metrics library wrote. That is the later OpenMetrics, which names a counter without
-    /// the `_total` of its samples, and ends in a line of its own.
+    /// Converts the OpenMetrics text that `prometheus_client` writes. That format declares a
+    /// counter without the `_total` of its samples, and ends with `# EOF`.
     pub fn of_openmetrics(text: &str) -> Self {
         let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let counters: BTreeSet<&str> =
             kinds.filter_map(|line| line.strip_suffix(" counter")).collect();
         let mut out = Self::default();
         for line in text.lines().filter(|line| *line != "# EOF" && !line.starts_with("# UNIT ")) {
-            let told = ["# HELP ", "# TYPE "].into_iter().find_map(|mark| {
+            let counter = ["# HELP ", "# TYPE "].into_iter().find_map(|mark| {
                 let (name, rest) = line.strip_prefix(mark)?.split_once(' ')?;
                 counters.contains(name).then_some((mark, name, rest))
             });
-            let _ = match told {
+            let _ = match counter {
                 Some((mark, name, rest)) => writeln!(out.0, "{mark}{name}_total {rest}"),
                 None => writeln!(out.0, "{line}"),
             };
@@ -30,40 +70,30 @@ impl Exposition {
         out
     }
 
-    /// Adds a value that goes up and down.
+    /// Adds a gauge.
     pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.metric(name, "gauge", help, value);
+        single(&mut self.0, &format!("quorate_{name}"), Kind::Gauge, help, value);
     }
 
-    /// Adds a gauge with one label, whose value needs no escaping.
+    /// Adds a gauge with one label.
     pub fn labelled_gauge(
         &mut self,
         name: &str,
         help: &str,
-        (label, text): (&str, &str),
+        label: (&str, &str),
         value: impl Display,
     ) {
-        let _ = writeln!(
-            self.0,
-            "# HELP quorate_{name} {help}\n# TYPE quorate_{name} gauge\n\
-             quorate_{name}{{{label}=\"{text}\"}} {value}"
-        );
+        let name = format!("quorate_{name}");
+        declare(&mut self.0, &name, Kind::Gauge, help);
+        sample(&mut self.0, &name, &[label], value);
     }
 
-    /// Adds a value that grows as long as the process lives; its name ends in `_total`.
+    /// Adds a counter.
     pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        debug_assert!(name.ends_with("_total"), "{name}");
-        self.metric(name, "counter", help, value);
+        single(&mut self.0, &format!("quorate_{name}"), Kind::Counter, help, value);
     }
 
-    fn metric(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
-        let _ = writeln!(
-            self.0,
-            "# HELP quorate_{name} {help}\n# TYPE quorate_{name} {kind}\nquorate_{name} {value}"
-        );
-    }
-
-    /// The text.
+    /// Returns the text.
     pub fn into_text(self) -> String {
         self.0
     }

@@ -18,10 +18,10 @@ const ROOMS: [(&str, &[&str]); 20] = [
     ("service", &[]),
     ("replica", &["protocol", "service", "proof", "crypto"]),
     ("ledger", &["proof"]),
-    ("gateway", &["proof"]),
+    ("gateway", &["proof", "system"]),
     ("client", &["proof"]),
     ("rollup", &["client", "replica", "service", "ledger", "proof", "crypto"]),
-    ("session", &["client", "proof"]),
+    ("session", &["client", "proof", "system"]),
     ("host", &["system", "client", "gateway", "ledger", "replica", "rollup", "proof", "crypto"]),
     (
         "config",

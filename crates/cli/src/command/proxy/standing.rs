@@ -1,8 +1,8 @@
 //! What the gateways behind a proxy did lately: whom to ask first, and the metrics.
 
 use quorate_client::{Endpoint, SendError, TransportError};
+use quorate_system::metrics::{Kind, declare, sample};
 use std::{
-    fmt::Write as _,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -162,36 +162,26 @@ impl Standing {
 
     /// Appends the metrics in Prometheus' text form.
     pub(super) fn write_metrics(&self, out: &mut String) {
-        let mut family = |name: &str, kind: &str, help: &str, lines: String| {
-            let _ = write!(
-                out,
-                "# HELP quorate_proxy_{name} {help}\n# TYPE quorate_proxy_{name} {kind}\n{lines}"
-            );
-        };
-        let (mut tries, mut avoided) = (String::new(), String::new());
+        let name = "quorate_proxy_tries_total";
+        declare(out, name, Kind::Counter, "Requests sent to a gateway, by how they ended.");
         for gateway in &self.gateways {
-            let label = format!("gateway=\"{}\"", gateway.endpoint);
+            let url = gateway.endpoint.to_string();
             for (outcome, count) in Outcome::ALL.iter().zip(&gateway.outcomes) {
-                let _ = writeln!(
-                    tries,
-                    "quorate_proxy_tries_total{{{label},outcome=\"{}\"}} {}",
-                    outcome.name(),
-                    count.load(Relaxed)
-                );
+                let labels = [("gateway", url.as_str()), ("outcome", outcome.name())];
+                sample(out, name, &labels, count.load(Relaxed));
             }
-            let failing = u8::from(gateway.lately().failures > 0);
-            let _ = writeln!(avoided, "quorate_proxy_gateway_failing{{{label}}} {failing}");
         }
-        family("tries_total", "counter", "Requests sent to a gateway, by how they ended.", tries);
-        family("gateway_failing", "gauge", "Whether the last try at a gateway failed.", avoided);
-        let seconds = Duration::from_micros(self.answered_us.load(Relaxed)).as_secs_f64();
-        let count = self.answered.load(Relaxed);
-        let lines = format!(
-            "quorate_proxy_answer_seconds_sum {seconds}\n\
-             quorate_proxy_answer_seconds_count {count}\n"
-        );
+        let name = "quorate_proxy_gateway_failing";
+        declare(out, name, Kind::Gauge, "Whether the last try at a gateway failed.");
+        for gateway in &self.gateways {
+            let failing = u8::from(gateway.lately().failures > 0);
+            sample(out, name, &[("gateway", &gateway.endpoint.to_string())], failing);
+        }
         let help = "From a whole request to its verified answer, retries included.";
-        family("answer_seconds", "summary", help, lines);
+        declare(out, "quorate_proxy_answer_seconds", Kind::Summary, help);
+        let seconds = Duration::from_micros(self.answered_us.load(Relaxed)).as_secs_f64();
+        sample(out, "quorate_proxy_answer_seconds_sum", &[], seconds);
+        sample(out, "quorate_proxy_answer_seconds_count", &[], self.answered.load(Relaxed));
     }
 }
 

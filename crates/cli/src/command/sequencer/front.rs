@@ -8,6 +8,7 @@ use quorate_rollup::{
     record::RequestId,
     run::Handle,
 };
+use quorate_system::metrics::{Kind, single};
 use quorate_types::{Refusal, Request, Wire as _};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
@@ -103,13 +104,16 @@ impl Front {
             ("unposted_bytes", "Bytes of records that no quorum executed yet", unposted_bytes),
             ("oldest_pending_milliseconds", "How long the oldest place waits", age_ms),
         ];
-        let text: String = figures
-            .iter()
-            .map(|(name, help, value)| {
-                let name = format!("quorate_layer2_{name}");
-                format!("# HELP {name} {help}.\n# TYPE {name} gauge\n{name} {value}\n")
-            })
-            .collect();
+        let mut text = String::new();
+        for (name, help, value) in figures {
+            single(
+                &mut text,
+                &format!("quorate_layer2_{name}"),
+                Kind::Gauge,
+                &format!("{help}."),
+                value,
+            );
+        }
         Ok(page(200, "text/plain; version=0.0.4; charset=utf-8", text))
     }
 }
