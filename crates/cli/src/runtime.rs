@@ -1,7 +1,7 @@
 //! Runs a command's asynchronous part, and waits for the signals that stop it.
 
 use crate::failure::Failure;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use quorate_system::signals;
 
 /// Runs a command's asynchronous part on this thread.
 pub(crate) fn block_on<F>(future: F) -> Result<F::Output, Failure>
@@ -15,29 +15,12 @@ where
     Ok(runtime.block_on(future))
 }
 
-/// Completes at SIGINT, SIGTERM or SIGHUP, for a command that ends with its terminal.
+/// See [`signals::stop_signal`].
 pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let (end, mut hangup) = (end_signal()?, listen(SignalKind::hangup())?);
-    Ok(async move {
-        tokio::select! {
-            () = end => {}
-            _ = hangup.recv() => {}
-        }
-    })
+    signals::stop_signal().map_err(|error| Failure::failed("runtime", error))
 }
 
-/// Completes at SIGINT or SIGTERM, for a server that reopens its log at SIGHUP.
+/// See [`signals::end_signal`].
 pub(crate) fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-fn listen(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::failed("runtime", error))
+    signals::end_signal().map_err(|error| Failure::failed("runtime", error))
 }

@@ -46,6 +46,7 @@ use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::PbftConfig};
 use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
+use quorate_system::signals::end_signal;
 use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
 use std::{
     io::Read as _,
@@ -57,7 +58,6 @@ use std::{
 use tokio::{
     net::TcpListener,
     runtime::{Builder, Handle},
-    signal::unix::{SignalKind, signal},
     sync::watch,
     task::JoinHandle as Task,
     time::timeout,
@@ -624,12 +624,9 @@ async fn until(mut stopped: watch::Receiver<bool>) {
 }
 
 async fn wait_for_stop(stop: &watch::Sender<bool>) -> Result<(), RunError> {
-    let listen = |kind| signal(kind).map_err(|error| RunError::new("runtime", error));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
     tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+        () = signal => {}
         () = until(stop.subscribe()) => {}
     }
     Ok(())

@@ -4,10 +4,16 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | [`child`] | runs child processes, and decides when they restart |
+//! | [`signals`] | waits for the signals that stop a process |
 //! | [`files`] | writes files that are complete or absent, also after a power loss |
 //! | [`clock`] | reads the wall clock |
 //! | [`metrics`] | writes metrics in Prometheus's text format |
 
+pub mod child;
 pub mod clock;
 pub mod files;
 pub mod metrics;
+pub mod signals;
+
+pub use child::{Child, Restart};

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this | arguments, the folder, what is said |
 //! | [`cluster`] | the processes: started, watched, started again, stopped |
+//! | [`process`] | the command line of a replica or a sequencer |
 //! | [`instances`] | what becomes of the replicas' instances of the service |
 //! | [`layer2`] | a sequencer and its standby beside the cluster |
 //! | [`session`] | the session tier in place of a cluster |
@@ -13,6 +14,7 @@ mod cluster;
 mod instances;
 mod layer2;
 mod probe;
+mod process;
 mod session;
 mod unused;
 
@@ -32,7 +34,7 @@ use quorate_config::{
 };
 use quorate_node::cometbft;
 use quorate_protocol::EngineKind;
-use quorate_system::files::Staging;
+use quorate_system::{Restart, files::Staging};
 use quorate_types::FaultModel;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
@@ -125,7 +127,7 @@ impl Dev {
         let policy = folder.path.join("policy.txt");
         // Kept as long as the cluster runs.
         let _pins = pin(&replicas, &members, console);
-        let restart = !self.no_restart;
+        let restart = self.restart(process::RESTART);
         block_on(async {
             let mut layer2 = layer2::Running::start(&members, restart)?;
             let (tell, ready) = mpsc::unbounded_channel();
@@ -138,7 +140,7 @@ impl Dev {
                     // Received as long as the cluster runs.
                     let _ = tell.send(told);
                 }
-                Event::Died { id, pid, how } => say_died(console, id, pid, &how, restart),
+                Event::Died { id, pid, how } => say_died(console, id, pid, &how, !self.no_restart),
                 Event::Restarted { id, pid } => say_restarted(console, id, pid),
                 Event::Instance { id, trouble } => instances::say(console, id, trouble),
             });
@@ -151,6 +153,11 @@ impl Dev {
             cluster.stop().await;
             ended
         })?
+    }
+
+    /// Returns the usual restart policy, unless `--no-restart` is given.
+    fn restart(&self, usual: Restart) -> Restart {
+        if self.no_restart { Restart::NEVER } else { usual }
     }
 
     /// The program of the engine, where it has one: better missed now than by each replica.

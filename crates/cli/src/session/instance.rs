@@ -7,6 +7,7 @@ use quorate_host::{
     agreed::Agreed,
     program::{Exceptions, POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan},
 };
+use quorate_system::Restart;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -20,8 +21,8 @@ use tokio::{
 /// How long a program may take until it listens.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// How long after its end a program is started again.
-const PAUSE: Duration = Duration::from_secs(1);
+/// How a program that has exited restarts.
+pub(crate) const RESTART: Restart = Restart::after(Duration::from_secs(1));
 
 /// What becomes of an instance.
 pub(crate) enum Event {
@@ -97,10 +98,10 @@ impl Instance {
         Ok(Self { plan, loading })
     }
 
-    /// Runs the program until `end` is set. With `restart`, starts it again whenever it exits.
+    /// Runs the program until `end` is set. Restarts it as the policy says.
     pub(crate) async fn keep(
         self,
-        restart: bool,
+        mut restart: Restart,
         events: mpsc::Sender<Event>,
         mut end: watch::Receiver<bool>,
     ) {
@@ -121,12 +122,11 @@ impl Instance {
                     Err(error) => error,
                 };
                 let _ = events.send(Event::Ended(id, ended(&error))).await;
-                if restart {
-                    sleep(PAUSE).await;
-                }
+                sleep(restart.next_pause()?).await;
+                Some(())
             };
             tokio::select! {
-                () = round => if !restart { break },
+                again = round => if again.is_none() { break },
                 _ = end.wait_for(|end| *end) => break,
             }
         }
@@ -166,7 +166,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_instance_that_ended_is_started_again_only_if_that_is_asked_for() {
-        for restart in [false, true] {
+        for (restart, restarts) in [(Restart::NEVER, false), (RESTART, true)] {
             let folder = tempfile::tempdir().unwrap();
             let (path, url) = (folder.path(), "postgres://r0:secret@127.0.0.1:1/shop");
             // Without the common secret, every start fails before a process exists.
@@ -176,7 +176,7 @@ mod tests {
             let ((events, mut coming), (_end, ended)) = (mpsc::channel(1), watch::channel(false));
             tokio::spawn(instance.keep(restart, events, ended));
             assert!(matches!(coming.recv().await, Some(Event::Ended(..))));
-            assert_eq!(coming.recv().await.is_some(), restart);
+            assert_eq!(coming.recv().await.is_some(), restarts);
         }
     }
 }

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::inbox::CometBftNotice;
 use quorate_host::program::{Output, guarded};
+use quorate_system::Restart;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 use tokio::{
@@ -36,9 +37,8 @@ const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// grow to hours, so the chain would not resume after a long partition.
 const DIAL_EVERY: Duration = Duration::from_secs(10);
 
-/// The pause before it starts again. It doubles while CometBFT fails without making progress.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause before a restart doubles while CometBFT fails without making progress.
+const RESTART: Restart = Restart::backing_off(Duration::from_millis(250), Duration::from_secs(30));
 
 /// The longest timeout for a hang, and the length of a run that resets that timeout.
 const HANG_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
@@ -73,7 +73,7 @@ enum End {
 impl Supervisor {
     /// Keeps CometBFT running for as long as the process lives.
     pub(super) async fn supervise(self) {
-        let (mut pause, mut timeout, mut must_rejoin) = (PAUSE_MIN, HANG_TIMEOUT, false);
+        let (mut restart, mut timeout, mut must_rejoin) = (RESTART, HANG_TIMEOUT, false);
         loop {
             let (began, before) = (Instant::now(), self.parts.home.heights.get().committed);
             let end = match self.prepare(must_rejoin).await {
@@ -82,7 +82,7 @@ impl Supervisor {
             };
             let end = end.unwrap_or_else(|it| End::Failed(format!("it cannot be started: {it}")));
             if self.figures.now().works || self.parts.home.heights.get().committed > before {
-                pause = PAUSE_MIN;
+                restart.reset();
             }
             if began.elapsed() >= LONG_RUN.max(4 * timeout) {
                 timeout = HANG_TIMEOUT;
@@ -93,9 +93,9 @@ impl Supervisor {
             must_rejoin = matches!(end, End::Behind | End::Damaged(_));
             self.parts.exchange.set_runs(false);
             self.set_trouble(Some("starts again soon".to_owned()));
+            let Some(pause) = restart.next_pause() else { return };
             self.figures.ended(log(end, pause));
             sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 

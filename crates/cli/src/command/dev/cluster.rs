@@ -3,25 +3,24 @@
 use super::{
     instances::{self, Trouble},
     probe,
+    process::{self, not_started},
 };
 use crate::failure::Failure;
 use quorate_config::Config;
 use quorate_node::cometbft;
+use quorate_system::{Child, Restart, signals::stop_signal};
 use std::{
-    fs::{File, OpenOptions},
+    io::ErrorKind,
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
-    process::{ExitStatus, Stdio},
+    pin::Pin,
+    process::ExitStatus,
     time::Duration,
 };
 use tokio::{
-    process::{Child, Command},
-    signal::unix::{Signal, SignalKind, signal},
-    time::{Instant, sleep, timeout_at},
+    process::Command,
+    time::{Instant, sleep},
 };
-
-/// How long a replica that died stays dead.
-const RESTART_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a replica may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
@@ -88,60 +87,46 @@ pub(super) enum Event<'a> {
 /// What the runtime of a replica reads.
 const WORKERS: &str = "TOKIO_WORKER_THREADS";
 
-/// A replica's process.
-enum Process {
-    Alive { child: Child, pid: u32 },
-    Dead { again: Option<Instant> },
-}
-
 /// The cluster.
 pub(super) struct Cluster {
     replicas: Vec<Replica>,
-    processes: Vec<Process>,
+    processes: Vec<Child>,
     /// What is known to be wrong with each replica's instance of the service.
     troubles: Vec<Option<Trouble>>,
-    restart: bool,
     /// How many threads of each replica serve sockets.
     workers: usize,
     /// The program that orders, where the engine is one.
     cometbft: Option<PathBuf>,
-    signals: [Signal; 3],
+    stop: Pin<Box<dyn Future<Output = ()>>>,
 }
 
 impl Cluster {
     /// Starts every replica.
     pub(super) fn start(
         replicas: Vec<Replica>,
-        restart: bool,
+        restart: Restart,
         cometbft: Option<PathBuf>,
     ) -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| Failure::failed("signals", format_args!("{error}")))
-        };
-        let signals = [
-            listen(SignalKind::interrupt())?,
-            listen(SignalKind::terminate())?,
-            listen(SignalKind::hangup())?,
-        ];
+        let stop = Box::pin(stop_signal().map_err(|error| Failure::failed("signals", error))?);
         let workers = workers_of(replicas.len());
-        let start = |replica| spawn(replica, workers, cometbft.as_deref());
+        let start = |replica: &Replica| {
+            Child::start(&mut command(replica, workers, cometbft.as_deref())?, restart)
+                .map_err(|error| not_started(replica.config.me(), &error))
+        };
         let processes = replicas.iter().map(start).collect::<Result<_, _>>()?;
         let troubles = vec![None; replicas.len()];
-        Ok(Self { replicas, processes, troubles, restart, workers, cometbft, signals })
+        Ok(Self { replicas, processes, troubles, workers, cometbft, stop })
     }
 
     /// Watches until a signal comes. Fails when no quorum lives before the cluster was ready.
     pub(super) async fn run(&mut self, mut tell: impl FnMut(Event<'_>)) -> Result<(), Failure> {
         let (mut told_ready, mut looked) = (false, Instant::now());
         loop {
-            let [interrupt, terminate, hangup] = &mut self.signals;
             tokio::select! {
-                _ = interrupt.recv() => return Ok(()),
-                _ = terminate.recv() => return Ok(()),
-                _ = hangup.recv() => return Ok(()),
+                () = &mut self.stop => return Ok(()),
                 () = sleep(LOOK_EVERY) => {}
             }
-            self.bury(&mut tell)?;
+            self.reap_exited(&mut tell)?;
             if !told_ready {
                 self.check_quorum()?;
                 if self.has_started().await? {
@@ -153,7 +138,7 @@ impl Cluster {
                 self.look_at_instances(&mut tell).await;
                 looked = Instant::now();
             }
-            self.start_again(&mut tell)?;
+            self.restart_due(&mut tell)?;
         }
     }
 
@@ -212,28 +197,36 @@ impl Cluster {
 
     /// Stops every replica, in an orderly way while there is time.
     pub(super) async fn stop(&mut self) {
-        for process in &mut self.processes {
-            if let Process::Alive { pid, .. } = process
-                && let Some(pid) = i32::try_from(*pid).ok().and_then(rustix::process::Pid::from_raw)
-            {
-                let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-            }
-        }
-        let deadline = Instant::now() + STOP_MAX;
-        for process in &mut self.processes {
-            if let Process::Alive { child, .. } = process
-                && timeout_at(deadline, child.wait()).await.is_err()
-            {
-                let _ = child.kill().await;
-            }
-        }
+        Child::terminate(&mut self.processes, STOP_MAX).await;
     }
 
     fn alive(&self) -> impl Iterator<Item = (&Replica, u32)> {
-        self.replicas.iter().zip(&self.processes).filter_map(|(replica, process)| match process {
-            Process::Alive { pid, .. } => Some((replica, *pid)),
-            Process::Dead { .. } => None,
-        })
+        self.replicas.iter().zip(&self.processes).filter_map(|(it, child)| Some((it, child.pid()?)))
+    }
+
+    fn reap_exited(&mut self, tell: &mut impl FnMut(Event<'_>)) -> Result<(), Failure> {
+        for (replica, child) in self.replicas.iter().zip(&mut self.processes) {
+            let exited = child.reap().map_err(|error| {
+                Failure::failed("dev-wait", format_args!("r{} is lost: {error}", replica.id()))
+            })?;
+            if let Some((pid, status)) = exited {
+                let how = how_it_ended(status, &replica.log());
+                tell(Event::Died { id: replica.id(), pid, how });
+            }
+        }
+        Ok(())
+    }
+
+    fn restart_due(&mut self, tell: &mut impl FnMut(Event<'_>)) -> Result<(), Failure> {
+        for (replica, child) in self.replicas.iter().zip(&mut self.processes) {
+            if child.is_restart_due() {
+                let pid =
+                    child.restart(&mut command(replica, self.workers, self.cometbft.as_deref())?);
+                let pid = pid.map_err(|error| not_started(replica.config.me(), &error))?;
+                tell(Event::Restarted { id: replica.id(), pid });
+            }
+        }
+        Ok(())
     }
 
     async fn is_ready(&self) -> bool {
@@ -251,7 +244,7 @@ impl Cluster {
         if self.alive().count() >= first.config.committee().quorum() {
             return Ok(());
         }
-        let dead = |(_, process): &(&Replica, &Process)| matches!(process, Process::Dead { .. });
+        let dead = |(_, child): &(&Replica, &Child)| child.pid().is_none();
         let last = self.replicas.iter().zip(&self.processes).filter(dead).last();
         let (log, reason) = match last {
             Some((replica, _)) => (replica.log(), last_words(&replica.log())),
@@ -259,35 +252,6 @@ impl Cluster {
         };
         let reason = reason.unwrap_or_else(|| format!("see {}", log.display()));
         Err(Failure::failed("dev-no-quorum", format_args!("too few replicas started: {reason}")))
-    }
-
-    fn bury(&mut self, tell: &mut impl FnMut(Event<'_>)) -> Result<(), Failure> {
-        for (replica, process) in self.replicas.iter().zip(&mut self.processes) {
-            let Process::Alive { child, pid } = process else { continue };
-            let ended = child.try_wait().map_err(|error| {
-                Failure::failed("dev-wait", format_args!("r{} is lost: {error}", replica.id()))
-            })?;
-            if let Some(status) = ended {
-                let how = how_it_ended(status, &replica.log());
-                tell(Event::Died { id: replica.id(), pid: *pid, how });
-                let again = self.restart.then(|| Instant::now() + RESTART_AFTER);
-                *process = Process::Dead { again };
-            }
-        }
-        Ok(())
-    }
-
-    fn start_again(&mut self, tell: &mut impl FnMut(Event<'_>)) -> Result<(), Failure> {
-        for (replica, process) in self.replicas.iter().zip(&mut self.processes) {
-            let Process::Dead { again: Some(again) } = process else { continue };
-            if *again <= Instant::now() {
-                *process = spawn(replica, self.workers, self.cometbft.as_deref())?;
-                if let Process::Alive { pid, .. } = process {
-                    tell(Event::Restarted { id: replica.id(), pid: *pid });
-                }
-            }
-        }
-        Ok(())
     }
 }
 
@@ -299,48 +263,19 @@ fn workers_of(replicas: usize) -> usize {
     asked.unwrap_or(cores / replicas.max(1)).max(1)
 }
 
-/// Starts a replica as a process of this very binary.
-///
-/// It gets a pipe as its standard input, which ends when this process does, however that happens;
-/// and a process group of its own, so that Ctrl-C reaches it through [`Cluster::stop`] alone.
-fn spawn(replica: &Replica, workers: usize, cometbft: Option<&Path>) -> Result<Process, Failure> {
-    let failed = |error: &dyn std::fmt::Display| {
-        Failure::failed("dev-spawn", format_args!("r{} cannot be started: {error}", replica.id()))
-    };
-    let binary = own_binary().map_err(|error| failed(&error))?;
-    let log = log_file(&replica.log()).map_err(|error| Failure::file(&replica.log(), &error))?;
-    let child = Command::new(binary)
-        .arg("start")
-        .arg("--with-parent")
-        .arg("--config")
-        .arg(&replica.path)
-        .env(WORKERS, workers.to_string())
-        .envs(cometbft.map(|program| (cometbft::VARIABLE, program)))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(|error| failed(&error))?;
-    let pid = child.id().unwrap_or(0);
-    Ok(Process::Alive { child, pid })
-}
-
-/// The binary that runs. Where its file was replaced or removed meanwhile, as a build does, the
-/// kernel still has it; a replica never starts again as another program.
-fn own_binary() -> std::io::Result<PathBuf> {
-    let path = std::env::current_exe()?;
-    Ok(if path.exists() { path } else { PathBuf::from("/proc/self/exe") })
-}
-
-/// A fresh log for each start, with the one before kept aside.
-fn log_file(path: &Path) -> std::io::Result<File> {
-    match std::fs::rename(path, path.with_extension("log.before")) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+/// Returns the command that starts a replica. Each start gets a fresh log, and keeps the last one.
+fn command(replica: &Replica, workers: usize, cometbft: Option<&Path>) -> Result<Command, Failure> {
+    let log = replica.log();
+    match std::fs::rename(&log, log.with_extension("log.before")) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(Failure::file(&log, &error));
+        }
         _ => {}
     }
-    OpenOptions::new().create(true).append(true).open(path)
+    let mut command = process::command("start", &replica.path, &log)?;
+    command.env(WORKERS, workers.to_string());
+    command.envs(cometbft.map(|program| (cometbft::VARIABLE, program)));
+    Ok(command)
 }
 
 fn how_it_ended(status: ExitStatus, log: &Path) -> String {

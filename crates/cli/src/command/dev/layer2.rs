@@ -1,31 +1,30 @@
 //! `quorate dev --layer2`: a sequencer and its standby beside the cluster.
 
-use super::cluster::Replica;
+use super::{
+    cluster::Replica,
+    process::{self, not_started},
+};
 use crate::{
     console::Console, failure::Failure, http, keys::key_failure, sequencer_file::SequencerFile,
 };
 use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};
 use quorate_rollup::thresholds::Thresholds;
+use quorate_system::{Child, Restart};
 use serde::Serialize;
 use serde_json::json;
 use std::{
-    fs::{self, OpenOptions},
+    fs,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::Stdio,
     time::Duration,
 };
-use tokio::{
-    process::{Child, Command},
-    time::{sleep, timeout},
-};
+use tokio::{process::Command, time::sleep};
 
 /// The members, by position.
 const NAMES: [&str; 2] = ["s0", "s1"];
 
-/// How long a member that died stays dead, and how often it is looked at.
-const RESTART_AFTER: Duration = Duration::from_secs(3);
+/// How often the sequencers are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// How long a member may take to stop before it is killed.
@@ -51,6 +50,12 @@ pub(super) struct Member {
     pub(super) gateway: SocketAddr,
     config: PathBuf,
     log: PathBuf,
+}
+
+impl Member {
+    fn command(&self) -> Result<Command, Failure> {
+        process::command("sequencer", &self.config, &self.log)
+    }
 }
 
 impl Layer2Arguments {
@@ -167,13 +172,37 @@ async fn is_ready(members: &[Member]) -> bool {
 pub(super) struct Running<'a> {
     members: &'a [Member],
     children: Vec<Child>,
-    restart: bool,
 }
 
 impl<'a> Running<'a> {
-    pub(super) fn start(members: &'a [Member], restart: bool) -> Result<Self, Failure> {
-        let children = members.iter().map(spawn).collect::<Result<_, _>>()?;
-        Ok(Self { members, children, restart })
+    pub(super) fn start(members: &'a [Member], restart: Restart) -> Result<Self, Failure> {
+        let start = |member: &Member| {
+            Child::start(&mut member.command()?, restart)
+                .map_err(|error| not_started(member.name, &error))
+        };
+        Ok(Self { members, children: members.iter().map(start).collect::<Result<_, _>>()? })
+    }
+
+    /// Reports sequencers that die, and restarts them. Returns only after an error.
+    pub(super) async fn watch(&mut self, console: &Console) -> Result<(), Failure> {
+        loop {
+            sleep(LOOK_EVERY).await;
+            for (member, child) in self.members.iter().zip(&mut self.children) {
+                if let Ok(Some((pid, status))) = child.reap() {
+                    say(console, "died", member.name, pid, &status.to_string());
+                }
+                if child.is_restart_due() {
+                    let pid = child.restart(&mut member.command()?);
+                    let pid = pid.map_err(|error| not_started(member.name, &error))?;
+                    say(console, "restarted", member.name, pid, "");
+                }
+            }
+        }
+    }
+
+    /// Stops the sequencers, in an orderly way while there is time.
+    pub(super) async fn stop(&mut self) {
+        Child::terminate(&mut self.children, STOP_MAX).await;
     }
 
     /// What is said of them.
@@ -181,41 +210,9 @@ impl<'a> Running<'a> {
         let told = |(member, child): (&Member, &Child)| Told {
             name: member.name,
             gateway: format!("http://{}", member.gateway),
-            pid: child.id().unwrap_or(0),
+            pid: child.pid().unwrap_or(0),
         };
         self.members.iter().zip(&self.children).map(told).collect()
-    }
-
-    /// Starts again who died, for ever.
-    pub(super) async fn watch(&mut self, console: &Console) -> Result<(), Failure> {
-        loop {
-            sleep(LOOK_EVERY).await;
-            for (member, child) in self.members.iter().zip(&mut self.children) {
-                let pid = child.id().unwrap_or(0);
-                let Ok(Some(status)) = child.try_wait() else { continue };
-                if pid != 0 {
-                    say(console, "died", member.name, pid, &status.to_string());
-                }
-                if self.restart {
-                    sleep(RESTART_AFTER).await;
-                    *child = spawn(member)?;
-                    say(console, "restarted", member.name, child.id().unwrap_or(0), "");
-                }
-            }
-        }
-    }
-
-    /// Ends them, in an orderly way while there is time.
-    pub(super) async fn stop(&mut self) {
-        for child in &mut self.children {
-            // They end with their standard input.
-            drop(child.stdin.take());
-        }
-        for child in &mut self.children {
-            if timeout(STOP_MAX, child.wait()).await.is_err() {
-                let _ = child.kill().await;
-            }
-        }
     }
 }
 
@@ -228,25 +225,4 @@ fn say(console: &Console, event: &str, name: &str, pid: u32, reason: &str) {
         "died" => console.line(format_args!("{name} (process {pid}) died: {reason}")),
         _ => console.line(format_args!("{name} was started again (process {pid})")),
     }
-}
-
-fn spawn(member: &Member) -> Result<Child, Failure> {
-    let failed = |error: &dyn std::fmt::Display| {
-        Failure::failed("dev-spawn", format_args!("{} cannot be started: {error}", member.name))
-    };
-    let binary = std::env::current_exe().map_err(|error| failed(&error))?;
-    let log = OpenOptions::new().create(true).append(true).open(&member.log);
-    let log = log.map_err(|error| Failure::file(&member.log, &error))?;
-    Command::new(binary)
-        .arg("sequencer")
-        .arg("--with-parent")
-        .arg("--config")
-        .arg(&member.config)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(|error| failed(&error))
 }

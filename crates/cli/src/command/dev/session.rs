@@ -8,7 +8,7 @@ use crate::{
     runtime::stop_signal,
     session::{
         self, Limits,
-        instance::{Closed, Ended, Event, Instance, say},
+        instance::{Closed, Ended, Event, Instance, RESTART, say},
         say_incident,
     },
 };
@@ -117,7 +117,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let (end, ended) = watch::channel(false);
     let mut running = JoinSet::new();
     for instance in planned {
-        running.spawn(instance.keep(!dev.no_restart, events.clone(), ended.clone()));
+        running.spawn(instance.keep(dev.restart(RESTART), events.clone(), ended.clone()));
     }
     let mut gate_incidents = gate.incidents();
     tokio::spawn(gate.run());

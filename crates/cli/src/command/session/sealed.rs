@@ -8,7 +8,7 @@ use crate::{
     runtime::end_signal,
     session::{
         BODY_BYTES_MAX, Certificate, client_keys,
-        instance::{Closed, Ended, Event, Instance, say},
+        instance::{Closed, Ended, Event, Instance, RESTART, say},
         keys_failure,
     },
 };
@@ -139,7 +139,7 @@ impl Arguments {
         let instance = self.instance(run, &url.unwrap_or_default(), keys, &home)?;
         let ended = runtime.block_on(async {
             let ((events, mut coming), (end, ended)) = (mpsc::channel(16), watch::channel(false));
-            let running = tokio::spawn(instance.keep(true, events, ended));
+            let running = tokio::spawn(instance.keep(RESTART, events, ended));
             let outcome = match coming.recv().await {
                 Some(Event::Started(_, at)) => stand(listen, at, key, coming, console).await,
                 Some(Event::Ended(_, Ended { code, reason })) => Err(Failure::failed(code, reason)),

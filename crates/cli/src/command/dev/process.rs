@@ -1,0 +1,36 @@
+//! Starts replicas and sequencers as processes of this binary.
+
+use crate::failure::Failure;
+use quorate_system::Restart;
+use std::{
+    fs::OpenOptions,
+    io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+use tokio::process::Command;
+
+/// How a replica or a sequencer that has died restarts.
+pub(super) const RESTART: Restart = Restart::after(Duration::from_secs(3));
+
+/// Returns the command that runs `subcommand` with a configuration, and appends to a log file.
+pub(super) fn command(subcommand: &str, config: &Path, log: &Path) -> Result<Command, Failure> {
+    let file = OpenOptions::new().create(true).append(true).open(log);
+    let file = file.map_err(|error| Failure::file(log, &error))?;
+    let mut command = Command::new(own_binary());
+    command.args([subcommand, "--with-parent", "--config"]).arg(config);
+    command.stdout(Stdio::null()).stderr(file);
+    Ok(command)
+}
+
+/// Explains why the replica or sequencer of this name did not start.
+pub(super) fn not_started(name: impl std::fmt::Display, error: &io::Error) -> Failure {
+    Failure::failed("dev-spawn", format_args!("{name} cannot be started: {error}"))
+}
+
+/// If a build has replaced or removed the binary's file, the kernel still has the old one.
+fn own_binary() -> PathBuf {
+    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    path.unwrap_or_else(|| "/proc/self/exe".into())
+}
