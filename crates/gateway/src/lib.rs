@@ -13,6 +13,7 @@
 //! | `guard`, `framing` | what the bytes of HTTP/1 must be, and by when |
 //! | `quota` | how much may be in progress |
 //! | `reception` | from a request's head to the whole request, and refusals |
+//! | `listener` | serves clients, and passes each request to one of the next three handlers |
 //! | [`gateway`] | from a request to its answer |
 //! | [`relay`] | the same, where other gateways answer: what `quorate proxy` stands on |
 //! | `proxy_url` | a relay's URL in place of the service's, and the reverse |
@@ -47,6 +48,7 @@ pub mod gateway;
 mod guard;
 mod integrity;
 pub mod limits;
+mod listener;
 pub mod operations;
 mod own_paths;
 mod proxy_url;
@@ -71,6 +73,7 @@ pub use config::{ConfigError, GatewayConfig};
 pub use counters::Counters;
 pub use gateway::Gateway;
 pub use limits::Limits;
+pub use listener::Listener;
 pub use operations::{Fault, OperationsBackend, serve_operations};
 pub use own_paths::leads_to;
 pub use relay::{Relay, Upstream};

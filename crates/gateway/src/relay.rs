@@ -16,20 +16,17 @@ use crate::{
     backend::Fetched,
     codes,
     config::{ConfigError, GatewayConfig},
-    connection::{Answers, Connection},
-    counters::Counters,
+    connection::InFlightRequest,
+    listener::{Handler, Listener},
     proxy_url::ProxyUrl,
-    reception::{Answered, Opened, Reception, outlast},
+    reception::{Answered, Reception, outlast},
     well_known,
 };
-use bytes::Bytes;
-use http::{Method, Request, Response, header::ORIGIN, request::Parts};
-use http_body_util::Full;
+use http::{Method, header::ORIGIN, request::Parts};
 use hyper::body::Incoming;
 use quorate_proof::PublicUrl;
 use quorate_types::{self as types, Proven, Refusal};
-use std::{future::Future, sync::Arc};
-use tokio::net::TcpListener;
+use std::future::Future;
 
 /// Who gets answers for a relay, and verifies them. A clone is a handle to the same one.
 pub trait Upstream: Clone + Send + Sync + 'static {
@@ -50,82 +47,47 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     fn page(&self, path: &str) -> Result<Fetched, Refusal>;
 }
 
-/// See the module. A clone is a handle to the same relay.
-pub struct Relay<U>(Arc<Inner<U>>);
+/// A listener in front of other gateways, which passes on only verified answers.
+pub type Relay<U> = Listener<RelayHandler<U>>;
 
-struct Inner<U> {
+/// Sends each request upstream, and translates between the two URLs.
+pub struct RelayHandler<U> {
     upstream: U,
-    reception: Reception,
-}
-
-impl<U> Clone for Relay<U> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
 }
 
 impl<U: Upstream> Relay<U> {
-    /// A relay in front of other gateways. Its coverage is theirs to know: none is configured.
+    /// Creates a relay. It needs no coverage, because only the upstream gateways know it.
     ///
     /// # Errors
     /// [`ConfigError`] for a configuration that cannot work.
     pub fn new(config: &GatewayConfig, upstream: U) -> Result<Self, ConfigError> {
-        let reception = Reception::new(config, Passing::EndToEnd)?;
-        Ok(Self(Arc::new(Inner { upstream, reception })))
-    }
-
-    /// What it counts.
-    #[must_use]
-    pub fn counters(&self) -> Counters {
-        self.0.reception.counters.clone()
-    }
-
-    /// As [`Gateway::serve`](crate::Gateway::serve).
-    pub async fn serve(&self, listener: TcpListener, shutdown: impl Future<Output = ()>) {
-        self.0.reception.server(self.clone(), None).serve(listener, shutdown).await;
+        Self::with_handler(config, RelayHandler { upstream })
     }
 }
 
-impl<U: Upstream> Answers for Relay<U> {
-    type Content = Full<Bytes>;
+impl<U: Upstream> Handler for RelayHandler<U> {
+    const PASSING: Passing = Passing::EndToEnd;
 
-    async fn answer(
+    async fn handle(
         &self,
-        connection: Arc<Connection>,
-        request: Request<Incoming>,
-    ) -> Response<Full<Bytes>> {
-        let inner = &*self.0;
-        inner.reception.counters.count_request();
-        let (head, mut content) = request.into_parts();
-        let result = inner.proceed(&connection, &head, &mut content).await;
-        inner.reception.finish(result, &head, &mut content).await
-    }
-}
-
-impl<U: Upstream> Inner<U> {
-    async fn proceed(
-        &self,
-        connection: &Arc<Connection>,
+        reception: &Reception,
         head: &Parts,
-        content: &mut Incoming,
+        body: &mut Incoming,
+        turn: InFlightRequest,
     ) -> Result<Answered, Refusal> {
-        let turn = match self.reception.open(connection, head)? {
-            Opened::Answered(answered) => return Ok(answered),
-            Opened::InFlightRequest(turn) => turn,
-        };
         let own = ProxyUrl::of(head);
-        self.check_origin(head, own.as_ref())?;
+        check_origin(reception, head, own.as_ref())?;
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             let page = self.upstream.page(path)?;
             if !matches!(head.method, Method::GET | Method::HEAD) {
                 return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
             }
-            let (response, bytes) = self.reception.writer.fetched(page, false, origin);
+            let (response, bytes) = reception.writer.fetched(page, false, origin);
             return Ok((response, bytes, Some(turn)));
         }
         let mut held = turn.content();
-        let mut request = self.reception.request(head, content, &mut held).await?;
+        let mut request = reception.request(head, body, &mut held).await?;
         if let Some(own) = &own {
             own.translate_request(&mut request, self.upstream.public_url()).await;
         }
@@ -137,21 +99,24 @@ impl<U: Upstream> Inner<U> {
         }
         let preference = Preference::of(&head.headers);
         let method = head.method.as_str();
-        let (response, bytes) =
-            self.reception.writer.relayed(proven, method, origin, preference)?;
-        self.reception.counters.count_proven();
+        let (response, bytes) = reception.writer.relayed(proven, method, origin, preference)?;
+        reception.counters.count_proven();
         Ok((response, bytes, Some(turn)))
     }
+}
 
-    /// Refuses pages of origins that were not named. A page that came through here is of the origin
-    /// that its `Host` makes.
-    fn check_origin(&self, head: &Parts, own: Option<&ProxyUrl>) -> Result<(), Refusal> {
-        let Some(origin) = head.headers.get(ORIGIN) else { return Ok(()) };
-        let is_own = own.zip(origin.to_str().ok()).is_some_and(|(own, page)| own.is_origin(page));
-        if is_own || self.reception.writer.admits(origin) {
-            return Ok(());
-        }
-        let origin = String::from_utf8_lossy(origin.as_bytes());
-        Err(codes::ORIGIN_REFUSED.refusal(format!("{origin} is not an origin of this proxy")))
+/// Refuses pages of origins that were not named. A page that came through here is of the origin
+/// that its `Host` makes.
+fn check_origin(
+    reception: &Reception,
+    head: &Parts,
+    own: Option<&ProxyUrl>,
+) -> Result<(), Refusal> {
+    let Some(origin) = head.headers.get(ORIGIN) else { return Ok(()) };
+    let is_own = own.zip(origin.to_str().ok()).is_some_and(|(own, page)| own.is_origin(page));
+    if is_own || reception.writer.admits(origin) {
+        return Ok(());
     }
+    let origin = String::from_utf8_lossy(origin.as_bytes());
+    Err(codes::ORIGIN_REFUSED.refusal(format!("{origin} is not an origin of this proxy")))
 }

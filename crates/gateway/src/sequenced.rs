@@ -8,22 +8,20 @@ use crate::{
     admission::Passing,
     codes,
     config::{ConfigError, GatewayConfig},
-    connection::{Answers, Connection},
-    counters::Counters,
-    reception::{Answered, Opened, Reception, outlast},
+    connection::InFlightRequest,
+    listener::{Handler, Listener},
+    reception::{Answered, Reception, outlast},
     well_known,
 };
 use bytes::Bytes;
 use http::{
-    HeaderName, HeaderValue, Method, Request, Response, StatusCode,
+    HeaderName, HeaderValue, Method, Response, StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN},
     request::Parts,
 };
-use http_body_util::Full;
 use hyper::body::Incoming;
 use quorate_types::{self as types, Refusal};
-use std::{future::Future, sync::Arc};
-use tokio::net::TcpListener;
+use std::future::Future;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 
@@ -62,104 +60,73 @@ pub struct SequencerPage {
     pub status: u16,
     /// Its media type.
     pub content_type: &'static str,
-    /// Its content.
+    /// Its body.
     pub body: Bytes,
 }
 
-/// See the module. A clone is a handle to the same listener.
-pub struct Sequenced<S>(Arc<Inner<S>>);
+/// A listener in front of a sequencer.
+pub type Sequenced<S> = Listener<SequencerHandler<S>>;
 
-struct Inner<S> {
+/// Has a sequencer execute each request, and writes the answer with its receipts.
+pub struct SequencerHandler<S> {
     sequencer: S,
-    reception: Reception,
-}
-
-impl<S> Clone for Sequenced<S> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
 }
 
 impl<S: Sequencer> Sequenced<S> {
-    /// A gateway in front of a sequencer.
+    /// Creates a listener in front of a sequencer.
     ///
     /// # Errors
     /// [`ConfigError`] for a configuration that cannot work.
     pub fn new(config: &GatewayConfig, sequencer: S) -> Result<Self, ConfigError> {
-        let reception = Reception::new(config, Passing::Covered)?;
-        Ok(Self(Arc::new(Inner { sequencer, reception })))
-    }
-
-    /// What it counts.
-    #[must_use]
-    pub fn counters(&self) -> Counters {
-        self.0.reception.counters.clone()
-    }
-
-    /// As [`Gateway::serve`](crate::Gateway::serve).
-    pub async fn serve(&self, listener: TcpListener, shutdown: impl Future<Output = ()>) {
-        self.0.reception.server(self.clone(), None).serve(listener, shutdown).await;
+        Self::with_handler(config, SequencerHandler { sequencer })
     }
 }
 
-impl<S: Sequencer> Answers for Sequenced<S> {
-    type Content = Full<Bytes>;
+impl<S: Sequencer> Handler for SequencerHandler<S> {
+    const PASSING: Passing = Passing::Covered;
 
-    async fn answer(
+    async fn handle(
         &self,
-        connection: Arc<Connection>,
-        request: Request<Incoming>,
-    ) -> Response<Full<Bytes>> {
-        let inner = &*self.0;
-        inner.reception.counters.count_request();
-        let (head, mut content) = request.into_parts();
-        let result = inner.proceed(&connection, &head, &mut content).await;
-        inner.reception.finish(result, &head, &mut content).await
-    }
-}
-
-impl<S: Sequencer> Inner<S> {
-    async fn proceed(
-        &self,
-        connection: &Arc<Connection>,
+        reception: &Reception,
         head: &Parts,
-        content: &mut Incoming,
+        body: &mut Incoming,
+        turn: InFlightRequest,
     ) -> Result<Answered, Refusal> {
-        let turn = match self.reception.open(connection, head)? {
-            Opened::Answered(answered) => return Ok(answered),
-            Opened::InFlightRequest(turn) => turn,
-        };
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             if !matches!(head.method, Method::GET | Method::HEAD) {
                 return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
             }
             let page = self.sequencer.page(path).await?;
-            let (response, bytes) = self.written(page, origin);
+            let (response, bytes) = written(reception, page, origin);
             return Ok((response, bytes, Some(turn)));
         }
         let mut held = turn.content();
-        let request = self.reception.request(head, content, &mut held).await?;
+        let request = reception.request(head, body, &mut held).await?;
         let (sequencer, settled) = (self.sequencer.clone(), waits_for_final(head));
         let asking = async move { sequencer.send(request, settled).await };
         let (promised, turn) = outlast(head.version, turn, held, asking).await?;
         let Promised { response, told } = promised;
         let told = told.into_iter().map(|(name, value)| (HeaderName::from_static(name), value));
         let (told, method) = (told.collect(), head.method.as_str());
-        let (response, bytes) = self.reception.writer.promised(response, told, method, origin)?;
-        self.reception.counters.count_proven();
+        let (response, bytes) = reception.writer.promised(response, told, method, origin)?;
+        reception.counters.count_proven();
         Ok((response, bytes, Some(turn)))
     }
+}
 
-    fn written(&self, page: SequencerPage, origin: Option<&HeaderValue>) -> (Response<()>, Bytes) {
-        let SequencerPage { status, content_type, body } = page;
-        let fetched = crate::backend::Fetched { content_type, body };
-        let (mut response, bytes) = self.reception.writer.fetched(fetched, false, origin);
-        *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
-        debug_assert!(response.headers().contains_key(CONTENT_TYPE));
-        debug_assert!(response.headers().contains_key(CACHE_CONTROL));
-        (response, bytes)
-    }
+fn written(
+    reception: &Reception,
+    page: SequencerPage,
+    origin: Option<&HeaderValue>,
+) -> (Response<()>, Bytes) {
+    let SequencerPage { status, content_type, body } = page;
+    let fetched = crate::backend::Fetched { content_type, body };
+    let (mut response, bytes) = reception.writer.fetched(fetched, false, origin);
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
+    debug_assert!(response.headers().contains_key(CONTENT_TYPE));
+    debug_assert!(response.headers().contains_key(CACHE_CONTROL));
+    (response, bytes)
 }
 
 /// Whether a client prefers to wait for the quorum: `Prefer: proof=final`, or `wait=final`. A front
@@ -177,6 +144,7 @@ fn waits_for_final(head: &Parts) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http::Request;
 
     #[test]
     fn a_client_asks_for_the_final_receipt_by_proof_or_by_wait() {
