@@ -81,7 +81,7 @@ pub struct Limits {
     /// How many entries the replay table reaches back.
     pub replay_window: u64,
     /// How many signed requests the table holds at most; they stay for
-    /// [`crate::replay::SIGNED_KEPT`]. That is 1,747 a second for ever, or a burst of a million,
+    /// [`crate::pipeline::replay::SIGNED_KEPT`]. That is 1,747 a second for ever, or a burst of a million,
     /// at about 200 bytes each.
     pub replay_signed_max: usize,
     /// Bytes of requests executed between two snapshots, at least.

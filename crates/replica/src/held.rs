@@ -5,8 +5,7 @@
 //! with what users store, the service's state and the log, is no queue.
 
 use crate::{
-    bootstrap::Bootstrap,
-    rejoin::Rejoining,
+    recovery::{bootstrap::Bootstrap, rejoin::Rejoining},
     replica::{Replica, SNAPSHOTS_MAX},
 };
 use quorate_protocol::Protocol;

@@ -25,40 +25,22 @@
 //! [`port`] says what both are. Nothing here reads a clock, a file or a socket, so the simulator
 //! runs the very same code.
 
-pub mod acceptance;
-pub mod admit;
-pub mod answers;
-pub(crate) mod batch;
 pub mod bodies;
-pub mod bootstrap;
-mod candidates;
-mod catch_up;
-pub mod certify;
-mod collect;
 pub mod config;
-mod demand;
-pub mod deploy;
-pub mod difference;
-pub mod entries;
-pub mod execute;
 mod held;
-mod instances;
-mod judge;
 pub mod message;
-pub mod order;
-pub mod outcome;
+mod outcomes;
+mod pipeline;
 pub mod port;
-pub mod record;
-pub mod rejoin;
-pub mod replay;
+mod recovery;
 pub mod replica;
-pub mod retries;
-pub mod signatures;
-pub mod snapshot;
 pub mod status;
-pub mod sync;
 #[cfg(test)]
 mod tests;
+
+pub use outcomes::{acceptance, answers, deploy, difference, outcome, retries};
+pub use pipeline::{admit, certify, execute, order, record, replay, signatures};
+pub use recovery::{bootstrap, entries, rejoin, snapshot, sync};
 
 pub use answers::{departure, was_called};
 pub use certify::{Certified, wrong_result_holds};

@@ -1,6 +1,6 @@
 //! What replicas send each other: the engine's messages, and the pipeline's own.
 
-use crate::{bootstrap::Greeting, signatures::Signatures};
+use crate::{pipeline::signatures::Signatures, recovery::bootstrap::Greeting};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_service::Cursor;
@@ -148,7 +148,7 @@ pub enum Sync {
     Entries(Entries),
 }
 
-/// Entries alone. See [`crate::entries`].
+/// Entries alone. See [`crate::recovery::entries`].
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Entries {
     /// The entries, without exchanges.

@@ -4,8 +4,9 @@
 //! order, and nothing after a [`Effect::Persist`] leaves before the record is durable.
 
 use crate::{
-    bootstrap::Disks, certify::Certified, entries::Question, message::Message,
-    signatures::Signatures, snapshot::Snapshot,
+    message::Message,
+    pipeline::{certify::Certified, signatures::Signatures},
+    recovery::{bootstrap::Disks, entries::Question, snapshot::Snapshot},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{
@@ -175,7 +176,7 @@ pub enum Effect<P: Protocol> {
     /// Have the trusted counter of this replica certify something: see
     /// [`quorate_protocol::Effect::Attest`].
     Attest(AttestRequest),
-    /// Read a run of the log with [`crate::entries::answer`], and send it.
+    /// Read a run of the log with [`crate::recovery::entries::answer`], and send it.
     SendPage {
         /// To whom.
         to: ReplicaId,

@@ -1,23 +1,27 @@
 //! One replica: the stages, the engine, and who hands what to whom.
 
 use crate::{
-    admit::Admission,
-    batch::Batcher,
-    bootstrap::Bootstrap,
-    candidates::Candidate,
-    certify::{Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result},
-    collect::Collectors,
     config::Config,
-    demand::Offer,
-    execute::{Execution, Rules},
-    instances::Instances,
     message::{Message, Progress},
-    order::Ordered,
+    outcomes::Instances,
+    pipeline::{
+        admit::Admission,
+        batch::Batcher,
+        certify::{Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result},
+        collect::Collectors,
+        demand::Offer,
+        execute::{Execution, Rules},
+        order::Ordered,
+        record::{Recorded, Recorder},
+    },
     port::{Effect, Input, Record, Recovered, Reply, Ticket, Timer},
-    record::{Recorded, Recorder},
-    rejoin::{self, Rejoining},
-    snapshot::Snapshot,
-    sync::Syncer,
+    recovery::{
+        bootstrap::Bootstrap,
+        candidates::Candidate,
+        rejoin::{self, Rejoining},
+        snapshot::Snapshot,
+        sync::Syncer,
+    },
 };
 use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
 use quorate_proof::{Frontier, leaf_hash};

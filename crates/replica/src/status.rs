@@ -1,6 +1,6 @@
 //! Where a replica stands, for those who ask.
 
-use crate::{deploy::Deployments, replica::Replica};
+use crate::{outcomes::deploy::Deployments, replica::Replica};
 use quorate_protocol::Protocol;
 use quorate_types::{Batch, ReplicaId, Slot, View};
 

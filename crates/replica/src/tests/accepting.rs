@@ -1,7 +1,7 @@
 //! Differences between a replay and the log, and their acceptance by operators.
 
 use super::*;
-use crate::{
+use crate::outcomes::{
     acceptance::{Acceptances, PER_OPERATOR_MAX, Scope, SignedScope, recorded},
     answers::{self, was_called},
     difference::{Difference, Parts},

@@ -1,5 +1,5 @@
 use super::*;
-use crate::admit::Proposal;
+use crate::pipeline::admit::Proposal;
 use quorate_protocol::Verdict;
 
 fn refused(request: Request) -> (u16, &'static str) {

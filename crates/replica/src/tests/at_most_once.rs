@@ -87,7 +87,7 @@ fn a_key_says_which_request_it_is_also_once_credentials_were_refreshed() {
     let read = Request { method: "GET".to_owned(), body: Bytes::new(), ..put(3, "a", "") };
     assert_eq!(run(&mut execution, 7, read).unwrap().body, "w", "nothing was executed again");
     let mut repeated = under(ChainRules::V2);
-    for slot in crate::sync::by_slot(log) {
+    for slot in crate::recovery::sync::by_slot(log) {
         repeated.repeat(&slot).unwrap();
     }
     assert_eq!(repeated.record(), execution.record());
@@ -266,7 +266,7 @@ fn rule_15_a_request_that_was_never_executed_expires_too_and_a_log_repeats_witho
         log.extend(recorder.record(executed).items().iter().cloned());
     }
     let mut again = super::execution();
-    for slot in crate::sync::by_slot(log) {
+    for slot in crate::recovery::sync::by_slot(log) {
         again.repeat(&slot).unwrap();
     }
     assert_eq!(again.record(), execution.record());

@@ -1,7 +1,9 @@
 use super::*;
 use crate::{
-    admit::Proposal,
-    batch::{Backlog, Batcher, Source, Unplaced},
+    pipeline::{
+        admit::Proposal,
+        batch::{Backlog, Batcher, Source, Unplaced},
+    },
     port::Ticket,
 };
 use quorate_types::{Index, Moment, Outcome, Slot, Time};
@@ -36,7 +38,7 @@ fn batcher_of(limits: Limits) -> Batcher {
     batcher
 }
 
-fn admitted(request: Request) -> crate::admit::Admitted {
+fn admitted(request: Request) -> crate::pipeline::admit::Admitted {
     admission().admit(Proposal::part_of_verified(Arc::new(request))).unwrap()
 }
 
@@ -392,7 +394,8 @@ fn where_the_window_is_crowded_an_outcome_is_proposed_alone_and_ahead_of_the_pip
 #[test]
 fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() {
     let limits = Limits { body_max: 8 << 20, ..Limits::default() };
-    let admission = crate::admit::Admission::new(&Config { limits: limits.clone(), ..config() });
+    let admission =
+        crate::pipeline::admit::Admission::new(&Config { limits: limits.clone(), ..config() });
     let large = Request { body: Bytes::from(vec![0; 8 << 20]), ..put(1, "a", "") };
     let mut batcher = batcher_of(limits);
     let admitted = admission.admit(Proposal::part_of_verified(Arc::new(large.clone()))).unwrap();

@@ -1,7 +1,7 @@
 //! A replica whose order comes in blocks, with instances that need an outcome for each slot.
 
 use super::*;
-use crate::{Effect, Input, Message, Recovered, Replica, outcome};
+use crate::{Effect, Input, Message, Recovered, Replica, outcomes::outcome};
 use quorate_crypto::{Claims, Delivery, Inbound, VoteSigner, verify_one};
 use quorate_protocol::{
     cometbft::{CometBft, CometBftConfig},

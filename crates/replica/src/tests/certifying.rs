@@ -1,7 +1,9 @@
 use super::*;
 use crate::{
-    certify::{Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result, wrong_result_holds},
     message::{Cosign, ExecProof},
+    pipeline::certify::{
+        Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result, wrong_result_holds,
+    },
     port::Ticket,
 };
 use quorate_proof::{SignatureCheck, cosignature_message, head_text, verify_stable};

@@ -111,7 +111,7 @@ fn rule_28a_a_primary_that_orders_no_no_ops_for_who_rejoins_is_suspected() {
     assert!(!impatient(&mut replica, 2 * patience), "it owes nothing");
     replica.fill = Slot(3);
     assert!(!impatient(&mut replica, 3 * patience), "it has just begun to owe them");
-    replica.decided.insert(Slot(1), crate::order::Ordered::new(Slot(1), None));
+    replica.decided.insert(Slot(1), crate::pipeline::order::Ordered::new(Slot(1), None));
     assert!(!impatient(&mut replica, 4 * patience), "it goes on: slot 2 comes next");
     assert!(!impatient(&mut replica, 5 * patience - 1));
     assert!(impatient(&mut replica, 5 * patience));

@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::{
-    admit::Proposal,
-    answers::was_called,
-    deploy::{Deployments, decided},
+    outcomes::{
+        answers::was_called,
+        deploy::{Deployments, decided},
+    },
+    pipeline::admit::Proposal,
 };
 use quorate_crypto::{Claim, Claims, VoteSigner, acceptance_statement};
 use quorate_proof::ChainRules;

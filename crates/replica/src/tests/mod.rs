@@ -17,10 +17,12 @@ mod transfer;
 
 use crate::{
     Config, Limits, Rules,
-    admit::Admission,
-    execute::{Executed, Execution},
-    order::Ordered,
-    record::{Recorded, Recorder},
+    pipeline::{
+        admit::Admission,
+        execute::{Executed, Execution},
+        order::Ordered,
+        record::{Recorded, Recorder},
+    },
 };
 use bytes::Bytes;
 use quorate_crypto::{Cosigner, Domain, MacKeyring, Verifier};

@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::{
-    answers::{self, was_called},
-    instances::Instances,
     message::Message,
-    outcome::{self, Agreed, double_report_holds},
+    outcomes::{
+        Instances,
+        answers::{self, was_called},
+        outcome::{self, Agreed, double_report_holds},
+    },
     port::Record,
 };
 use quorate_crypto::{Claim, Claims, VoteSigner};

@@ -5,10 +5,12 @@ use super::{
     *,
 };
 use crate::{
-    entries::{Question, answer, executable, lacks_exchange},
     message::{Entries, Manifest, Sync},
-    signatures::{Opened, Signatures, open},
-    sync::{Step, Stored, Syncer, by_slot},
+    pipeline::signatures::{Opened, Signatures, open},
+    recovery::{
+        entries::{Question, answer, executable, lacks_exchange},
+        sync::{Step, Stored, Syncer, by_slot},
+    },
 };
 use quorate_types::{Index, StableCertificate};
 

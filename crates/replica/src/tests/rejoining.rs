@@ -1,7 +1,7 @@
 //! A lost disk, rule 28a.
 
 use super::{transfer::certified, *};
-use crate::rejoin::{Rejoining, VIEWS_APART_MAX, bound, is_sound, report, view};
+use crate::recovery::rejoin::{Rejoining, VIEWS_APART_MAX, bound, is_sound, report, view};
 use quorate_crypto::{VoteSigner, rejoin_claims};
 use quorate_protocol::Verdict;
 use quorate_types::{Rejoin, RejoinReport, Slot, StableCertificate, View};

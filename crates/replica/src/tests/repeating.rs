@@ -1,5 +1,5 @@
 use super::*;
-use crate::{snapshot::Snapshot, sync::by_slot};
+use crate::recovery::{snapshot::Snapshot, sync::by_slot};
 use quorate_types::Index;
 
 /// Executes a log again, from after genesis; the entry that it stops at, if any.

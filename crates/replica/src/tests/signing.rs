@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    signatures::{Opened, Signatures, open},
-    sync::by_slot,
+    pipeline::signatures::{Opened, Signatures, open},
+    recovery::sync::by_slot,
 };
 use quorate_types::{Index, Opening};
 

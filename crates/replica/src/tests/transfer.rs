@@ -2,9 +2,11 @@ use super::*;
 use crate::{
     Effect, Input, Message, Replica, Timer,
     message::{Manifest, Progress, StateMap, Sync},
-    signatures::{Opened, Signatures, open},
-    snapshot::Snapshot,
-    sync::{PageFault, Piece, Step, Stored, Syncer, by_slot, check_page, page},
+    pipeline::signatures::{Opened, Signatures, open},
+    recovery::{
+        snapshot::Snapshot,
+        sync::{PageFault, Piece, Step, Stored, Syncer, by_slot, check_page, page},
+    },
 };
 use quorate_crypto::{Inbound, verify_batch};
 use quorate_proof::{cosignature_message, head_text};
@@ -99,7 +101,7 @@ fn a_page_is_bounded_and_ends_with_the_log() {
     assert!(page(Index(7), 7, item, |_, _| Some(Vec::new())).is_none());
     let long = |index: Index| item(Index(index.0 % 7));
     let bounded = page(Index(0), 1_000_000, long, |_, _| Some(Vec::new())).unwrap();
-    assert_eq!(bounded.items.len(), crate::sync::PAGE_ITEMS_MAX);
+    assert_eq!(bounded.items.len(), crate::recovery::sync::PAGE_ITEMS_MAX);
 }
 
 #[test]

@@ -4,9 +4,8 @@
 //! at all replicas.
 
 use crate::{
-    acceptance, deploy,
-    execute::{Rules, key_reused, replay_table_full, signature_outside_window},
-    outcome::Agreed,
+    outcomes::{acceptance, deploy, outcome::Agreed},
+    pipeline::execute::{Rules, key_reused, replay_table_full, signature_outside_window},
 };
 use borsh::BorshSerialize as _;
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, response_content};

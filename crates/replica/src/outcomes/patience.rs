@@ -6,7 +6,7 @@
 //! spoil an answer loses its view.
 
 use crate::{
-    outcome,
+    outcomes::outcome,
     port::{Effect, Timer},
     replica::{Effects, Replica},
 };

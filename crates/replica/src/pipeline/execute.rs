@@ -5,13 +5,17 @@
 //! repeated requests do is nothing, so the log alone is enough to get from one root to the next.
 
 use crate::{
-    answers::{self, says},
     bodies::LARGE_BYTES,
     config::Config,
-    deploy,
-    order::Ordered,
-    replay::{ReplayKey, ReplayTable, SIGNED_WINDOW, Seen},
-    signatures::Signatures,
+    outcomes::{
+        answers::{self, says},
+        deploy,
+    },
+    pipeline::{
+        order::Ordered,
+        replay::{ReplayKey, ReplayTable, SIGNED_WINDOW, Seen},
+        signatures::Signatures,
+    },
 };
 use quorate_proof::{
     ChainRules, Entry, EntryKind, FieldRules,

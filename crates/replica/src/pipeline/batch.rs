@@ -21,7 +21,11 @@
 //! has its turn when they begin the last slot that was decided before it: it could not be executed
 //! sooner. Slots that are decided later do not put its turn off.
 
-use crate::{admit::Admitted, config::Limits, port::Ticket, replay::ReplayKey};
+use crate::{
+    config::Limits,
+    pipeline::{admit::Admitted, replay::ReplayKey},
+    port::Ticket,
+};
 use quorate_types::{
     Asked, Batch, Index, Item, Moment, Outcome, QueueUsage, Rejoin, ReplicaId, Request, Response,
     Salt, Slot, Time, UnixMillis,

@@ -1,15 +1,15 @@
 //! The log without its exchanges, for who fetches what others have pruned.
 //!
 //! A replica that fetches the log adds up the clients' signatures on its way, and checks by them
-//! what it is sent ([`crate::signatures`]). Where exchanges were pruned there is nothing to add
+//! what it is sent ([`crate::pipeline::signatures`]). Where exchanges were pruned there is nothing to add
 //! up. So it is sent entries alone, which the certified head proves, up to a **seal**: a place
 //! whose signatures the sender knows, and which the state there proves. From there on it goes on
 //! with exchanges.
 
 use crate::{
     message::{Entries, Sync},
-    signatures::{Opened, Signatures, record_of},
-    sync,
+    pipeline::signatures::{Opened, Signatures, record_of},
+    recovery::sync,
 };
 use quorate_proof::{Entry, state_digest};
 use quorate_types::{Digest, Index, LogItem};

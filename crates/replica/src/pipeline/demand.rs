@@ -4,9 +4,11 @@
 //! all, so that all expect it; after the whole, this replica wants another view.
 
 use crate::{
-    admit::Proposal,
-    batch::{Source, Unplaced, Waiting},
     message::Message,
+    pipeline::{
+        admit::Proposal,
+        batch::{Source, Unplaced, Waiting},
+    },
     port::{Effect, Reply, Submission, Ticket, Timer},
     replica::{Effects, FORWARD_MAX, Replica},
 };

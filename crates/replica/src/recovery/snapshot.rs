@@ -1,6 +1,6 @@
 //! The replicated state at a stable head, as it is saved and transferred.
 
-use crate::{message::StateMap, signatures::Signatures};
+use crate::{message::StateMap, pipeline::signatures::Signatures};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::Frontier;

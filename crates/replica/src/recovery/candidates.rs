@@ -1,11 +1,10 @@
 //! When a state becomes a snapshot: it is set aside after enough writes, and kept once certified.
 
 use crate::{
+    pipeline::{record::Recorded, signatures::Signatures},
     port::Effect,
-    record::Recorded,
+    recovery::snapshot::Snapshot,
     replica::{Effects, Replica, SNAPSHOTS_MAX},
-    signatures::Signatures,
-    snapshot::Snapshot,
 };
 use quorate_proof::Frontier;
 use quorate_protocol::Protocol;

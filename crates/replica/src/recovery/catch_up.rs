@@ -1,17 +1,21 @@
 //! How a replica comes up again: from its own disk, from peers, and after a lost disk.
 
 use crate::{
-    certify::OwnHeadWrong,
-    entries::Question,
-    execute::{Diverged, Execution, Rules},
     message::{Message, Progress, Sync},
+    pipeline::{
+        certify::OwnHeadWrong,
+        execute::{Diverged, Execution, Rules},
+        record::Recorder,
+        signatures::{self, Opened},
+    },
     port::{Effect, Reply, Ticket, Timer},
-    record::Recorder,
-    rejoin,
+    recovery::{
+        entries::Question,
+        rejoin,
+        snapshot::Snapshot,
+        sync::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, Piece, Step, Stored, by_slot},
+    },
     replica::{Effects, Replica},
-    signatures::{self, Opened},
-    snapshot::Snapshot,
-    sync::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, Piece, Step, Stored, by_slot},
 };
 use quorate_proof::{Frontier, leaf_hash, verify_stable};
 use quorate_protocol::{self as protocol, Accusation, Protocol, Stable, To, view_change::carriage};

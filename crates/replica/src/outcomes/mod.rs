@@ -3,24 +3,28 @@
 //! A slot's calls go to every replica's own instance. Each replica then reports, signed and
 //! durable, the digests of its answers. Where all n report alike, that is it; else the primary has
 //! the reports of a quorum ordered as an [`Outcome`], and everybody computes from them what each
-//! answer is ([`crate::outcome`]). A replica records what was agreed on, also where its own
+//! answer is ([`crate::outcomes::outcome`]). A replica records what was agreed on, also where its own
 //! instance said otherwise; a body that it lacks it fetches by its digest from who reported it.
 //!
 //! `room` keeps a place in the window for the outcome. `patience` says how long reports are
 //! awaited where those of a quorum may be too few.
 
+pub mod acceptance;
+pub mod answers;
+pub mod deploy;
+pub mod difference;
+pub mod outcome;
 mod patience;
+pub mod retries;
 mod room;
 
 use crate::{
-    answers,
-    execute::Rules,
     message::Message,
-    order::Ordered,
-    outcome::{self, Agreed},
+    pipeline::{execute::Rules, order::Ordered},
     port::{Effect, Heard, Record, Timer},
     replica::{Effects, Replica},
 };
+use outcome::Agreed;
 use quorate_proof::ChainRules;
 use quorate_protocol::{self as protocol, Protocol, To};
 use quorate_types::{

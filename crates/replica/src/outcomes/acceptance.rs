@@ -18,7 +18,7 @@
 //! 7. An acceptance follows the entries that it covers, and the log is pruned from its start. An
 //!    instance that replays an entry therefore finds all acceptances of it.
 
-use crate::difference::Parts;
+use crate::outcomes::difference::Parts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::Domain;
 use quorate_proof::{Policy, SignatureCheck as _, Strict};

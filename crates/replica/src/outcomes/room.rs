@@ -17,9 +17,8 @@
 //! an outcome is the first of the window, one free slot is always enough.
 
 use crate::{
-    batch::Backlog,
-    order::Ordered,
-    outcome,
+    outcomes::outcome,
+    pipeline::{batch::Backlog, order::Ordered},
     replica::{Effects, Replica},
 };
 use quorate_protocol::{self as protocol, Protocol, Verdict};

@@ -4,15 +4,17 @@
 //! proven by one inclusion path to stand under the certified head, and either executes them again
 //! (a short way) or takes a snapshot's pieces, proven under the certified state root (a long
 //! way). Nothing unproven is stored: of entries that are not executed, each slot is opened
-//! ([`crate::signatures`]). One session runs at a time, with one peer; a peer that does not answer,
+//! ([`crate::pipeline::signatures`]). One session runs at a time, with one peer; a peer that does not answer,
 //! or answers wrongly, is replaced by the next, which begins with a whole slot: so each slot is one
 //! peer's, and it is known whom to blame.
 
 use crate::{
-    entries::unseal,
     message::{Entries, Manifest, Page, StateMap, Sync},
-    signatures::Opened,
-    snapshot::{Assembly, Snapshot},
+    pipeline::signatures::Opened,
+    recovery::{
+        entries::unseal,
+        snapshot::{Assembly, Snapshot},
+    },
 };
 use quorate_crypto::Verifier;
 use quorate_proof::{Entry, Frontier, leaf_hash, root_from_path, verify_stable};

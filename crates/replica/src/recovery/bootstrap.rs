@@ -17,7 +17,7 @@
 //! | meets one that remembers another disk | rejoins: it has lost its disk |
 //! | meets one that votes, and remembers none | the same |
 //!
-//! Who rejoins ([`crate::rejoin`]) goes on greeting until it votes, so that others can begin.
+//! Who rejoins ([`crate::recovery::rejoin`]) goes on greeting until it votes, so that others can begin.
 //!
 //! **Invariant.** A replica begins from an empty log on one disk at most, as long as one correct
 //! replica beside it keeps its own disk. *Why:* when it began, all others had written that disk
@@ -38,7 +38,7 @@
 use crate::{
     message::Message,
     port::{Effect, Record},
-    rejoin::Rejoining,
+    recovery::rejoin::Rejoining,
     replica::{Effects, Replica},
 };
 use borsh::{BorshDeserialize, BorshSerialize};

@@ -1,7 +1,7 @@
 //! `Executed -> Recorded`: a slot's entries, their place in the Merkle log, and the head after
 //! them.
 
-use crate::execute::{Executed, Outcome};
+use crate::pipeline::execute::{Executed, Outcome};
 use quorate_proof::{Entry, Frontier};
 use quorate_types::{
     Asked, Digest, EntryFacts, Exchange, Head, Index, LogItem, Opening, Salt, Slot,

@@ -6,8 +6,8 @@
 
 use crate::{
     message::{Cosign, ExecProof},
+    pipeline::record::Recorded,
     port::Ticket,
-    record::Recorded,
 };
 use quorate_crypto::{Cosigner, Verifier};
 use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text};
@@ -22,7 +22,7 @@ use std::{
 };
 
 /// How many windows of slots above the certified one are executed at most, and kept until they are
-/// certified. A report to one who lost its disk is believed for three (see [`crate::rejoin`]).
+/// certified. A report to one who lost its disk is believed for three (see [`crate::recovery::rejoin`]).
 const OPEN_WINDOWS: u64 = 2;
 
 /// How many more a restart may bring back: the log may hold what was executed since the newest

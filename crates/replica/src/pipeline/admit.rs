@@ -3,7 +3,11 @@
 //! The rules here read nothing but the request and the configuration, which is equal at all
 //! replicas: what one correct replica admits, every correct replica accepts in a proposal.
 
-use crate::{config::Config, deploy, outcome, rejoin};
+use crate::{
+    config::Config,
+    outcomes::{deploy, outcome},
+    recovery::rejoin,
+};
 use quorate_crypto::Verified;
 use quorate_proof::{ChainRules, FieldRules, client_signature::rules_of_signature};
 use quorate_protocol::Verdict;
