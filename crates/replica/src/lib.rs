@@ -27,11 +27,11 @@
 
 pub mod bodies;
 pub mod config;
-mod held;
 pub mod message;
 mod outcomes;
 mod pipeline;
 pub mod port;
+mod quota;
 mod recovery;
 pub mod replica;
 pub mod status;

@@ -241,6 +241,17 @@ pub enum Effect<P: Protocol> {
     Halt(String),
 }
 
+impl<P: Protocol> Effect<P> {
+    /// Accuses a peer of what it sent over its authenticated link. Only this replica saw that, so
+    /// there is no evidence for others.
+    pub(crate) fn accuse_unproven(replica: ReplicaId, charge: &'static str) -> Self {
+        Self::Accuse(Accusation { replica, charge, evidence: Vec::new() })
+    }
+}
+
+/// The effects of one input, in order.
+pub(crate) type Effects<P> = Vec<Effect<P>>;
+
 /// How one replica's instance stands to what was agreed about a slot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Heard {

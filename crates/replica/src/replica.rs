@@ -1,128 +1,76 @@
-//! One replica: the stages, the engine, and who hands what to whom.
+//! The dispatcher: passes each input to the part that owns it, and the part's result to the next.
+//!
+//! | part | owns |
+//! |---|---|
+//! | `Voter` | the engine, and whether this replica may vote |
+//! | `Demand` | the primary, the proposer, waiting requests, forwarding and request timeouts |
+//! | `Judge` | verdicts on proposals, and the window's reserve for outcomes |
+//! | `Outcomes` | calls to the service instance, and outcome reports |
+//! | `Log` | decided slots, the replicated state, the Merkle log and its certificates |
+//! | `Collectors` | who receives this replica's cosignatures |
+//! | `Recovery` | peers' progress, state transfer, snapshots, rejoin and bootstrap |
+//!
+//! A part changes only its own state. It pushes the effects that it can decide alone, and returns
+//! whatever another part must act on. Only this file calls the engine.
 
 use crate::{
     config::Config,
-    message::{Message, Progress},
-    outcomes::Instances,
+    message::{Message, Sync},
+    outcomes::Outcomes,
     pipeline::{
-        admit::Admission,
-        batch::Batcher,
-        certify::{Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result},
+        Facts,
+        certify::Stabilised,
         collect::Collectors,
-        demand::Offer,
-        execute::{Execution, Rules},
-        order::Ordered,
-        record::{Recorded, Recorder},
+        demand::{Demand, FORWARD_MAX, Overdue},
+        execute::Execution,
+        judge::Judge,
+        log::{Certification, Log},
+        order::{Ordered, Voter},
+        record::Recorded,
     },
-    port::{Effect, Input, Record, Recovered, Reply, Ticket, Timer},
-    recovery::{
-        bootstrap::Bootstrap,
-        candidates::Candidate,
-        rejoin::{self, Rejoining},
-        snapshot::Snapshot,
-        sync::Syncer,
-    },
+    port::{Effect, Effects, Input, Record, Recovered, Timer},
+    quota::Quota,
+    recovery::{Recovery, StartAction, catch_up::TransferAction, snapshot::Snapshot},
+    status::ReplicaStatus,
 };
 use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
-use quorate_proof::{Frontier, leaf_hash};
-use quorate_protocol::{self as protocol, Accusation, Outbox, Protocol, Stable, window::padding};
+use quorate_protocol::{
+    self as protocol, Accusation, Outbox, Protocol, Stable, To, orderer::ToOrderer,
+};
 use quorate_service::Service;
 use quorate_types::{
-    Asked, Batch, Digest, Index, Item, Moment, Refusal, ReplicaId, Slot, StableCertificate, Time,
-    UnixMillis, View,
-    bug::{Bug, seeded},
+    Batch, Index, Item, LogItem, Moment, QueueUsage, ReplicaId, Request, Slot, StableCertificate,
+    Time, UnixMillis, View,
 };
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     sync::Arc,
-    time::Duration,
 };
-
-/// Of so many lanes each waits as long for more requests as one primary.
-const LINGERS: u32 = 4;
-
-/// Where no body is longer than a batch may be, a window needs no padding to bound it.
-const UNPADDED_BYTES_MAX: usize = 8 << 20;
-
-/// Requests in one forward, at most.
-pub(crate) const FORWARD_MAX: usize = 512;
-
-/// Snapshots, and candidates for one, that are kept.
-pub(crate) const SNAPSHOTS_MAX: usize = 2;
 
 /// The pipeline around one engine.
 pub struct Replica<P: Protocol<Command = Batch>> {
-    pub(crate) config: Config,
-    pub(crate) signer: VoteSigner,
-    pub(crate) verifier: Verifier,
-    engine: P,
-    /// Whether the engine was started: not while a lost disk forbids to vote.
-    pub(crate) votes: bool,
-    pub(crate) admission: Admission,
-    pub(crate) batcher: Batcher,
-    pub(crate) execution: Option<Execution>,
-    pub(crate) recorder: Recorder,
-    pub(crate) certifier: Certifier,
-    pub(crate) collectors: Collectors,
-    pub(crate) instances: Instances,
-    pub(crate) syncer: Syncer,
-    /// How much longer answers may take in this state transfer, which has brought large bodies.
-    pub(crate) sync_carriage: Duration,
-    pub(crate) rejoining: Option<Rejoining>,
-    /// Where the members made their files by themselves.
-    pub(crate) bootstrap: Option<Bootstrap>,
-    /// Snapshots taken at slots that are not stable yet, newest last.
-    pub(crate) candidates: VecDeque<Candidate>,
-    /// The newest snapshots, at most two, for peers that transfer one.
-    pub(crate) snapshots: VecDeque<Arc<Snapshot>>,
-    pub(crate) bytes_since_snapshot: u64,
-    pub(crate) view: View,
-    /// Who leads the order.
-    pub(crate) primary: Option<ReplicaId>,
-    /// Who takes this replica's requests.
-    pub(crate) proposer: Option<ReplicaId>,
-    /// Since when the proposer is who it is.
-    pub(crate) entered: Time,
-    /// Since when the primary is.
-    pub(crate) order_entered: Time,
-    pub(crate) patience_armed: bool,
-    /// Peers to which the link is down.
-    pub(crate) unreachable: BTreeSet<ReplicaId>,
-    pub(crate) peers: BTreeMap<ReplicaId, Progress>,
-    /// How far the engine knows this replica's state: what it committed, or was told.
-    engine_at: Slot,
-    /// Decided slots that cannot be executed yet.
-    pub(crate) decided: BTreeMap<Slot, Ordered>,
-    /// The slot through which no-ops are to be ordered, so that a replica can rejoin.
-    pub(crate) fill: Slot,
-    /// The first slot that the primary owes for that, and since when it is the first.
-    pub(crate) unfilled: Option<(Slot, Time)>,
-    /// The slot through which no-ops follow large bodies, and whether the engine is yet to hear it.
-    padding: (Slot, bool),
-    /// The nonce of each replica's last ordered rejoin: a repeated offer is not ordered again.
-    pub(crate) rejoined: BTreeMap<ReplicaId, Digest>,
-    /// Replicas that lost their disks and wait to be ordered back in.
-    pub(crate) offers: BTreeMap<ReplicaId, Offer>,
-    /// How many questions of state transfer each peer was answered since the last tick.
-    pub(crate) served: BTreeMap<ReplicaId, u32>,
-    /// The question of each replica that this one answered last, and when.
-    pub(crate) reported: BTreeMap<ReplicaId, (Digest, Time)>,
-    /// Gateways that wait for entries which came by state transfer.
-    pub(crate) transferred: Vec<(Ticket, Index)>,
-    pub(crate) at_last_tick: (Slot, Slot),
-    /// Ticks without any progress of this replica.
-    pub(crate) ticks_unmoved: u32,
-    /// Those among them in which f + 1 others claimed to be ahead.
-    pub(crate) ticks_behind: u32,
-    /// The log's right edge before anything was stored ahead of execution.
-    pub(crate) before_store: Option<Frontier>,
-    pub(crate) ready: bool,
+    config: Arc<Config>,
+    voter: Voter<P>,
+    demand: Demand,
+    judge: Judge,
+    outcomes: Outcomes,
+    log: Log,
+    collectors: Collectors,
+    recovery: Recovery,
+    quota: Quota,
+    /// The peers whose links are down.
+    unreachable: BTreeSet<ReplicaId>,
 }
 
-pub(crate) type Effects<P> = Vec<Effect<P>>;
+/// Lends out the [`Facts`]. A method would borrow all fields, including the part that is called.
+macro_rules! facts {
+    ($it:ident) => {
+        Facts { log: &$it.log, unreachable: &$it.unreachable, votes: $it.voter.votes() }
+    };
+}
 
 impl<P: Protocol<Command = Batch>> Replica<P> {
-    /// A replica that was not started yet.
+    /// Creates a replica around an engine. Its first input must be [`Input::Start`].
     #[must_use]
     pub fn new(
         config: Config,
@@ -132,133 +80,115 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         cosigner: Cosigner,
         verifier: Verifier,
     ) -> Self {
-        let (me, committee, window) = (config.me, config.committee, config.window);
-        let origin = config.domain.origin().to_owned();
-        let execution = Execution::genesis(service, Rules::from(&config));
-        let mut limits = config.limits.clone();
-        limits.undecided_bytes_max /= committee.n().saturating_sub(1).max(1);
-        if config.lanes {
-            // Together lanes bring no more batches than one primary: each costs everybody's votes.
-            let lanes = u32::try_from(committee.n()).unwrap_or(u32::MAX);
-            limits.linger = limits.linger.saturating_mul(lanes) / LINGERS;
-        }
+        let config = Arc::new(config);
         Self {
-            engine,
-            signer,
-            verifier,
-            votes: false,
-            admission: Admission::new(&config),
-            batcher: Batcher::new(limits),
-            instances: Instances::new(committee, window, config.limits.batch_items_max),
-            execution: Some(execution),
-            recorder: Recorder::new(Frontier::new()),
-            certifier: Certifier::new(me, committee, cosigner, origin, window),
-            collectors: Collectors::new(committee),
-            syncer: Syncer::new(me, committee, config.limits.snapshot_lag),
-            sync_carriage: Duration::ZERO,
-            rejoining: None,
-            bootstrap: None,
-            candidates: VecDeque::new(),
-            snapshots: VecDeque::new(),
-            bytes_since_snapshot: 0,
-            view: View(0),
-            primary: None,
-            proposer: None,
-            entered: Time::default(),
-            order_entered: Time::default(),
-            patience_armed: false,
+            voter: Voter::new(engine),
+            demand: Demand::new(config.clone()),
+            judge: Judge::new(config.clone()),
+            outcomes: Outcomes::new(config.clone(), signer.clone()),
+            log: Log::new(config.clone(), service, cosigner, verifier),
+            collectors: Collectors::new(config.clone()),
+            recovery: Recovery::new(config.clone(), signer),
+            quota: Quota::default(),
             unreachable: BTreeSet::new(),
-            peers: BTreeMap::new(),
-            engine_at: Slot(0),
-            decided: BTreeMap::new(),
-            fill: Slot(0),
-            unfilled: None,
-            padding: (Slot(0), false),
-            rejoined: BTreeMap::new(),
-            offers: BTreeMap::new(),
-            served: BTreeMap::new(),
-            reported: BTreeMap::new(),
-            transferred: Vec::new(),
-            at_last_tick: (Slot(0), Slot(0)),
-            ticks_unmoved: 0,
-            ticks_behind: 0,
-            before_store: None,
-            ready: false,
             config,
         }
     }
 
-    /// Whether it may vote: a lost disk keeps it from that until it rejoined.
+    /// Whether this replica may vote. After a lost disk it may not until it has rejoined.
     #[must_use]
     pub fn may_vote(&self) -> bool {
-        self.votes
+        self.voter.votes()
     }
 
-    /// Whether state transfer runs.
+    /// Whether a state transfer is running.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.syncer.is_running()
+        self.recovery.is_transferring()
     }
 
     /// The engine, for checkers.
     #[must_use]
     pub fn engine(&self) -> &P {
-        &self.engine
+        self.voter.engine()
     }
 
     /// The newest certificate.
     #[must_use]
     pub fn stable(&self) -> Option<&Arc<StableCertificate>> {
-        self.certifier.stable()
+        self.log.certifier().stable()
     }
 
-    /// The replicated state, for checkers; `None` only after [`Effect::Halt`].
+    /// The replicated state, for checkers. It is `None` only after [`Effect::Halt`].
     #[must_use]
     pub fn execution(&self) -> Option<&Execution> {
-        self.execution.as_ref()
+        self.log.execution()
     }
 
-    /// The state as a snapshot holds it, for checkers; `None` unless the last executed slot is
+    /// The current state as a snapshot, for checkers. It is `None` unless the last executed slot is
     /// certified.
     #[must_use]
     pub fn standing(&self) -> Option<Snapshot> {
-        let certificate = self.certifier.stable()?.clone();
-        let execution = self.execution.as_ref()?;
-        let frontier = self.recorder.frontier().clone();
-        let here = certificate.record == *execution.record();
-        (here && frontier.size() == certificate.head.size).then(|| Snapshot {
-            certificate,
-            frontier,
-            service: execution.state().clone(),
-            replay: execution.replay().map().clone(),
-            signatures: execution.signatures(),
-        })
+        self.log.certified_state()
     }
 
-    /// Whether a message is worth the price of its signatures.
+    /// The index of the entry that answered the same request, if a certified head covers it.
+    #[must_use]
+    pub fn recall(&self, request: &Request) -> Option<Index> {
+        self.log.certified_answer(request)
+    }
+
+    /// Whether a request with the same key waits here to be ordered or executed.
+    #[must_use]
+    pub fn is_running(&self, request: &Request) -> bool {
+        self.demand.batcher().is_running(request)
+    }
+
+    /// This replica's status.
+    #[must_use]
+    pub fn sight(&self) -> ReplicaStatus {
+        ReplicaStatus::new(&self.config, &self.demand, &self.recovery, facts!(self))
+    }
+
+    /// The size and the bound of each queue, map and set outside the engine. The bounds follow from
+    /// the configuration. The service's state and the log grow with users' data, and have none.
+    #[must_use]
+    pub fn held(&self) -> Vec<QueueUsage> {
+        let others = self.config.committee.n().saturating_sub(1) as u64;
+        let unreachable = QueueUsage::new("replica.unreachable", self.unreachable.len(), others);
+        let mut usage = vec![unreachable, self.quota.held(others)];
+        usage.extend(self.demand.held());
+        usage.extend(self.judge.held());
+        usage.extend(self.outcomes.held());
+        usage.extend(self.log.held());
+        usage.extend(self.recovery.held());
+        usage
+    }
+
+    /// Whether a message is useful enough to verify its signatures.
     #[must_use]
     pub fn wants(&self, from: ReplicaId, message: &Message<P::Message>) -> bool {
+        let votes = self.voter.votes();
         match message {
-            Message::Engine(message) => self.votes && self.engine.wants(from, message),
-            Message::Cosign(cosign) => self.certifier.wants(from, cosign),
-            Message::ExecProof(proof) => self.certifier.wants_proof(proof),
-            Message::Forward(requests) => self.votes && requests.len() <= FORWARD_MAX,
-            Message::RejoinAsk { .. } | Message::RejoinOffer(_) => self.votes,
-            Message::RejoinReport { .. } => self.rejoining.is_some(),
-            Message::Greeting(_) => self.bootstrap.is_some(),
+            Message::Engine(message) => votes && self.voter.engine().wants(from, message),
+            Message::Cosign(cosign) => self.log.certifier().wants(from, cosign),
+            Message::ExecProof(proof) => self.log.certifier().wants_proof(proof),
+            Message::Forward(requests) => votes && requests.len() <= FORWARD_MAX,
+            Message::RejoinAsk { .. } | Message::RejoinOffer(_) => votes,
+            Message::RejoinReport { .. } => self.recovery.is_rejoining(),
+            Message::Greeting(_) => self.recovery.has_bootstrap(),
             Message::Progress(_) | Message::Sync(_) => true,
             Message::Report(_)
             | Message::Told(_)
             | Message::AskAnswer { .. }
             | Message::Answer { .. } => {
-                self.config.instances
-                    && self.instances.wants_message(message, self.certifier.stable_slot())
+                self.config.instances && self.outcomes.wants(message, self.log.stable_slot())
             }
         }
     }
 
-    /// Advances by one input. `now` is local and never decreases; `clock` is the wall clock.
-    /// Effects are carried out in the order in which they are pushed.
+    /// Handles one input. `now` is local time and never decreases; `clock` is the wall clock. The
+    /// driver must carry out the effects in the order in which they are pushed.
     pub fn handle(
         &mut self,
         now: Time,
@@ -267,89 +197,68 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out: &mut Vec<Effect<P>>,
     ) {
         let at = Moment { now, clock };
+        self.dispatch(at, input, out);
+        self.execute_waiting(at, out);
+        if self.demand.take_new_padding() {
+            self.fill(at, out);
+        }
+        self.propose(at, out);
+        if self.config.instances {
+            self.execute_answered(at, out);
+            self.release_verdicts(at, out);
+            self.check_outcome_due(at, out);
+        }
+        self.demand.arm_request_timer(&self.outcomes, &self.log, out);
+        let is_in_view = self.voter.votes() && self.demand.primary().is_some();
+        self.recovery.announce_readiness(is_in_view, out);
+    }
+
+    // --- inputs --------------------------------------------------------------------------------
+
+    fn dispatch(&mut self, at: Moment, input: Input<P>, out: &mut Effects<P>) {
         match input {
             Input::Start(recovered) => self.start(at, *recovered, out),
             Input::Deliver(delivery) => self.deliver(at, delivery, out),
-            Input::Submit(submissions) => self.submit(at, submissions, out),
-            Input::Abandon(ticket) => {
-                self.batcher.abandon(ticket);
-                self.transferred.retain(|(waits, _)| *waits != ticket);
+            Input::Submit(requests) => {
+                let overdue =
+                    self.demand.submit(at.now, requests, &self.outcomes, facts!(self), out);
+                self.suspect(at, overdue, out);
             }
-            Input::Timer(Timer::Engine(it)) => self.drive(at, protocol::Input::Timer(it), out),
+            Input::Abandon(ticket) => self.demand.abandon(ticket),
+            Input::Answered { slot, answers } => {
+                self.outcomes.on_answers(slot, answers, self.voter.votes(), out);
+            }
             Input::Attested { request, answer } => {
                 self.drive(at, protocol::Input::Attested { request, answer }, out);
             }
-            Input::Timer(Timer::Batch) => self.batcher.end_pause(),
-            Input::Timer(Timer::Patience) => self.on_request_timeout(at, out),
-            Input::Answered { slot, answers } => self.answered(slot, answers, out),
+            Input::FromOrderer(it) => self.drive(at, protocol::Input::FromOrderer(it), out),
+            Input::Timer(Timer::Engine(it)) => self.drive(at, protocol::Input::Timer(it), out),
+            Input::Timer(Timer::Batch) => self.demand.on_batch_timer(),
+            Input::Timer(Timer::Patience) => {
+                let overdue = self.demand.check_timeouts(at.now, &self.outcomes, facts!(self), out);
+                self.suspect(at, overdue, out);
+            }
             Input::Timer(Timer::Progress) => self.tick(at, out),
-            // What it is for is looked at after every input.
+            // `check_outcome_due` runs after every input, so this timer only has to cause one.
             Input::Timer(Timer::Reports) => {}
             Input::Timer(Timer::Sync) => {
-                self.syncer.retry();
-                self.go_on(at, out);
+                self.recovery.on_transfer_timeout();
+                self.request_next_page(at, out);
             }
-            Input::Link { peer, up } => self.link(at, peer, up, out),
-            Input::FromOrderer(it) => self.drive(at, protocol::Input::FromOrderer(it), out),
-        }
-        self.execute_waiting(at, out);
-        if std::mem::take(&mut self.padding.1)
-            && let Some(through) = self.filling()
-        {
-            self.drive(at, protocol::Input::Fill { through }, out);
-        }
-        self.propose(at, out);
-        self.mind_instances(at, out);
-        self.arm_patience(out);
-        self.tell_ready(out);
-    }
-
-    /// The last slot executed.
-    pub(crate) fn executed(&self) -> Slot {
-        self.execution.as_ref().map_or(Slot(0), |execution| execution.record().slot)
-    }
-
-    fn start(&mut self, at: Moment, recovered: Recovered<P::Record>, out: &mut Effects<P>) {
-        let Recovered { records, lost, has_voted, log_size, snapshot, items, certificate, nonce } =
-            recovered;
-        (self.entered, self.order_entered) = (at.now, at.now);
-        if let Err(reason) = self.recover(log_size, snapshot, items, certificate, out) {
-            self.halt(reason, out);
-            return;
-        }
-        let after = Some(self.config.limits.progress);
-        out.push(Effect::Timer { timer: Timer::Progress, after });
-        let stable = self.certifier.stable_slot();
-        let (mut votes, mut disks) = (Vec::with_capacity(records.len()), None);
-        for record in records {
-            match record {
-                Record::Engine(record) => votes.push(record),
-                Record::Disks(known) => disks = Some(known),
-                record => self.instances.recall(record, stable),
+            Input::Link { peer, up: true } => {
+                self.unreachable.remove(&peer);
+                // A peer that has just started needs to know how far the others are.
+                let message = Message::Progress(self.log.progress());
+                out.push(Effect::Send { to: To::One(peer), message });
+            }
+            Input::Link { peer, up: false } => {
+                self.unreachable.insert(peer);
+                self.recovery.on_link_down(peer);
+                let facts = facts!(self);
+                let overdue = self.demand.on_link_down(at.now, peer, &self.outcomes, facts, out);
+                self.suspect(at, overdue, out);
             }
         }
-        let may_be_first = self.set_out(disks, (lost && !has_voted, log_size), nonce, out);
-        if lost {
-            self.rejoining = (!may_be_first).then(|| Rejoining::new(nonce));
-            self.tick(at, out);
-        } else {
-            self.begin_to_vote(at, votes, out);
-        }
-    }
-
-    /// Starts the engine: from here on this replica votes.
-    pub(crate) fn begin_to_vote(
-        &mut self,
-        at: Moment,
-        records: Vec<P::Record>,
-        out: &mut Effects<P>,
-    ) {
-        self.votes = true;
-        let stable = match self.certifier.stable() {
-            Some(certificate) => Stable::certified(certificate.clone()),
-            None => Stable::genesis(),
-        };
-        self.drive(at, protocol::Input::Start { records, stable }, out);
     }
 
     fn deliver(
@@ -370,73 +279,142 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         };
         match message {
             Message::Engine(_) => {}
-            Message::Forward(requests) => self.forwarded(at, via, requests, out),
-            Message::Cosign(cosign) => self.cosigned(at, via, cosign, out),
-            Message::ExecProof(proof) => self.collected(at, via, proof, out),
-            Message::Progress(progress) => self.progressed(via, progress, out),
-            Message::Sync(sync) => self.sync(at, via, sync, out),
-            Message::Report(report) => self.take_report(via, report, out),
-            Message::Told(reports) => self.take_told(reports, out),
-            Message::AskAnswer { slot, digest } => self.serve_answer(via, slot, digest, out),
-            Message::Answer { response, .. } => self.take_answer(*response),
-            Message::RejoinAsk { nonce } => self.report(at, via, nonce, out),
-            Message::RejoinReport { nonce, report } => self.reported(&nonce, *report, out),
-            Message::RejoinOffer(rejoin) => self.offered(at, via, rejoin, out),
-            Message::Greeting(greeting) => self.greeted(at, via, greeting, out),
+            Message::Forward(it) => self.demand.on_forward(at.now, via, it, facts!(self), out),
+            Message::Cosign(cosign) => {
+                self.collectors.note_cosign(cosign.slot, self.log.stable_slot());
+                let result = self.log.add_cosign(via, cosign, out);
+                let stable = self.on_certification(result, out);
+                self.drive_stable(at, stable, out);
+            }
+            Message::ExecProof(proof) => {
+                let result = self.log.add_proof(via, proof, out);
+                let stable = self.on_certification(result, out);
+                self.drive_stable(at, stable, out);
+            }
+            Message::Progress(progress) => {
+                let is_stuck = self.recovery.on_progress(via, progress);
+                if is_stuck && self.config.collects && self.quota.take(via) {
+                    Collectors::relay_proof(via, progress, &self.log, out);
+                }
+            }
+            Message::Sync(sync) => self.on_sync(at, via, sync, out),
+            Message::Report(_)
+            | Message::Told(_)
+            | Message::AskAnswer { .. }
+            | Message::Answer { .. } => {
+                self.outcomes.on_message(via, message, self.log.executed(), &mut self.quota, out);
+            }
+            Message::RejoinAsk { nonce } => {
+                let view = self.demand.view();
+                self.recovery.on_rejoin_ask(at.now, via, nonce, view, &self.log, out);
+            }
+            Message::RejoinReport { nonce, report } => {
+                self.recovery.on_rejoin_report(&nonce, *report, &self.log, out);
+            }
+            Message::RejoinOffer(rejoin) => {
+                let overdue = self.demand.on_rejoin_offer(at.now, via, rejoin, self.voter.votes());
+                self.suspect(at, overdue, out);
+            }
+            Message::Greeting(it) => match self.recovery.on_greeting(via, it, self.may_vote(), out)
+            {
+                StartAction::Wait => {}
+                StartAction::Begin => self.start_without_votes(at, None, out),
+                StartAction::Rejoin => self.tick(at, out),
+            },
         }
     }
 
-    /// Whether this replica proposes what waits here.
-    pub(crate) fn leads(&self) -> bool {
-        self.votes && self.proposer == Some(self.config.me)
+    fn start(&mut self, at: Moment, recovered: Recovered<P::Record>, out: &mut Effects<P>) {
+        let Recovered { records, lost, has_voted, log_size, snapshot, items, certificate, nonce } =
+            recovered;
+        self.demand.start(at.now);
+        let restored = self.log.restore(log_size, snapshot.as_deref(), items, certificate, out);
+        if let Err(reason) = restored {
+            return self.halt(reason, out);
+        }
+        self.recovery.start(snapshot, out);
+        let (mut votes, mut disks) = (Vec::with_capacity(records.len()), None);
+        for record in records {
+            match record {
+                Record::Engine(record) => votes.push(record),
+                Record::Disks(known) => disks = Some(known),
+                record => self.outcomes.restore(record, self.log.stable_slot()),
+            }
+        }
+        let may_be_first = lost && !has_voted && (disks.is_some() || log_size <= 1);
+        self.recovery.start_bootstrap(disks, may_be_first, nonce, out);
+        if lost {
+            self.recovery.start_rejoin_unless_first(may_be_first, nonce);
+            self.tick(at, out);
+        } else {
+            self.start_engine(at, votes, out);
+        }
     }
 
-    /// Whether this replica leads the order.
-    pub(crate) fn leads_order(&self) -> bool {
-        self.votes && self.primary == Some(self.config.me)
+    /// Sends this replica's progress to all, and retransmits if it has made none.
+    fn tick(&mut self, at: Moment, out: &mut Effects<P>) {
+        self.quota.reset();
+        let executed_before = self.recovery.peers().executed_at_last_tick();
+        let moved = self.recovery.tick(self.log.progress(), out);
+        self.collectors.tick(executed_before, facts!(self), out);
+        if !moved {
+            self.outcomes.retransmit(self.voter.votes(), out);
+            // Without a lost cosignature, the last slots might never become stable.
+            self.collectors.retransmit(facts!(self), out);
+        }
+        self.recovery.ask_peers(moved, facts!(self), out);
+        self.continue_rejoin(at, out);
     }
 
-    // --- order ---------------------------------------------------------------------------------
+    /// Stops this replica, because it cannot mask what happened.
+    fn halt(&mut self, reason: String, out: &mut Effects<P>) {
+        self.voter.stop();
+        self.demand.stop();
+        out.push(Effect::Halt(reason));
+    }
 
-    /// Hands an input to the engine, and carries its effects up, until it asks for nothing more.
-    pub(crate) fn drive(&mut self, at: Moment, first: protocol::Input<P>, out: &mut Effects<P>) {
-        if !self.votes {
+    // --- ordering ------------------------------------------------------------------------------
+
+    fn start_engine(&mut self, at: Moment, records: Vec<P::Record>, out: &mut Effects<P>) {
+        self.voter.start();
+        let stable = self.stable().cloned().map_or_else(Stable::genesis, Stable::certified);
+        self.drive(at, protocol::Input::Start { records, stable }, out);
+    }
+
+    /// Starts the engine on an empty vote log, in the view `to` or in the first one.
+    fn start_without_votes(&mut self, at: Moment, to: Option<View>, out: &mut Effects<P>) {
+        let mut effects = Vec::new();
+        self.start_engine(at, Vec::new(), &mut effects);
+        if let Some(to) = to {
+            self.drive(at, protocol::Input::Change { to }, &mut effects);
+        }
+        Recovery::mark_rejoined(effects, out);
+    }
+
+    /// Passes an input to the engine and handles its effects, until no further input follows.
+    fn drive(&mut self, at: Moment, first: protocol::Input<P>, out: &mut Effects<P>) {
+        if !self.voter.votes() {
             return;
         }
-        // Most inputs lead to no other: then nothing is queued.
+        // Most inputs cause no other input, so the queue usually allocates nothing.
         let (mut inputs, mut next) = (VecDeque::new(), Some(first));
         let mut outbox = Outbox::new();
         while let Some(input) = next {
-            let input = self.noting(input);
-            self.engine.handle(at, input, &mut outbox);
+            self.voter.handle(at, input, &mut outbox);
             for effect in outbox.drain() {
-                self.lift(at, effect, &mut inputs, out);
+                self.on_engine_effect(at, effect, &mut inputs, out);
             }
             next = inputs.pop_front();
         }
     }
 
-    /// Keeps up with what the engine knows of this replica's state. The log may have brought the
-    /// state to a slot that the engine did not commit: then a stable slot is news of that, too.
-    fn noting(&mut self, input: protocol::Input<P>) -> protocol::Input<P> {
-        match input {
-            protocol::Input::Start { records, stable } => {
-                self.engine_at = stable.slot;
-                protocol::Input::Start { records, stable }
-            }
-            protocol::Input::Stable(stable) if stable.slot > self.engine_at => {
-                self.engine_at = stable.slot;
-                protocol::Input::Installed(stable)
-            }
-            protocol::Input::Installed(stable) => {
-                self.engine_at = self.engine_at.max(stable.slot);
-                protocol::Input::Installed(stable)
-            }
-            other => other,
+    fn drive_stable(&mut self, at: Moment, stable: Option<Stable>, out: &mut Effects<P>) {
+        if let Some(stable) = stable {
+            self.drive(at, protocol::Input::Stable(stable), out);
         }
     }
 
-    fn lift(
+    fn on_engine_effect(
         &mut self,
         at: Moment,
         effect: protocol::Effect<P>,
@@ -453,7 +431,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Engine::Forget { below } => {
                 out.push(Effect::Forget { below });
-                self.write_disks_down(out);
+                self.recovery.persist_disks(out);
             }
             Engine::Send { to, message } => {
                 out.push(Effect::Send { to, message: Message::Engine(message) });
@@ -463,303 +441,342 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 out.push(Effect::Timer { timer: Timer::Engine(timer), after });
             }
             asked @ (Engine::Judge { .. } | Engine::Vet { .. }) => {
-                inputs.extend(self.judge(at, asked))
+                let batcher = self.demand.batcher();
+                inputs.extend(self.judge.answer(at, asked, batcher, &self.outcomes, &self.log));
             }
             Engine::Commit { slot, command, state, own, .. } => {
                 if own {
-                    self.batcher.decided(at.now);
+                    self.demand.on_own_batch_decided(at.now);
                 }
-                let decided = Ordered::new(slot, command.clone()).with_state(state);
-                let stable = self.commit(decided, out);
+                let stable =
+                    self.commit(Ordered::new(slot, command.clone()).with_state(state), out);
                 inputs.extend(stable.map(protocol::Input::Stable));
-                let to = self.rejoins_ordered(command.as_deref());
+                let to = self.demand.on_rejoins_ordered(command.as_deref());
                 inputs.extend(to.map(|to| protocol::Input::Change { to }));
-                inputs.extend(self.filling().map(|through| protocol::Input::Fill { through }));
+                inputs.extend(self.fill_input());
             }
             Engine::Enter { view, primary, proposer } => {
-                self.enter(at, view, (primary, proposer), out);
-                inputs.extend(self.filling().map(|through| protocol::Input::Fill { through }));
-            }
-            Engine::Leave { to, proposer } => {
-                (self.view, self.primary) = (to, None);
-                if self.proposer != proposer {
-                    self.proposer = None;
-                    self.batcher.stop_leading();
+                let votes = self.voter.votes();
+                let took_over = self.demand.enter(at.now, view, primary, proposer, votes, out);
+                if took_over && !self.config.lanes {
+                    // The batcher dropped its outcome when another replica took over, perhaps in
+                    // this same view.
+                    self.outcomes.propose_again();
                 }
-                out.push(Effect::View { view: to, primary: None });
+                inputs.extend(self.fill_input());
             }
-            Engine::Room(room) => self.batcher.set_room(room),
-            Engine::Returned(batch) if self.config.lanes && self.instances.take_back(&batch) => {}
-            Engine::Returned(batch) => self.batcher.take_back(batch),
+            Engine::Leave { to, proposer } => self.demand.leave(to, proposer, out),
+            Engine::Room(room) => self.demand.set_room(room),
+            Engine::Returned(batch) if self.config.lanes && self.outcomes.take_back(&batch) => {}
+            Engine::Returned(batch) => self.demand.take_back(batch),
             Engine::Behind { stable } => {
-                if let Some(certificate) = stable.certificate {
-                    let stable = self.believe(certificate, true, out);
-                    inputs.extend(stable.map(protocol::Input::Stable));
+                let stable =
+                    stable.certificate.and_then(|it| self.adopt_certificate(it, true, out));
+                inputs.extend(stable.map(protocol::Input::Stable));
+            }
+            Engine::Accuse(accusation) => self.accuse(accusation, out),
+            Engine::ToOrderer(request) => {
+                // The external orderer alone orders this batch, until the engine returns it.
+                if let ToOrderer::Order(batch) = &request {
+                    self.demand.on_ordered(batch);
                 }
+                out.push(Effect::ToOrderer(request));
             }
-            Engine::Accuse(Accusation { replica, .. }) if replica == self.config.me => {
-                let reason = "rolled back: others hold votes of this replica that its own vote \
-                              log does not; remove its data folder, and it will rejoin";
-                self.halt(reason.to_owned(), out);
-            }
-            Engine::Accuse(accusation) => out.push(Effect::Accuse(accusation)),
-            Engine::ToOrderer(asked) => self.tell_orderer(asked, out),
         }
     }
 
-    fn enter(
-        &mut self,
-        at: Moment,
-        view: View,
-        (primary, proposer): (ReplicaId, ReplicaId),
-        out: &mut Effects<P>,
-    ) {
-        if (self.view, self.primary) != (view, Some(primary)) {
-            self.order_entered = at.now;
+    fn accuse(&mut self, accusation: Accusation, out: &mut Effects<P>) {
+        if accusation.replica != self.config.me {
+            return out.push(Effect::Accuse(accusation));
         }
-        (self.view, self.primary) = (view, Some(primary));
-        out.push(Effect::View { view, primary: Some(primary) });
-        if self.proposer == Some(proposer) && proposer != primary {
-            // Who takes the requests holds them still, whoever orders.
-            return;
+        let reason = "rolled back: others hold votes of this replica that its own vote log does \
+                      not; remove its data folder, and it will rejoin";
+        self.halt(reason.to_owned(), out);
+    }
+
+    fn propose(&mut self, at: Moment, out: &mut Effects<P>) {
+        self.demand.follow_outcomes(&self.outcomes, &self.log);
+        while self.demand.is_proposer(self.voter.votes())
+            && let is_crowded = self.judge.is_crowded(self.demand.view(), &self.log)
+            && let Some(batch) = self.demand.next_batch(at, is_crowded)
+        {
+            self.drive(at, protocol::Input::Propose(batch), out);
         }
-        self.proposer = Some(proposer);
-        self.entered = at.now;
-        self.expect_anew(at.now);
-        if proposer == self.config.me {
-            if !self.config.lanes {
-                // The batcher dropped its outcome when another replica took over, perhaps in this
-                // same view.
-                self.instances.propose_again();
-            }
-            if !seeded(Bug::RequestsLostOnViewChange) {
-                self.batcher.enqueue_all();
-            }
-            let offers = self.offers.values().map(|offer| offer.rejoin.clone());
-            offers.for_each(|rejoin| self.batcher.enqueue_rejoin(rejoin));
+        self.demand.arm_batch_timer(out);
+    }
+
+    /// Repeats a suspicion for as long as it lasts: the engine forgets one that few replicas share.
+    fn suspect(&mut self, at: Moment, overdue: Overdue, out: &mut Effects<P>) {
+        if overdue.proposer {
+            self.drive(at, protocol::Input::Suspect, out);
+        }
+        if overdue.primary && self.demand.primary().is_some_and(|it| it != self.config.me) {
+            self.drive(at, protocol::Input::SuspectPrimary, out);
+        }
+    }
+
+    /// The input that makes the engine order the no-ops that this replica owes as the primary.
+    fn fill_input(&self) -> Option<protocol::Input<P>> {
+        self.demand.fill_target(facts!(self)).map(|through| protocol::Input::Fill { through })
+    }
+
+    fn fill(&mut self, at: Moment, out: &mut Effects<P>) {
+        if let Some(input) = self.fill_input() {
+            self.drive(at, input, out);
+        }
+    }
+
+    /// Gives the verdicts and orders the no-ops that waited for the window to move.
+    fn release_verdicts(&mut self, at: Moment, out: &mut Effects<P>) {
+        while let Some(verdict) = self.judge.release(&self.outcomes, &self.log) {
+            self.drive(at, verdict, out);
+        }
+        if self.demand.awaits_no_ops(&self.log) {
+            self.fill(at, out);
+        }
+    }
+
+    /// Checks, after each input, whether the primary must propose an outcome.
+    fn check_outcome_due(&mut self, at: Moment, out: &mut Effects<P>) {
+        let led = self.demand.is_primary(self.voter.votes()).then(|| self.demand.view());
+        let is_proposed = |view, slot| self.judge.is_outcome_proposed(view, slot);
+        let due = self.outcomes.take_due(at.now, led, is_proposed, &self.unreachable, out);
+        let Some(outcome) = due else { return };
+        if self.config.lanes {
+            let batch = Batch { time: at.clock, items: vec![Item::Outcome(outcome)] };
+            self.drive(at, protocol::Input::Propose(batch), out);
         } else {
-            self.batcher.stop_leading();
-            let own = self.batcher.oldest(self.config.limits.waiting_per_peer_max);
-            self.forward_to_primary(own, out);
+            self.demand.enqueue_outcome(outcome);
+            self.propose(at, out);
         }
     }
 
-    /// Takes a decided slot, and executes, records and cosigns it when its turn has come. `Some` if
-    /// that completed a certificate.
+    // --- execution and certification -----------------------------------------------------------
+
+    /// Takes a decided slot, and executes it if it is next. Returns a new stable slot, if any.
     fn commit(&mut self, ordered: Ordered, out: &mut Effects<P>) -> Option<Stable> {
         let slot = ordered.slot();
-        self.engine_at = self.engine_at.max(slot);
-        if slot <= self.executed() {
-            // Executed from the log, by state transfer or after a restart. The log does not tell
-            // the engine's state, without which there is no certificate.
-            let result = self.certifier.complete(&self.verifier, slot, ordered.state());
-            return self.stabilised(result, out);
+        self.voter.on_commit(slot);
+        if slot <= self.log.executed() {
+            // State transfer or a restart executed this slot from the log. The log lacks the
+            // engine's state, which a certificate needs.
+            let result = self.log.add_engine_state(&ordered);
+            return self.on_certification(result, out);
         }
         if self.config.instances
             && let Some(batch) = ordered.batch()
         {
-            self.batcher.ordered(batch);
-            for item in &batch.items {
-                if let Item::Outcome(outcome) = item {
-                    self.instances.decided(slot, self.certifier.stable_slot(), outcome);
-                }
-            }
+            self.demand.on_ordered(batch);
+            self.outcomes.on_decided(slot, batch, self.log.stable_slot());
         }
-        self.decided.insert(slot, ordered);
+        self.log.insert_decided(ordered);
         self.execute_decided(out)
     }
 
-    /// Executes decided slots as far as they follow each other, and not too far beyond what is
-    /// certified. While state transfer replaces the state they wait: the engine commits each slot
-    /// once.
-    pub(crate) fn execute_decided(&mut self, out: &mut Effects<P>) -> Option<Stable> {
+    /// Executes consecutive decided slots. They wait while state transfer replaces the state,
+    /// because the engine commits each slot only once.
+    fn execute_decided(&mut self, out: &mut Effects<P>) -> Option<Stable> {
         let mut stable = None;
-        let next = self.executed().next();
-        while self.decided.first_key_value().is_some_and(|(slot, _)| *slot < next) {
-            self.decided.pop_first();
-        }
-        while !self.syncer.replaces_state()
-            && self.certifier.has_room()
-            && let next = self.executed().next()
-            && let Some(batch) = self.decided.get(&next).map(|ordered| ordered.shared().cloned())
-            && let Some(answers) = self.agreed_answers(next, batch.as_ref(), out)
-            && let Some(mut ordered) = self.decided.remove(&next)
+        self.log.drop_executed();
+        while !self.recovery.replaces_state()
+            && let Some(slot) = self.log.next_executable()
+            && let votes = self.voter.votes()
+            && let Some(answers) = self.outcomes.answers(slot, || self.log.calls(slot), votes, out)
         {
-            if seeded(Bug::BatchOrderDiffers) && self.config.me.0 % 2 == 1 {
-                ordered.batch_mut().into_iter().for_each(|batch| batch.items.reverse());
+            if answers.is_new {
+                self.demand.on_answers(&answers.responses);
             }
-            let executed = self.execution.as_mut()?.execute_answered(&ordered, answers);
-            let recorded = self.recorder.record(executed);
+            let recorded = self.log.execute(slot, answers.responses)?;
             stable = self.publish(recorded, out).or(stable);
         }
-        // The engine runs one window at most ahead of what it knows to be certified. What lies
-        // below that, others hold and state transfer brings. What lies above, perhaps nobody can
-        // certify without this replica, and the engine does not commit it again.
-        let too_many = self.decided.len() as u64 > self.decided_max();
-        while self.decided.len() as u64 > self.decided_max() {
-            self.decided.pop_first();
-        }
-        if too_many {
-            self.mark_ordered();
+        if self.log.drop_excess() {
+            self.demand.recheck_ordered(&self.log);
         }
         stable
     }
 
-    /// Executes what waited for a certificate, if it came.
+    fn execute_and_drive(&mut self, at: Moment, out: &mut Effects<P>) {
+        let stable = self.execute_decided(out);
+        self.drive_stable(at, stable, out);
+    }
+
+    /// Executes the slots that waited for a certificate.
     fn execute_waiting(&mut self, at: Moment, out: &mut Effects<P>) {
-        while self.decided.contains_key(&self.executed().next())
+        while self.log.is_decided(self.log.executed().next())
             && let Some(stable) = self.execute_decided(out)
         {
             self.drive(at, protocol::Input::Stable(stable), out);
         }
     }
 
-    /// How many decided slots may wait to be executed.
-    pub(crate) fn decided_max(&self) -> u64 {
-        self.config.window.saturating_mul(2)
+    /// Executes the slots that waited for the answers of service instances.
+    fn execute_answered(&mut self, at: Moment, out: &mut Effects<P>) {
+        let before = self.log.executed();
+        if self.outcomes.awaited().is_some() {
+            self.execute_and_drive(at, out);
+        }
+        if self.log.executed() > before {
+            self.propose(at, out);
+        }
     }
 
-    /// Appends a recorded slot, cosigns it, and opens it for the others' cosignatures.
+    /// Appends a recorded slot, cosigns it, and counts the cosignatures that came early.
     fn publish(&mut self, recorded: Recorded, out: &mut Effects<P>) -> Option<Stable> {
-        let slot = recorded.slot();
-        let (from, items) = (recorded.from, recorded.items.clone());
-        let tickets = self.release(&recorded);
-        self.refuse_expired(&recorded.expired, out);
-        self.consider_snapshot(&recorded);
-        self.pad(&recorded);
-        out.push(Effect::Append { from, items });
         let engine = recorded.engine.clone();
-        let cosign = self.certifier.open(recorded, tickets);
-        self.send_cosign(cosign, engine.as_deref(), out);
+        let tickets = self.demand.on_executed(&recorded, out);
+        self.recovery.on_executed(&recorded, &self.log);
+        out.push(Effect::Append { from: recorded.from, items: recorded.items.clone() });
+        let (cosign, early) = self.log.cosign(recorded, tickets);
+        self.collectors.send(cosign, engine.as_deref(), self.demand.primary(), facts!(self), out);
         let mut stable = None;
-        for (replica, early) in self.certifier.take_early(slot) {
-            let result = self.certifier.add(&self.verifier, replica, early);
-            stable = self.stabilised(result, out).or(stable);
+        for (replica, cosign) in early {
+            let result = self.log.add_cosign(replica, cosign, out);
+            stable = self.on_certification(result, out).or(stable);
         }
-        let result = self.certifier.take_proof(&self.verifier);
-        self.stabilised(result, out).or(stable)
+        let result = self.log.apply_early_proof();
+        self.on_certification(result, out).or(stable)
     }
 
-    /// Has no-ops follow the large bodies that the order's window keeps: requests, unless lanes
-    /// hold them, and what instances answered.
-    fn pad(&mut self, recorded: &Recorded) {
-        let Config { lanes, instances, window, .. } = self.config;
-        if self.config.limits.body_max <= UNPADDED_BYTES_MAX {
-            return;
-        }
-        for exchange in recorded.items.iter().filter_map(|item| item.exchange.as_ref()) {
-            let request = if lanes { 0 } else { exchange.request.body.len() };
-            let answer = if instances { exchange.response.body.len() } else { 0 };
-            let (slot, noops) = (recorded.slot(), padding(request + answer));
-            if noops > 0 {
-                let through = self.padding.0.max(slot).0.saturating_add(noops);
-                self.padding = (Slot(through.min(slot.0.saturating_add(window))), true);
-            }
-        }
-    }
-
-    /// The gateways that wait for a slot's requests, which wait no longer to be ordered.
-    pub(crate) fn release(&mut self, recorded: &Recorded) -> Vec<(Ticket, Index, bool)> {
-        let mut tickets = Vec::new();
-        for outcome in &recorded.outcomes {
-            let Some(waiting) = self.batcher.remove(&outcome.request) else { continue };
-            let Some(ticket) = waiting.ticket else { continue };
-            tickets.push((ticket, outcome.index, outcome.fresh));
-        }
-        tickets
-    }
-
-    /// Whose requests came too late to be executed: whether they were before, nobody remembers.
-    pub(crate) fn refuse_expired(&mut self, expired: &[Asked], out: &mut Effects<P>) {
-        for asked in expired {
-            let waiting = self.batcher.expire(asked);
-            let Some(ticket) = waiting.and_then(|waiting| waiting.ticket) else { continue };
-            let reply = Reply::Refused(Refusal::new(
-                504,
-                "request-expired",
-                "the request waited longer than answers are remembered; nothing is known of it",
-            ));
-            out.push(Effect::Reply { ticket, reply });
-        }
-    }
-
-    /// Notes which replicas a batch lets rejoin, and how far the log must go for that. `Some` is
-    /// the view in which they begin.
-    fn rejoins_ordered(&mut self, batch: Option<&Batch>) -> Option<View> {
-        let mut to = None;
-        for item in batch.map_or(&[][..], |batch| &batch.items) {
-            if let Item::Rejoin(rejoin) = item {
-                self.rejoined.insert(rejoin.replica, rejoin.nonce);
-                // A primary that orders an older one again has not done what it owes.
-                let offer = self.offers.get(&rejoin.replica);
-                if offer.is_some_and(|offer| offer.rejoin.nonce == rejoin.nonce) {
-                    self.offers.remove(&rejoin.replica);
-                }
-                self.fill = self.fill.max(rejoin::bound(rejoin, self.config.window));
-                to = to.max(Some(rejoin::view(rejoin, self.config.committee)));
-            }
-        }
-        to
-    }
-
-    /// The slot that this replica must still fill up to, if it leads. Said again in every view,
-    /// since a leader may have been replaced before it got there.
-    pub(crate) fn filling(&self) -> Option<Slot> {
-        let through = self.fill.max(self.padding.0).min(self.last_for_all());
-        (self.leads_order() && through > self.executed()).then_some(through)
-    }
-
-    // --- certify -------------------------------------------------------------------------------
-
-    /// Carries out what a certificate brings. `Some` if it is news to the engine.
-    pub(crate) fn stabilised(
-        &mut self,
-        result: Result<Option<Stabilised>, OwnHeadWrong>,
-        out: &mut Effects<P>,
-    ) -> Option<Stable> {
-        if let Some(replica) = self.certifier.take_bad_share() {
-            let (charge, evidence) = ("malformed", Vec::new());
-            out.push(Effect::Accuse(Accusation { replica, charge, evidence }));
-        }
-        let Stabilised { certificate, new, answers, wrong } = match result {
+    /// Tells all parts about a new certificate. Returns it if the engine does not know it yet.
+    fn on_certification(&mut self, result: Certification, out: &mut Effects<P>) -> Option<Stable> {
+        let stabilised = match result {
             Ok(stabilised) => stabilised?,
-            Err(OwnHeadWrong(slot)) => {
-                self.halt(format!("slot {slot}: a quorum executed something else"), out);
+            Err(wrong) => {
+                self.halt(format!("slot {}: a quorum executed something else", wrong.0), out);
                 return None;
             }
         };
-        for (replica, cosign) in wrong {
-            let evidence = wrong_result(cosign, &certificate);
-            out.push(Effect::Accuse(Accusation { replica, charge: "wrong-result", evidence }));
-        }
-        if !new {
-            return None;
-        }
+        out.extend(stabilised.accusations().map(Effect::Accuse));
+        let Stabilised { certificate, new: true, answers, .. } = stabilised else { return None };
         out.push(Effect::Certify(certificate.clone()));
-        self.show_proof(&certificate, out);
-        self.instances.forget(certificate.slot());
-        for (ticket, answer) in answers {
-            let reply = match answer {
-                Answer::Certified(certified) => Reply::Certified(certified),
-                Answer::Earlier(index) => Reply::Earlier(index),
-            };
-            out.push(Effect::Reply { ticket, reply });
-        }
-        self.keep_snapshot(&certificate, out);
+        self.collectors.broadcast_proof(&certificate, out);
+        self.forget_through(certificate.slot());
+        out.extend(answers.into_iter().map(|(ticket, reply)| Effect::Reply { ticket, reply }));
+        self.recovery.on_certified(&certificate, out);
         Some(Stable::certified(certificate))
     }
 
-    /// Ends this replica's part in anything: what happened cannot be masked (P8).
-    pub(crate) fn halt(&mut self, reason: String, out: &mut Effects<P>) {
-        self.votes = false;
-        (self.primary, self.proposer) = (None, None);
-        out.push(Effect::Halt(reason));
+    fn forget_through(&mut self, stable: Slot) {
+        self.outcomes.forget(stable);
+        self.judge.forget(stable);
     }
 
-    /// The leaf hashes of items, appended to the log's right edge.
-    pub(crate) fn extend_frontier(&mut self, items: &[quorate_types::LogItem]) {
-        let mut frontier = self.recorder.frontier().clone();
-        items.iter().for_each(|item| frontier.push(leaf_hash(item.entry.as_bytes())));
-        self.recorder = Recorder::new(frontier);
+    // --- recovery ------------------------------------------------------------------------------
+
+    /// Adopts a peer's certificate for an executed slot. A later one starts a state transfer, if
+    /// `may_transfer`. Returns the certificate if the engine does not know it yet.
+    fn adopt_certificate(
+        &mut self,
+        certificate: Arc<StableCertificate>,
+        may_transfer: bool,
+        out: &mut Effects<P>,
+    ) -> Option<Stable> {
+        let executed = self.recovery.on_certificate(certificate, may_transfer, &self.log, out)?;
+        let result = self.log.adopt(executed);
+        self.on_certification(result, out)
+    }
+
+    fn on_sync(&mut self, at: Moment, from: ReplicaId, message: Sync, out: &mut Effects<P>) {
+        match self.recovery.on_sync(from, message, &self.log, &mut self.quota, out) {
+            TransferAction::Wait => return,
+            TransferAction::Adopt(certificate) => {
+                let may_transfer = self.recovery.peers().is_stalled() || !self.voter.votes();
+                let stable = self.adopt_certificate(certificate, may_transfer, out);
+                return self.drive_stable(at, stable, out);
+            }
+            TransferAction::Halt(reason) => return self.halt(reason, out),
+            TransferAction::Continue => {}
+            TransferAction::Execute(slots) => self.execute_fetched(at, from, slots, out),
+            TransferAction::Store { items, seal } => self.log.store(items, seal, out),
+            TransferAction::Install(snapshot) => self.install(at, *snapshot, out),
+        }
+        self.request_next_page(at, out);
+    }
+
+    /// Continues the state transfer, or looks for another target if no peer can serve this one.
+    fn request_next_page(&mut self, at: Moment, out: &mut Effects<P>) {
+        if self.recovery.is_transfer_hopeless() {
+            self.abort_transfer(at, out);
+            self.recovery.request_certificate(&self.log, out);
+        }
+        self.recovery.request_page(out);
+    }
+
+    fn execute_fetched(
+        &mut self,
+        at: Moment,
+        from: ReplicaId,
+        slots: Vec<Vec<LogItem>>,
+        out: &mut Effects<P>,
+    ) {
+        let results = match self.log.execute_fetched(slots) {
+            Ok(results) => results,
+            Err(diverged) => {
+                let reason = self.recovery.on_diverged(from, &diverged, &self.log, out);
+                return reason.into_iter().for_each(|reason| self.halt(reason, out));
+            }
+        };
+        for executed in results {
+            self.demand.drop_executed_offers(&executed);
+            let recorded = self.log.record(executed);
+            self.demand.on_transferred(&recorded);
+            out.push(Effect::Append { from: recorded.from, items: recorded.items });
+        }
+        self.demand.recheck_ordered(&self.log);
+        if let Some(target) = self.recovery.fetched_target() {
+            self.finish_transfer(at, target, out);
+        }
+    }
+
+    fn install(&mut self, at: Moment, snapshot: Snapshot, out: &mut Effects<P>) {
+        if let Err(reason) = self.log.install(&snapshot) {
+            return self.halt(format!("a transferred state is wrong: {reason}"), out);
+        }
+        let target = snapshot.certificate.clone();
+        self.recovery.on_installed(snapshot, out);
+        self.finish_transfer(at, target, out);
+    }
+
+    /// Cuts the log back to the executed slots. A later tick starts another transfer if needed.
+    fn abort_transfer(&mut self, at: Moment, out: &mut Effects<P>) {
+        self.recovery.abort_transfer();
+        self.log.discard_stored(out);
+        self.execute_and_drive(at, out);
+    }
+
+    /// Makes the transfer's target stable here, and answers the requests that it covers.
+    fn finish_transfer(
+        &mut self,
+        at: Moment,
+        target: Arc<StableCertificate>,
+        out: &mut Effects<P>,
+    ) {
+        let slot = target.slot();
+        let reached = self.log.execution().map(|execution| *execution.record());
+        let Some(reached) = reached.filter(|record| record.slot >= slot) else {
+            return self.abort_transfer(at, out);
+        };
+        self.recovery.finish_transfer();
+        self.demand.on_transfer_finished(&self.log);
+        if reached.slot == slot && reached != target.record {
+            return self
+                .halt(format!("slot {slot}: the certified log leads to another state"), out);
+        }
+        if slot > self.log.stable_slot() {
+            self.demand.defer_replies(self.log.skip_to(target.clone()));
+            self.forget_through(slot);
+            out.push(Effect::Certify(target.clone()));
+            self.drive(at, protocol::Input::Installed(Stable::certified(target)), out);
+        }
+        self.demand.reply_after_transfer(&self.log, out);
+        self.execute_and_drive(at, out);
+        self.continue_rejoin(at, out);
+    }
+
+    fn continue_rejoin(&mut self, at: Moment, out: &mut Effects<P>) {
+        if let Some(rejoined) = self.recovery.continue_rejoin(&self.log, out) {
+            self.outcomes.stay_silent_through(rejoined.bound);
+            self.start_without_votes(at, Some(rejoined.view), out);
+        }
     }
 }

@@ -1,8 +1,12 @@
 //! Where a replica stands, for those who ask.
 
-use crate::{outcomes::deploy::Deployments, replica::Replica};
-use quorate_protocol::Protocol;
-use quorate_types::{Batch, ReplicaId, Slot, View};
+use crate::{
+    config::Config,
+    outcomes::deploy::Deployments,
+    pipeline::{Facts, demand::Demand},
+    recovery::Recovery,
+};
+use quorate_types::{ReplicaId, Slot, View};
 
 /// What a replica knows of its own standing, for `status` and for tests.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -33,29 +37,27 @@ pub struct ReplicaStatus {
     pub deployments: Deployments,
 }
 
-impl<P: Protocol<Command = Batch>> Replica<P> {
-    /// Where this replica stands.
-    #[must_use]
-    pub fn sight(&self) -> ReplicaStatus {
-        let stable = self.certifier.stable_slot();
-        let highest = self.peers.values().map(|peer| peer.stable).max().unwrap_or_default();
-        ReplicaStatus {
-            view: self.view,
-            primary: self.primary,
-            executed: self.executed(),
+impl ReplicaStatus {
+    pub(crate) fn new(
+        config: &Config,
+        demand: &Demand,
+        recovery: &Recovery,
+        facts: Facts<'_>,
+    ) -> Self {
+        let (executed, stable) = (facts.log.executed(), facts.log.stable_slot());
+        let execution = facts.log.execution().filter(|_| config.instances);
+        Self {
+            view: demand.view(),
+            primary: demand.primary(),
+            executed,
             stable,
-            highest: highest.max(stable),
-            behind: self.behind(),
-            waiting: self.batcher.waiting().len(),
-            votes: self.votes,
-            syncing: self.syncer.is_running(),
-            first_start: self.missing_at_first_start(),
-            deployments: self
-                .execution
-                .as_ref()
-                .filter(|_| self.config.instances)
-                .map(|execution| Deployments::of(execution.state()))
-                .unwrap_or_default(),
+            highest: recovery.peers().highest_stable().max(stable),
+            behind: recovery.peers().slots_ahead_of(executed),
+            waiting: demand.batcher().waiting().len(),
+            votes: facts.votes,
+            syncing: recovery.is_transferring(),
+            first_start: recovery.missing_at_first_start(facts.votes),
+            deployments: execution.map(|it| Deployments::of(it.state())).unwrap_or_default(),
         }
     }
 }

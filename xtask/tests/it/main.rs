@@ -7,5 +7,6 @@ mod deploy;
 mod documents;
 mod faults;
 mod modules;
+mod replica;
 mod sources;
 mod tree;

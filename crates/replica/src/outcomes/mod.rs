@@ -1,258 +1,183 @@
-//! `Ordered -> answered`: the instances of a service that runs outside, and what they agree on.
+//! Agreement on the answers of service instances, for a service that runs outside the replica.
 //!
-//! A slot's calls go to every replica's own instance. Each replica then reports, signed and
-//! durable, the digests of its answers. Where all n report alike, that is it; else the primary has
-//! the reports of a quorum ordered as an [`Outcome`], and everybody computes from them what each
-//! answer is ([`crate::outcomes::outcome`]). A replica records what was agreed on, also where its own
-//! instance said otherwise; a body that it lacks it fetches by its digest from who reported it.
+//! Each replica passes a slot's calls to its own instance. It then persists and sends a signed
+//! **outcome report** with the digests of the answers. If all n reports are equal, they settle the
+//! slot. Otherwise the primary orders the reports of a quorum as an [`Outcome`], and every replica
+//! computes the answers from it ([`outcome`]). A replica records the agreed answer even if its own
+//! instance gave another. It fetches a missing answer by digest from a replica that reported it.
 //!
-//! `room` keeps a place in the window for the outcome. `patience` says how long reports are
-//! awaited where those of a quorum may be too few.
+//! With trusted counters there are only 2f + 1 replicas, so a quorum's reports may be inconclusive:
+//! two of three differ, and the third may never come. Replicas wait for it for a while, and then
+//! order the no-agreement error. A backup votes for that only after it has waited itself. So a
+//! primary that leaves out a report to spoil an answer loses its view.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `slot` | the reports and answers of one slot |
+//! | [`outcome`] | how the answers follow from reports |
+//! | [`answers`] | which answers an instance may give, and the errors that replace others |
+//! | [`deploy`] | operators' approvals of a new version of the service's program |
+//! | [`difference`], [`acceptance`], [`retries`] | replays of the log that differ from it |
 
 pub mod acceptance;
 pub mod answers;
 pub mod deploy;
 pub mod difference;
 pub mod outcome;
-mod patience;
 pub mod retries;
-mod room;
+mod slot;
 
 use crate::{
+    config::Config,
     message::Message,
-    pipeline::{execute::Rules, order::Ordered},
-    port::{Effect, Heard, Record, Timer},
-    replica::{Effects, Replica},
+    pipeline::{batch::Backlog, execute::Rules, log::Log, order::Ordered},
+    port::{Effect, Effects, Record, Timer},
+    quota::Quota,
 };
 use outcome::Agreed;
+use quorate_crypto::VoteSigner;
 use quorate_proof::ChainRules;
-use quorate_protocol::{self as protocol, Protocol, To};
+use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Batch, Call, Committee, Digest, Item, Moment, Outcome, QueueUsage, ReplicaId, Report, Response,
-    Slot, Tally, Time, View,
+    Batch, Call, Digest, Item, Outcome, QueueUsage, ReplicaId, Report, Response, Slot, Time, View,
     bug::{Bug, seeded},
 };
-use room::HeldBack;
+use slot::{Awaited, SlotReports};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
-/// How long the primary, with the reports of a quorum, waits for the others: all of them alike
-/// spare an ordered outcome. It does not wait for who gave none about the slot before.
+/// How long the primary waits for the remaining reports once it has a quorum's. If all are equal,
+/// it needs no outcome. It does not wait for a replica that missed the previous slot.
 const GRACE: Duration = Duration::from_millis(40);
 
-/// How many windows above the stable slot reports are kept.
+/// For how many windows above the stable slot a replica keeps reports.
 const KEPT_WINDOWS: u64 = 2;
 
-/// How many slots below the stable one agreed answers are kept: who is a moment behind the quorum,
-/// and whose instance gave another answer, asks for them when a slot is certified already, and
-/// would have to wait for state transfer else.
+/// For how many slots below the stable one a replica keeps agreed answers. A peer that lags a
+/// little may still ask for them, and would otherwise need a state transfer.
 const KEPT_BELOW: u64 = 16;
 
-/// What this replica knows about the instances.
-#[derive(Debug)]
-pub(crate) struct Instances {
-    committee: Committee,
-    window: u64,
-    calls_max: usize,
-    /// The slot whose calls execution waits for.
-    awaiting: Option<Awaiting>,
-    /// The highest slot whose calls the own instance was given.
-    called: Slot,
-    /// Through here this replica may have reported before it lost its disk, and does not again.
-    pub(crate) forgotten: Slot,
-    /// Reports and answers, by slot, above the stable one and a little below it.
-    known: BTreeMap<Slot, Known>,
-    /// Ordered outcomes, by the slot that they are about; of several the first.
-    ordered: BTreeMap<Slot, Outcome>,
-    /// Who gave no report about the last slot in time.
-    absent: BTreeSet<ReplicaId>,
-    /// Who signed two reports about one slot.
-    accused: BTreeSet<ReplicaId>,
-    /// The slots in which outcomes are proposed, in which view, and what they are about.
-    proposed: BTreeMap<Slot, (View, Slot)>,
-    /// The slots in which anything is proposed, in which view.
-    judged: BTreeMap<Slot, View>,
-    /// Verdicts on proposals in the window's upper half, until it moves.
-    held_back: BTreeMap<Slot, HeldBack>,
-}
-
-/// A slot that waits for its answers.
-#[derive(Debug)]
-struct Awaiting {
-    slot: Slot,
-    calls: Arc<Vec<Call>>,
-    /// What became of each call, once that is known.
-    agreed: Option<Vec<Agreed>>,
-    /// Agreed answers that the own instance did not give.
-    fetched: BTreeMap<Digest, Response>,
-    /// How often each of them was asked for.
-    asked: BTreeMap<Digest, usize>,
-    /// Since when it has the reports of a quorum, and they are not conclusive.
-    short_since: Option<Time>,
-    /// Whether that lasted long enough to vote for such an outcome.
-    waited_in_vain: bool,
-    /// Since when an outcome could be ordered.
-    owed: Option<Time>,
-    /// The view in which this replica proposed one.
-    proposed: Option<View>,
-}
-
-/// What is known about one slot's answers.
+/// The agreed answers to a slot's calls.
 #[derive(Debug, Default)]
-struct Known {
-    reports: BTreeMap<ReplicaId, Report>,
-    /// What the own instance answered, as it was reported.
-    own: Option<Vec<Option<Given>>>,
-    /// What was agreed on, once it was recorded.
-    agreed: Vec<Agreed>,
-    /// The agreed answers.
-    answers: Vec<Response>,
-    /// Whether they were agreed on before this process started.
-    settled: bool,
+pub(crate) struct SlotAnswers {
+    pub(crate) responses: Vec<Response>,
+    /// Whether the replicas agreed on them just now.
+    pub(crate) is_new: bool,
 }
 
-/// An answer of the own instance under its name: to hash a long one takes a while.
-#[derive(Clone, Debug)]
-struct Given {
-    digest: Digest,
-    answer: Response,
+/// Calls the service instance, exchanges outcome reports, and yields the agreed answers.
+pub(crate) struct Outcomes {
+    config: Arc<Config>,
+    rules: Rules,
+    signer: VoteSigner,
+    /// The slot whose answers execution waits for.
+    awaited: Option<Awaited>,
+    /// The highest slot whose calls went to this replica's instance.
+    called: Slot,
+    /// This replica may have reported up to this slot before it lost its disk, and must not again.
+    silent_through: Slot,
+    slots: BTreeMap<Slot, SlotReports>,
+    /// The first ordered outcome for each slot.
+    ordered: BTreeMap<Slot, Outcome>,
+    /// The replicas that did not report on the last slot in time.
+    absent: BTreeSet<ReplicaId>,
+    /// The replicas that signed two different reports on one slot.
+    accused: BTreeSet<ReplicaId>,
 }
 
-impl Given {
-    fn all(answers: &[Option<Response>]) -> Vec<Option<Self>> {
-        let given =
-            |answer: &Response| Self { digest: answers::digest(answer), answer: answer.clone() };
-        answers.iter().map(|answer| answer.as_ref().map(given)).collect()
-    }
-}
-
-impl Instances {
-    pub(crate) fn new(committee: Committee, window: u64, calls_max: usize) -> Self {
+impl Outcomes {
+    pub(crate) fn new(config: Arc<Config>, signer: VoteSigner) -> Self {
         Self {
-            committee,
-            window,
-            calls_max,
-            awaiting: None,
+            rules: Rules::from(&*config),
+            signer,
+            awaited: None,
             called: Slot(0),
-            forgotten: Slot(0),
-            known: BTreeMap::new(),
+            silent_through: Slot(0),
+            slots: BTreeMap::new(),
             ordered: BTreeMap::new(),
             absent: BTreeSet::new(),
             accused: BTreeSet::new(),
-            proposed: BTreeMap::new(),
-            judged: BTreeMap::new(),
-            held_back: BTreeMap::new(),
+            config,
         }
     }
 
-    /// An outcome that was proposed by itself is not ordered: it will be proposed again. `false` if
-    /// the batch is none.
-    pub(crate) fn take_back(&mut self, batch: &Batch) -> bool {
-        let is_outcome = matches!(batch.items[..], [Item::Outcome(_)]);
-        if is_outcome {
-            self.propose_again();
-        }
-        is_outcome
+    /// The number of slots above the stable one for which a replica keeps reports.
+    pub(crate) fn slots_max(config: &Config) -> u64 {
+        config.window.saturating_mul(KEPT_WINDOWS)
     }
 
-    /// Forgets that an outcome for the awaited slot was proposed.
-    pub(crate) fn propose_again(&mut self) {
-        if let Some(awaiting) = &mut self.awaiting {
-            awaiting.proposed = None;
-        }
+    /// Whether a slot is one of those.
+    pub(crate) fn is_in_range(&self, slot: Slot, stable: Slot) -> bool {
+        slot > stable && slot.0 - stable.0 <= Self::slots_max(&self.config)
     }
 
-    /// Whether execution waits for answers.
-    pub(crate) fn is_awaiting(&self) -> bool {
-        self.awaiting.is_some()
-    }
-
-    /// The slot whose calls execution waits for.
+    /// The slot whose answers execution waits for.
     pub(crate) fn awaited(&self) -> Option<Slot> {
-        self.awaiting.as_ref().map(|awaiting| awaiting.slot)
+        self.awaited.as_ref().map(|awaited| awaited.slot)
     }
 
-    /// Since when the primary could have ordered an outcome that this replica waits for.
+    /// The first outcome that was ordered for a slot.
+    pub(crate) fn ordered(&self, slot: Slot) -> Option<&Outcome> {
+        self.ordered.get(&slot)
+    }
+
+    /// Since when the primary could have ordered the outcome that this replica waits for.
     pub(crate) fn owed_since(&self) -> Option<Time> {
-        self.awaiting.as_ref().filter(|it| it.agreed.is_none())?.owed
+        self.awaited.as_ref().filter(|it| it.agreed.is_none())?.owed_since
     }
 
-    /// What is kept here, with its bounds.
-    pub(crate) fn held(&self) -> [QueueUsage; 8] {
-        let n = self.committee.n() as u64;
-        let slots = self.window.saturating_mul(KEPT_WINDOWS);
-        let reports = self.known.values().map(|known| known.reports.len()).max().unwrap_or(0);
-        let fetched = self.awaiting.as_ref().map_or(0, |it| it.fetched.len());
+    /// Whether this replica has waited long enough to vote for an inconclusive outcome.
+    pub(crate) fn has_waited_for_reports(&self, slot: Slot) -> bool {
+        self.awaited.as_ref().is_some_and(|it| it.slot == slot && it.has_waited)
+    }
+
+    /// The decided slots that the instances still have to answer.
+    pub(crate) fn backlog(&self, log: &Log) -> Option<Backlog> {
+        let first = self.awaited()?;
+        let has_requests = |ordered: &&Ordered| {
+            let items = ordered.batch().map_or(&[][..], |batch| &batch.items);
+            items.iter().any(|item| matches!(item, Item::Request(_)))
+        };
+        let last = log.decided().values().rev().find(has_requests).map(Ordered::slot);
+        Some(Backlog { first, last: last.map_or(first, |last| last.max(first)) })
+    }
+
+    /// Whether the backlog leaves no room for requests. That is not the primary's fault.
+    pub(crate) fn is_backlogged(&self, log: &Log) -> bool {
+        // A backup does not know how many of the primary's batches are undecided, and estimates.
+        let undecided = (self.config.limits.pipeline as u64).min(self.config.window / 4);
+        let decided = log.decided().len() as u64;
+        self.awaited.is_some() && decided.saturating_add(undecided) >= self.config.window / 2
+    }
+
+    pub(crate) fn held(&self) -> [QueueUsage; 5] {
+        let (n, slots) = (self.config.committee.n() as u64, Self::slots_max(&self.config));
+        let reports = self.slots.values().map(|it| it.reports.len()).max().unwrap_or(0);
+        let fetched = self.awaited.as_ref().map_or(0, |it| it.fetched.len());
         [
-            QueueUsage::new("copies.known", self.known.len(), slots.saturating_add(KEPT_BELOW)),
+            QueueUsage::new("copies.known", self.slots.len(), slots.saturating_add(KEPT_BELOW)),
             QueueUsage::new("copies.reports-of-a-slot", reports, n),
             QueueUsage::new("copies.ordered", self.ordered.len(), slots),
-            QueueUsage::new("copies.fetched", fetched, self.calls_max as u64),
+            QueueUsage::new("copies.fetched", fetched, self.config.limits.batch_items_max as u64),
             QueueUsage::new("copies.accused", self.accused.len(), n),
-            QueueUsage::new("copies.judged", self.judged.len(), slots),
-            QueueUsage::new("copies.proposed", self.proposed.len(), slots),
-            QueueUsage::new("copies.held-back", self.held_back.len(), slots),
         ]
     }
 
-    /// Whether a report could still matter: to agreement, to tell whose instance differs, or
-    /// because its sender asks for the others.
-    fn wants(&self, report: &Report, stable: Slot) -> bool {
-        self.is_near(report.slot, stable) && (1..=self.calls_max).contains(&report.answers.len())
-    }
+    // --- the log -------------------------------------------------------------------------------
 
-    /// Whether anything is kept about a slot.
-    fn is_near(&self, slot: Slot, stable: Slot) -> bool {
-        slot > stable && slot.0 - stable.0 <= self.window.saturating_mul(KEPT_WINDOWS)
-    }
-
-    /// Whether the message could still be of use.
-    pub(crate) fn wants_message<M>(&self, message: &Message<M>, stable: Slot) -> bool {
-        let awaited = |slot: Slot| self.awaiting.as_ref().is_some_and(|it| it.slot == slot);
-        match message {
-            Message::Report(report) => self.wants(report, stable),
-            Message::Told(reports) => {
-                reports.len() <= self.committee.n()
-                    && reports.iter().all(|it| awaited(it.slot) && self.wants(it, stable))
-            }
-            Message::AskAnswer { slot, .. } => self.known.contains_key(slot),
-            Message::Answer { slot, .. } => awaited(*slot),
-            _ => false,
-        }
-    }
-
-    /// Forgets what was certified some slots ago: who lacks it now takes it from the log.
-    pub(crate) fn forget(&mut self, stable: Slot) {
-        // State transfer executed what this replica still awaited.
-        self.awaiting.take_if(|awaiting| awaiting.slot <= stable);
-        self.known = self.known.split_off(&Slot(stable.0.saturating_sub(KEPT_BELOW)).next());
-        self.ordered = self.ordered.split_off(&stable.next());
-        self.proposed = self.proposed.split_off(&stable.next());
-        self.judged = self.judged.split_off(&stable.next());
-        self.held_back = self.held_back.split_off(&stable.next());
-    }
-
-    /// Takes back what the write-ahead log holds: own reports, and what was agreed on.
-    pub(crate) fn recall<R>(&mut self, record: Record<R>, stable: Slot) {
+    /// Restores one of this replica's reports, or agreed answers, from the write-ahead log.
+    pub(crate) fn restore<R>(&mut self, record: Record<R>, stable: Slot) {
         match record {
             Record::Report { report, answers } if report.slot > stable => {
-                let known = self.known.entry(report.slot).or_default();
-                known.reports.insert(report.reporter, report);
-                known.own = Some(Given::all(&answers));
+                let slot = self.slots.entry(report.slot).or_default();
+                slot.reports.insert(report.reporter, report);
+                slot.set_own(&answers);
             }
             Record::Settled { slot, answers, reports } if slot > stable => {
-                let known = self.known.entry(slot).or_default();
-                known.reports.extend(reports.into_iter().map(|it| (it.reporter, it)));
-                let own = known.own.as_deref().unwrap_or_default();
-                let own = |call: usize| Some(own.get(call)?.as_ref()?.answer.clone());
-                let answers = answers.into_iter().enumerate();
-                let all = answers.map(|(call, answer)| answer.or_else(|| own(call)));
-                if let Some(answers) = all.collect() {
-                    (known.answers, known.settled) = (answers, true);
-                }
+                self.slots.entry(slot).or_default().restore(answers, reports);
             }
             Record::Engine(_)
             | Record::Report { .. }
@@ -261,221 +186,153 @@ impl Instances {
         }
     }
 
-    /// What was agreed about a slot before this process started.
-    fn settled(&self, slot: Slot) -> Option<&Vec<Response>> {
-        self.known.get(&slot).filter(|known| known.settled).map(|known| &known.answers)
+    /// Keeps this replica from reporting on slots that it may have reported on with a lost disk.
+    pub(crate) fn stay_silent_through(&mut self, slot: Slot) {
+        self.silent_through = slot;
     }
 
-    /// Notes an outcome that was decided in a slot, however far ahead of this replica: the engine
-    /// says so once, and a later one for the same slot must not pass for the first.
-    pub(crate) fn decided(&mut self, at: Slot, stable: Slot, outcome: &Outcome) {
-        if outcome.slot > stable && outcome.slot < at {
+    /// Notes the outcomes in a decided slot, however far ahead it is. The engine commits the slot
+    /// only once, and a later outcome for the same slot must not count as the first.
+    pub(crate) fn on_decided(&mut self, slot: Slot, batch: &Batch, stable: Slot) {
+        for outcome in outcome::in_batch(batch).filter(|it| it.slot > stable && it.slot < slot) {
             self.ordered.entry(outcome.slot).or_insert_with(|| outcome.clone());
-        }
-        // Like the decided slots that wait to be executed, of which each holds one at most.
-        while self.ordered.len() as u64 > self.window.saturating_mul(KEPT_WINDOWS) {
-            self.ordered.pop_first();
-        }
-    }
-
-    /// The outcome that was ordered for a slot.
-    #[cfg(test)]
-    pub(crate) fn ordered(&self, slot: Slot) -> Option<&Outcome> {
-        self.ordered.get(&slot)
-    }
-
-    /// Whether it is known what became of a slot's calls.
-    fn is_agreed(&self, slot: Slot) -> bool {
-        let awaited = self.awaiting.as_ref().filter(|it| it.slot == slot);
-        awaited.is_none_or(|it| it.agreed.is_some())
-    }
-
-    /// Sees whether what became of the awaited calls is known by now.
-    fn agree(&mut self, rules: ChainRules) {
-        let Some(awaiting) = self.awaiting.as_mut().filter(|it| it.agreed.is_none()) else {
-            return;
-        };
-        let calls = awaiting.calls.len();
-        let agreed = match self.ordered.get(&awaiting.slot) {
-            Some(outcome) => {
-                let known = self.known.entry(outcome.slot).or_default();
-                for report in &outcome.reports {
-                    known.reports.entry(report.reporter).or_insert_with(|| report.clone());
-                }
-                Some(outcome::results(outcome, self.committee, rules))
+            // The decided slots have the same bound, and each holds at most one outcome.
+            while self.ordered.len() as u64 > Self::slots_max(&self.config) {
+                self.ordered.pop_first();
             }
-            None => self
-                .known
-                .get(&awaiting.slot)
-                .and_then(|known| outcome::unanimous(known.reports.values(), self.committee)),
-        };
-        awaiting.agreed = agreed.filter(|agreed| agreed.len() == calls);
-    }
-
-    /// The answers of the awaited slot, if all are here.
-    fn complete(&self, rules: &Rules) -> Option<Vec<Response>> {
-        let awaiting = self.awaiting.as_ref()?;
-        let known = self.known.get(&awaiting.slot);
-        let agreed = awaiting.agreed.as_ref()?.iter().enumerate();
-        let own = known.and_then(|known| known.own.as_deref()).unwrap_or_default();
-        let own_of = |call: usize| own.get(call)?.as_ref().map(|own| &own.answer);
-        let kept = |call: usize| own_of(call).filter(|_| seeded(Bug::OwnAnswerKept));
-        // It may be the own answer to another call: what is known by its digest is not fetched.
-        let of: BTreeMap<Digest, &Response> =
-            own.iter().flatten().map(|it| (it.digest, &it.answer)).collect();
-        let request = |call: usize| awaiting.calls.get(call).map(|call| &call.request);
-        agreed
-            .map(|(call, agreed)| match agreed {
-                Agreed::Answer(digest) => kept(call)
-                    .or_else(|| of.get(digest).copied())
-                    .or_else(|| awaiting.fetched.get(digest))
-                    .cloned(),
-                void => answers::void(rules, request(call)?, *void),
-            })
-            .collect()
-    }
-
-    /// The agreed answers that are not here, with those who reported them.
-    fn missing(&self) -> Vec<(Digest, Vec<ReplicaId>)> {
-        let Some(awaiting) = &self.awaiting else { return Vec::new() };
-        let Some(known) = self.known.get(&awaiting.slot) else { return Vec::new() };
-        let agreed = awaiting.agreed.iter().flatten();
-        let own: BTreeSet<Digest> =
-            known.own.iter().flatten().flatten().map(|own| own.digest).collect();
-        let wanted: BTreeSet<Digest> = agreed
-            .filter_map(|agreed| match agreed {
-                Agreed::Answer(digest) => Some(*digest),
-                Agreed::Disagree | Agreed::Silent => None,
-            })
-            .filter(|digest| !own.contains(digest) && !awaiting.fetched.contains_key(digest))
-            .collect();
-        let who = |digest: &Digest| {
-            let gave = |report: &&Report| report.answers.contains(&Some(*digest));
-            known.reports.values().filter(gave).map(|report| report.reporter).collect()
-        };
-        wanted.iter().map(|digest| (*digest, who(digest))).collect()
-    }
-
-    /// The reports to have ordered: a quorum of fitting ones.
-    fn proposal(&self) -> Option<Outcome> {
-        let awaiting = self.awaiting.as_ref().filter(|it| it.agreed.is_none())?;
-        let fits = |report: &&Report| report.answers.len() == awaiting.calls.len();
-        let known = self.known.get(&awaiting.slot)?;
-        let reports: Vec<_> = known.reports.values().filter(fits).cloned().collect();
-        let mut reporters = Tally::new(self.committee);
-        reporters.extend(reports.iter().map(|report| report.reporter));
-        reporters.is_quorum().then_some(Outcome { slot: awaiting.slot, reports })
-    }
-
-    /// Whether everybody from whom a report may be expected soon has given one.
-    fn all_reported(&self, unreachable: &BTreeSet<ReplicaId>) -> bool {
-        let Some(awaiting) = &self.awaiting else { return false };
-        let Some(known) = self.known.get(&awaiting.slot) else { return false };
-        self.committee.replicas().all(|replica| {
-            known.reports.contains_key(&replica)
-                || self.absent.contains(&replica)
-                || unreachable.contains(&replica)
-        })
-    }
-}
-
-impl Known {
-    /// How a reporter's instance stands to what was agreed on.
-    fn heard(&self, report: &Report) -> Heard {
-        let pairs = || self.agreed.iter().zip(&report.answers);
-        let differs = |(agreed, answer): (&Agreed, &Option<Digest>)| match (agreed, answer) {
-            (Agreed::Answer(agreed), Some(answer)) => agreed != answer,
-            _ => false,
-        };
-        // Also where so few answered that nothing was agreed on: whoever is silent is named.
-        let silent = |(_, answer): (&Agreed, &Option<Digest>)| answer.is_none();
-        if report.answers.len() != self.agreed.len() || pairs().any(differs) {
-            Heard::Differs
-        } else if pairs().any(silent) {
-            Heard::Silent
-        } else {
-            Heard::Agrees
         }
     }
-}
 
-impl<P: Protocol<Command = Batch>> Replica<P> {
-    /// The answers to a decided slot's calls: none where it has none, nothing while they are not
-    /// agreed on and here.
-    pub(crate) fn agreed_answers(
+    /// Forgets certified slots. A peer that still lacks their answers fetches the log.
+    pub(crate) fn forget(&mut self, stable: Slot) {
+        // State transfer may have executed the awaited slot.
+        self.awaited.take_if(|awaited| awaited.slot <= stable);
+        self.slots = self.slots.split_off(&Slot(stable.0.saturating_sub(KEPT_BELOW)).next());
+        self.ordered = self.ordered.split_off(&stable.next());
+    }
+
+    /// The agreed answers for the next slot to execute, or `None` while some are missing. `calls`
+    /// lists the slot's calls, and runs only when the slot is new.
+    pub(crate) fn answers<P: Protocol>(
         &mut self,
         slot: Slot,
-        batch: Option<&Arc<Batch>>,
+        calls: impl FnOnce() -> Option<Vec<Call>>,
+        votes: bool,
         out: &mut Effects<P>,
-    ) -> Option<Vec<Response>> {
+    ) -> Option<SlotAnswers> {
         if !self.config.instances {
-            return Some(Vec::new());
+            return Some(SlotAnswers::default());
         }
-        if let Some(answers) = self.instances.settled(slot) {
-            return Some(answers.clone());
+        if let Some(restored) = self.slots.get(&slot).filter(|it| it.is_restored) {
+            return Some(SlotAnswers { responses: restored.answers.clone(), is_new: false });
         }
-        if self.instances.awaiting.as_ref().is_none_or(|it| it.slot != slot) {
-            let ordered = Ordered::new(slot, batch.cloned());
-            let calls = self.execution.as_mut()?.calls(&ordered);
+        if self.awaited() != Some(slot) {
+            let calls = calls()?;
             if calls.is_empty() {
-                self.instances.awaiting = None;
-                return Some(Vec::new());
+                self.awaited = None;
+                return Some(SlotAnswers::default());
             }
-            self.call(slot, Arc::new(calls), out);
+            self.call(slot, Arc::new(calls), votes, out);
         }
-        self.instances.agree(self.config.rules);
-        let rules = Rules::from(&self.config);
-        let Some(answers) = self.instances.complete(&rules) else {
-            self.ask_for_answers(false, out);
+        self.try_to_agree();
+        let Some(responses) = self.awaited.as_ref()?.answers(self.slots.get(&slot), &self.rules)
+        else {
+            self.request_answers(false, out);
             return None;
         };
-        self.adopt(slot, answers.clone(), out);
-        Some(answers)
+        self.settle(slot, responses.clone(), votes, out);
+        Some(SlotAnswers { responses, is_new: true })
     }
 
-    /// Gives a slot's calls to the own instance, unless it had them: then its report goes out
-    /// again.
-    fn call(&mut self, slot: Slot, calls: Arc<Vec<Call>>, out: &mut Effects<P>) {
-        self.instances.awaiting = Some(Awaiting {
-            slot,
-            calls: calls.clone(),
-            agreed: None,
-            fetched: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            short_since: None,
-            waited_in_vain: false,
-            owed: None,
-            proposed: None,
-        });
-        let reported = self.instances.known.get(&slot).is_some_and(|known| known.own.is_some());
-        if reported {
-            self.repeat_report(slot, out);
-        } else if slot > self.instances.called {
-            self.instances.called = slot;
+    /// Passes a slot's calls to the instance. If it has answered them before, resends the report.
+    fn call<P: Protocol>(
+        &mut self,
+        slot: Slot,
+        calls: Arc<Vec<Call>>,
+        votes: bool,
+        out: &mut Effects<P>,
+    ) {
+        self.awaited = Some(Awaited::new(slot, calls.clone()));
+        if self.slots.get(&slot).is_some_and(SlotReports::has_own) {
+            self.resend_report(slot, votes, out);
+        } else if slot > self.called {
+            self.called = slot;
             out.push(Effect::Call { slot, calls });
         }
     }
 
-    /// What the own instance answered: reported to all, durably.
-    pub(crate) fn answered(
+    /// Computes the results of the awaited calls, from an ordered outcome or from n equal reports.
+    fn try_to_agree(&mut self) {
+        let Some(awaited) = self.awaited.as_mut().filter(|it| it.agreed.is_none()) else { return };
+        let committee = self.config.committee;
+        let agreed = match self.ordered.get(&awaited.slot) {
+            Some(outcome) => {
+                let slot = self.slots.entry(outcome.slot).or_default();
+                for report in &outcome.reports {
+                    slot.reports.entry(report.reporter).or_insert_with(|| report.clone());
+                }
+                Some(outcome::results(outcome, committee, self.config.rules))
+            }
+            None => {
+                let slot = self.slots.get(&awaited.slot);
+                slot.and_then(|it| outcome::unanimous(it.reports.values(), committee))
+            }
+        };
+        awaited.agreed = agreed.filter(|agreed| agreed.len() == awaited.calls.len());
+    }
+
+    /// Keeps the awaited slot's agreed answers, and tells the driver how each instance compares.
+    fn settle<P: Protocol>(
+        &mut self,
+        slot: Slot,
+        responses: Vec<Response>,
+        votes: bool,
+        out: &mut Effects<P>,
+    ) {
+        let Some(awaited) = self.awaited.take() else { return };
+        let known = self.slots.entry(slot).or_default();
+        (known.agreed, known.answers) = (awaited.agreed.unwrap_or_default(), responses);
+        let replicas = self.config.committee.replicas();
+        self.absent = replicas.filter(|it| !known.reports.contains_key(it)).collect();
+        for report in known.reports.values() {
+            out.push(Effect::Heard {
+                slot,
+                replica: report.reporter,
+                heard: known.compare(report),
+            });
+        }
+        let answers = known.answers_of_others();
+        // The reports prove the answers to a peer that asks after a power loss, when no instance
+        // answers. The record is durable with this replica's next vote, on which later slots build.
+        let is_ordered = self.ordered.contains_key(&slot);
+        let reports = known.reports.values().filter(|_| !is_ordered).cloned().collect();
+        // The answers of several instances may not fit one record. Their reporters have kept them.
+        let bytes: usize = answers.iter().flatten().map(|answer| answer.body.len()).sum();
+        if votes && bytes <= answers::slot_bytes_max(ChainRules::NEWEST) {
+            let record = Record::Settled { slot, answers, reports };
+            out.push(Effect::Note { slot: Some(slot), record });
+        }
+        out.push(Effect::Agreed { slot, kept_up: known.own_matches() });
+    }
+
+    // --- reports and answers -------------------------------------------------------------------
+
+    /// Persists the answers of this replica's instance, and reports them to all.
+    pub(crate) fn on_answers<P: Protocol>(
         &mut self,
         slot: Slot,
         answers: Vec<Option<Response>>,
+        votes: bool,
         out: &mut Effects<P>,
     ) {
-        let me = self.config.me;
-        let Some(awaiting) = self.instances.awaiting.as_ref().filter(|it| it.slot == slot) else {
-            return;
-        };
-        let answers = answers::admitted(&Rules::from(&self.config), &awaiting.calls, answers);
-        let known = self.instances.known.entry(slot).or_default();
-        // Without a vote log nothing binds this replica to what it says.
-        if known.own.is_some() || !self.votes || slot <= self.instances.forgotten {
+        let Some(awaited) = self.awaited.as_ref().filter(|it| it.slot == slot) else { return };
+        let answers = answers::admitted(&self.rules, &awaited.calls, answers);
+        let known = self.slots.entry(slot).or_default();
+        // A replica without its vote log could contradict an earlier report.
+        if known.has_own() || !votes || slot <= self.silent_through {
             return;
         }
-        let own = Given::all(&answers);
-        let digests = own.iter().map(|own| own.as_ref().map(|own| own.digest)).collect();
-        known.own = Some(own);
+        let (me, digests) = (self.config.me, known.set_own(&answers));
         let report = outcome::report(&self.config.domain, &self.signer, me, slot, digests);
         known.reports.insert(me, report.clone());
         if !seeded(Bug::ReportNotKept) {
@@ -485,217 +342,217 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out.push(Effect::Send { to: To::All, message: Message::Report(report) });
     }
 
-    /// Reports reached this replica.
-    pub(crate) fn take_report(&mut self, via: ReplicaId, report: Report, out: &mut Effects<P>) {
+    /// Whether a message about outcomes could still be useful.
+    pub(crate) fn wants<M>(&self, message: &Message<M>, stable: Slot) -> bool {
+        let is_awaited = |slot: Slot| self.awaited() == Some(slot);
+        // A report on a settled slot still shows whose instance differs, or that its sender lags.
+        let is_useful = |report: &Report| {
+            self.is_in_range(report.slot, stable)
+                && (1..=self.config.limits.batch_items_max).contains(&report.answers.len())
+        };
+        match message {
+            Message::Report(report) => is_useful(report),
+            Message::Told(reports) => {
+                reports.len() <= self.config.committee.n()
+                    && reports.iter().all(|it| is_awaited(it.slot) && is_useful(it))
+            }
+            Message::AskAnswer { slot, .. } => self.slots.contains_key(slot),
+            Message::Answer { slot, .. } => is_awaited(*slot),
+            _ => false,
+        }
+    }
+
+    /// Handles a message that [`Self::wants`] has accepted.
+    pub(crate) fn on_message<P: Protocol>(
+        &mut self,
+        via: ReplicaId,
+        message: Message<P::Message>,
+        executed: Slot,
+        quota: &mut Quota,
+        out: &mut Effects<P>,
+    ) {
+        match message {
+            Message::Report(report) => self.on_report(via, report, executed, quota, out),
+            Message::Told(reports) => {
+                let is_unanimous =
+                    outcome::unanimous(reports.iter(), self.config.committee).is_some();
+                for report in reports {
+                    // The sender has these reports already, so it gets no reply.
+                    self.on_report(self.config.me, report.clone(), executed, quota, out);
+                    // A Byzantine replica may have sent this replica a different report. The n equal
+                    // ones still settle the slot, and their holders wait for no outcome.
+                    let is_open = |it: &Awaited| it.slot == report.slot && it.agreed.is_none();
+                    if is_unanimous && self.awaited.as_ref().is_some_and(is_open) {
+                        let slot = self.slots.entry(report.slot).or_default();
+                        slot.reports.insert(report.reporter, report);
+                    }
+                }
+            }
+            Message::AskAnswer { slot, digest } => self.serve_answer(via, slot, digest, quota, out),
+            Message::Answer { response, .. } => self.on_fetched(*response),
+            _ => {}
+        }
+    }
+
+    fn on_report<P: Protocol>(
+        &mut self,
+        via: ReplicaId,
+        report: Report,
+        executed: Slot,
+        quota: &mut Quota,
+        out: &mut Effects<P>,
+    ) {
         let (reporter, slot) = (report.reporter, report.slot);
-        self.instances.absent.remove(&reporter);
-        let known = self.instances.known.entry(slot).or_default();
+        self.absent.remove(&reporter);
+        let known = self.slots.entry(slot).or_default();
         match known.reports.get(&reporter) {
             Some(first) if first.answers != report.answers => {
-                if self.instances.accused.insert(reporter) {
+                if self.accused.insert(reporter) {
                     out.push(Effect::Accuse(outcome::charge(first, &report)));
                 }
             }
             Some(_) => {}
             None => {
                 if !known.agreed.is_empty() {
-                    let heard = known.heard(&report);
-                    out.push(Effect::Heard { slot, replica: reporter, heard });
+                    out.push(Effect::Heard {
+                        slot,
+                        replica: reporter,
+                        heard: known.compare(&report),
+                    });
                 }
                 known.reports.insert(reporter, report);
             }
         }
-        // Who repeats a report that is of no use here any more lacks others'.
-        if via == reporter && slot <= self.executed() && self.serves(via) {
-            let known = self.instances.known.get(&slot);
-            let told: Vec<_> = known.iter().flat_map(|it| it.reports.values()).cloned().collect();
-            out.push(Effect::Send { to: To::One(via), message: Message::Told(told) });
+        // A peer that repeats its report on an executed slot lacks the other reports.
+        if via == reporter && slot <= executed && quota.take(via) {
+            let message = Message::Told(known.reports.values().cloned().collect());
+            out.push(Effect::Send { to: To::One(via), message });
         }
     }
 
-    /// A peer told what it knows of the reports about the awaited slot.
-    pub(crate) fn take_told(&mut self, told: Vec<Report>, out: &mut Effects<P>) {
-        let whole = outcome::unanimous(told.iter(), self.instances.committee).is_some();
-        for report in told {
-            let (reporter, slot) = (report.reporter, report.slot);
-            // Who told them has them already: to its own no answer is due.
-            self.take_report(self.config.me, report.clone(), out);
-            // A Byzantine replica may have reported otherwise to this replica. Equal reports of all
-            // settle the slot all the same, and whoever holds them waits for no outcome.
-            if whole && !self.instances.is_agreed(slot) {
-                self.instances.known.entry(slot).or_default().reports.insert(reporter, report);
-            }
-        }
-    }
-
-    /// A peer asks for an answer that it lacks.
-    pub(crate) fn serve_answer(
-        &mut self,
+    fn serve_answer<P: Protocol>(
+        &self,
         to: ReplicaId,
         slot: Slot,
         digest: Digest,
+        quota: &mut Quota,
         out: &mut Effects<P>,
     ) {
-        if !self.serves(to) {
+        if !quota.take(to) {
             return;
         }
-        let Some(known) = self.instances.known.get(&slot) else { return };
-        // Looking through large answers counts as many questions.
+        let Some(known) = self.slots.get(&slot) else { return };
+        // Searching large answers costs as much as many requests.
         let mebibytes = known.answers.iter().map(|it| it.body.len() >> 20).sum::<usize>();
-        *self.served.entry(to).or_default() += u32::try_from(mebibytes).unwrap_or(0);
-        let mut own = known.own.iter().flatten().flatten();
-        let own = own.find(|own| own.digest == digest).map(|own| &own.answer);
-        let agreed = || known.answers.iter().find(|it| answers::digest(it) == digest);
-        if let Some(response) = own.or_else(agreed) {
+        quota.charge(to, u32::try_from(mebibytes).unwrap_or(0));
+        if let Some(response) = known.find_answer(digest) {
             let message = Message::Answer { slot, response: Box::new(response.clone()) };
             out.push(Effect::Send { to: To::One(to), message });
         }
     }
 
-    /// An answer that was asked for, if it is the one that was agreed on.
-    pub(crate) fn take_answer(&mut self, response: Response) {
+    /// Keeps a fetched answer if it has an agreed digest.
+    fn on_fetched(&mut self, response: Response) {
         let digest = answers::digest(&response);
-        let Some(awaiting) = &mut self.instances.awaiting else { return };
-        let agreed = Agreed::Answer(digest);
-        let wanted = awaiting.agreed.iter().flatten().any(|it| *it == agreed);
-        if wanted || seeded(Bug::AnswerUnchecked) {
-            let wrong = awaiting.agreed.iter().flatten().find_map(|it| match it {
-                Agreed::Answer(digest) if !wanted => Some(*digest),
-                _ => None,
-            });
-            awaiting.fetched.insert(wrong.unwrap_or(digest), response);
-        }
+        let Some(awaited) = &mut self.awaited else { return };
+        let agreed = || awaited.agreed.iter().flatten().filter_map(Agreed::digest);
+        let key = match agreed().any(|it| it == digest) {
+            true => digest,
+            false if seeded(Bug::AnswerUnchecked) => agreed().next().unwrap_or(digest),
+            false => return,
+        };
+        awaited.fetched.insert(key, response);
     }
 
-    /// Asks for the agreed answers that are not here: once, and at each tick elsewhere.
-    pub(crate) fn ask_for_answers(&mut self, again: bool, out: &mut Effects<P>) {
-        let (me, missing) = (self.config.me, self.instances.missing());
-        let Some(awaiting) = &mut self.instances.awaiting else { return };
-        let slot = awaiting.slot;
-        for (digest, mut who) in missing {
-            who.retain(|replica| *replica != me);
-            let asked = awaiting.asked.entry(digest).or_insert(0);
-            if *asked > 0 && !again {
+    /// Requests each missing answer once. With `again`, requests it from the next reporter.
+    fn request_answers<P: Protocol>(&mut self, again: bool, out: &mut Effects<P>) {
+        let Some(awaited) = &mut self.awaited else { return };
+        let Some(known) = self.slots.get(&awaited.slot) else { return };
+        for digest in awaited.missing(known) {
+            let requests = awaited.requests.entry(digest).or_insert(0);
+            if *requests > 0 && !again {
                 continue;
             }
-            let turn = asked.checked_rem(who.len()).and_then(|turn| who.get(turn));
-            *asked = asked.saturating_add(1);
-            if let Some(to) = turn {
-                let message = Message::AskAnswer { slot, digest };
+            let holders: Vec<_> =
+                known.reporters_of(digest).filter(|it| *it != self.config.me).collect();
+            let holder = requests.checked_rem(holders.len()).and_then(|turn| holders.get(turn));
+            *requests = requests.saturating_add(1);
+            if let Some(to) = holder {
+                let message = Message::AskAnswer { slot: awaited.slot, digest };
                 out.push(Effect::Send { to: To::One(*to), message });
             }
         }
     }
 
-    /// Says again what others may have missed, as long as it holds this replica up.
-    pub(crate) fn repeat_awaited(&mut self, out: &mut Effects<P>) {
-        if let Some(slot) = self.instances.awaiting.as_ref().map(|it| it.slot) {
-            self.repeat_report(slot, out);
-            self.ask_for_answers(true, out);
+    /// Sends this replica's report on the awaited slot again, and its requests for answers.
+    pub(crate) fn retransmit<P: Protocol>(&mut self, votes: bool, out: &mut Effects<P>) {
+        if let Some(slot) = self.awaited() {
+            self.resend_report(slot, votes, out);
+            self.request_answers(true, out);
         }
     }
 
-    fn repeat_report(&self, slot: Slot, out: &mut Effects<P>) {
-        let known = self.instances.known.get(&slot);
-        let own = known.and_then(|known| known.reports.get(&self.config.me));
-        if let Some(report) = own.filter(|_| self.votes) {
+    fn resend_report<P: Protocol>(&self, slot: Slot, votes: bool, out: &mut Effects<P>) {
+        let own = self.slots.get(&slot).and_then(|known| known.reports.get(&self.config.me));
+        if let Some(report) = own.filter(|_| votes) {
             out.push(Effect::Send { to: To::All, message: Message::Report(report.clone()) });
         }
     }
 
-    /// Everything of a slot is here: it can be recorded.
-    fn adopt(&mut self, slot: Slot, answers: Vec<Response>, out: &mut Effects<P>) {
-        let Some(awaiting) = self.instances.awaiting.take() else { return };
-        let agreed = awaiting.agreed.unwrap_or_default();
-        self.batcher.answered(&answers);
-        let known = self.instances.known.entry(slot).or_default();
-        (known.agreed, known.answers) = (agreed, answers);
-        let reporters = || known.reports.keys().copied();
-        self.instances.absent = self
-            .instances
-            .committee
-            .replicas()
-            .filter(|it| !reporters().any(|r| r == *it))
-            .collect();
-        for report in known.reports.values() {
-            let heard = known.heard(report);
-            out.push(Effect::Heard { slot, replica: report.reporter, heard });
-        }
-        let own = known.own.as_deref().unwrap_or_default();
-        let others = known.answers.iter().enumerate().map(|(call, answer)| {
-            let given =
-                own.get(call).and_then(Option::as_ref).map(|own| &own.answer) == Some(answer);
-            (!given).then(|| answer.clone())
-        });
-        let (about, answers) = (Some(slot), others.collect::<Vec<_>>());
-        // What proves it to others goes along: who lost power may ask when no instance answers. It
-        // is durable with this replica's next vote, on which later slots build.
-        let is_ordered = self.instances.ordered.contains_key(&slot);
-        let reports = known.reports.values().filter(|_| !is_ordered).cloned().collect();
-        // Answers of several instances may not fit into a record. Who gave them has written them.
-        let bytes: usize = answers.iter().flatten().map(|answer| answer.body.len()).sum();
-        if self.votes && bytes <= answers::slot_bytes_max(ChainRules::NEWEST) {
-            let record = Record::Settled { slot, answers, reports };
-            out.push(Effect::Note { slot: about, record });
-        }
-        let kept = |(call, agreed): (usize, &Agreed)| {
-            let own = own.get(call).and_then(Option::as_ref);
-            match agreed {
-                Agreed::Answer(digest) => own.is_some_and(|own| own.digest == *digest),
-                Agreed::Disagree => own.is_some(),
-                Agreed::Silent => own.is_none(),
-            }
-        };
-        let kept_up = known.agreed.iter().enumerate().map(kept).collect();
-        out.push(Effect::Agreed { slot, kept_up });
-    }
+    // --- proposing an outcome ------------------------------------------------------------------
 
-    /// At the end of every input: whether an outcome is owed, and by whom.
-    pub(crate) fn mind_instances(&mut self, at: Moment, out: &mut Effects<P>) {
-        if !self.config.instances {
-            return;
+    /// Returns the outcome that this replica must propose now. `led` is the current view if this
+    /// replica is its primary. `is_proposed` tells whether a view has an outcome for a slot.
+    pub(crate) fn take_due<P: Protocol>(
+        &mut self,
+        now: Time,
+        led: Option<View>,
+        is_proposed: impl FnOnce(View, Slot) -> bool,
+        unreachable: &BTreeSet<ReplicaId>,
+        out: &mut Effects<P>,
+    ) -> Option<Outcome> {
+        let committee = self.config.committee;
+        let awaited = self.awaited.as_mut().filter(|it| it.agreed.is_none())?;
+        let known = self.slots.get(&awaited.slot)?;
+        let outcome = awaited.outcome(known, committee)?;
+        if awaited.waits_for_reports(now, &outcome, committee, unreachable, out) {
+            return None;
         }
-        self.execute_answered(at, out);
-        self.release_held_back(at, out);
-        let Some(outcome) = self.instances.proposal() else { return };
-        if self.waits_for_more(at.now, &outcome, out) {
-            return;
+        let is_newly_owed = awaited.owed_since.is_none();
+        let owed_since = *awaited.owed_since.get_or_insert(now);
+        let view = led.filter(|view| awaited.proposed_in != Some(*view))?;
+        if is_proposed(view, awaited.slot) || seeded(Bug::OutcomeWithheld) {
+            return None;
         }
-        let all = self.instances.all_reported(&self.unreachable);
-        let (leads, view) = (self.leads_order(), self.view);
-        let Some(awaiting) = &mut self.instances.awaiting else { return };
-        let new = awaiting.owed.is_none();
-        let owed = *awaiting.owed.get_or_insert(at.now);
-        let slot = awaiting.slot;
-        let under_way =
-            || self.instances.proposed.values().any(|proposed| *proposed == (view, slot));
-        if !leads || awaiting.proposed == Some(view) || under_way() || seeded(Bug::OutcomeWithheld)
-        {
-            return;
+        let expects_no_more = committee.replicas().all(|it| {
+            known.reports.contains_key(&it)
+                || self.absent.contains(&it)
+                || unreachable.contains(&it)
+        });
+        if expects_no_more || now.since(owed_since) >= GRACE {
+            awaited.proposed_in = Some(view);
+            return Some(outcome);
         }
-        if all || at.now.since(owed) >= GRACE {
-            awaiting.proposed = Some(view);
-            if self.config.lanes {
-                let batch = Batch { time: at.clock, items: vec![Item::Outcome(outcome)] };
-                return self.drive(at, protocol::Input::Propose(batch), out);
-            }
-            self.batcher.enqueue_outcome(outcome);
-            self.propose(at, out);
-        } else if new {
+        if is_newly_owed {
             out.push(Effect::Timer { timer: Timer::Reports, after: Some(GRACE) });
         }
+        None
     }
 
-    /// Executes what waited for answers, if they came.
-    fn execute_answered(&mut self, at: Moment, out: &mut Effects<P>) {
-        let before = self.executed();
-        if self.instances.is_awaiting()
-            && let Some(stable) = self.execute_decided(out)
-        {
-            self.drive(at, protocol::Input::Stable(stable), out);
+    /// Takes back a batch that the engine returned, if it holds only an outcome. Returns whether it
+    /// does.
+    pub(crate) fn take_back(&mut self, batch: &Batch) -> bool {
+        let is_outcome = matches!(batch.items[..], [Item::Outcome(_)]);
+        if is_outcome {
+            self.propose_again();
         }
-        if self.executed() > before {
-            self.propose(at, out);
+        is_outcome
+    }
+
+    /// Forgets that this replica has proposed an outcome for the awaited slot.
+    pub(crate) fn propose_again(&mut self) {
+        if let Some(awaited) = &mut self.awaited {
+            awaited.proposed_in = None;
         }
     }
 }

@@ -12,7 +12,7 @@ use quorate_crypto::{Claim, Claims, Domain, VoteSigner, report_statement};
 use quorate_proof::ChainRules;
 use quorate_protocol::Accusation;
 use quorate_types::{
-    Committee, Digest, Outcome, ReplicaId, Report, Slot, Tally, Wire,
+    Batch, Committee, Digest, Item, Outcome, ReplicaId, Report, Slot, Tally, Wire,
     bug::{Bug, seeded},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,24 @@ pub(crate) enum Agreed {
     Disagree,
     /// Too few instances answered for one of the answers to count as executed.
     Silent,
+}
+
+impl Agreed {
+    /// The digest of the agreed answer, if there is one.
+    pub(crate) fn digest(&self) -> Option<Digest> {
+        match self {
+            Self::Answer(digest) => Some(*digest),
+            Self::Disagree | Self::Silent => None,
+        }
+    }
+}
+
+/// The outcomes in a batch.
+pub(crate) fn in_batch(batch: &Batch) -> impl Iterator<Item = &Outcome> {
+    batch.items.iter().filter_map(|item| match item {
+        Item::Outcome(outcome) => Some(outcome),
+        _ => None,
+    })
 }
 
 /// This replica's report.

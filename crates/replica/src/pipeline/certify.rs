@@ -7,10 +7,11 @@
 use crate::{
     message::{Cosign, ExecProof},
     pipeline::record::Recorded,
-    port::Ticket,
+    port::{Reply, Ticket},
 };
 use quorate_crypto::{Cosigner, Verifier};
 use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text};
+use quorate_protocol::Accusation;
 use quorate_types::{
     Committee, Cosignature, Digest, EntryFacts, Exchange, Head, Index, QueueUsage, ReplicaId,
     Signature, Slot, StableCertificate, Tally, UnixMillis, Wire,
@@ -93,15 +94,19 @@ pub(crate) struct Stabilised {
     /// Whether the certificate is news, or only what late cosignatures were held against.
     pub(crate) new: bool,
     /// Answers that its entries were waiting for.
-    pub(crate) answers: Vec<(Ticket, Answer)>,
+    pub(crate) answers: Vec<(Ticket, Reply)>,
     /// Replicas that signed another head of the same size, with the signed bytes.
     pub(crate) wrong: Vec<(ReplicaId, Cosign)>,
 }
 
-#[derive(Debug)]
-pub(crate) enum Answer {
-    Certified(Box<Certified>),
-    Earlier(Index),
+impl Stabilised {
+    /// The accusations against the replicas that signed another head.
+    pub(crate) fn accusations(&self) -> impl Iterator<Item = Accusation> {
+        self.wrong.iter().map(|&(replica, cosign)| {
+            let evidence = wrong_result(cosign, &self.certificate);
+            Accusation { replica, charge: "wrong-result", evidence }
+        })
+    }
 }
 
 /// This replica executed something else than a quorum did.
@@ -492,14 +497,14 @@ impl Certifier {
             for (ticket, index, fresh) in open.tickets {
                 let found = if exact && fresh { open.recorded.at(index) } else { None };
                 let answer = match found {
-                    Some((facts, exchange, path)) => Answer::Certified(Box::new(Certified {
+                    Some((facts, exchange, path)) => Reply::Certified(Box::new(Certified {
                         facts,
                         exchange: exchange.clone(),
                         path: path.to_vec(),
                         certificate: certificate.clone(),
                         log_signature,
                     })),
-                    None => Answer::Earlier(index),
+                    None => Reply::Earlier(index),
                 };
                 answers.push((ticket, answer));
             }

@@ -1,76 +1,241 @@
-//! What waits to be ordered, and how long this replica's patience with the primary lasts.
+//! Tracks what this replica expects to be ordered, by whom, and since when.
 //!
-//! A request stays here until it is executed. It goes to whoever leads; after half the patience to
-//! all, so that all expect it; after the whole, this replica wants another view.
+//! The **primary** leads the order. The **proposer** takes this replica's requests; without lanes
+//! it is the primary. A request stays here until it is executed, and is forwarded to the proposer.
+//! After half the request timeout it goes to all replicas, so that all of them expect it. After the
+//! whole timeout this replica suspects the proposer.
 
-use crate::{
-    message::Message,
-    pipeline::{
-        admit::Proposal,
-        batch::{Source, Unplaced, Waiting},
-    },
-    port::{Effect, Reply, Submission, Ticket, Timer},
-    replica::{Effects, FORWARD_MAX, Replica},
+use super::{
+    Facts,
+    admit::{Admission, Proposal},
+    batch::{Batcher, Source, Unplaced, Waiting},
+    execute::Executed,
+    fill::NoOps,
+    log::Log,
+    record::Recorded,
 };
-use quorate_protocol::{self as protocol, Accusation, Protocol, To, orderer::ToOrderer};
+use crate::{
+    config::Config,
+    message::Message,
+    outcomes::Outcomes,
+    port::{Effect, Effects, Reply, Submission, Ticket, Timer},
+    recovery::rejoin,
+};
+use quorate_proof::EntryKind;
+use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Asked, Batch, Index, Moment, Refusal, Rejoin, ReplicaId, Request, Slot, Time,
+    Asked, Batch, Digest, Index, Item, Moment, Outcome, QueueUsage, Refusal, Rejoin, ReplicaId,
+    Response, Slot, Time, View,
     bug::{Bug, seeded},
 };
+use std::{collections::BTreeMap, sync::Arc};
 
-/// Bytes of requests in one forward, about; a single larger one goes alone.
+/// The most requests in one forward message.
+pub(crate) const FORWARD_MAX: usize = 512;
+
+/// About the most bytes of requests in one forward message. A larger request goes alone.
 const FORWARD_BYTES_MAX: usize = 4 << 20;
 
-impl<P: Protocol<Command = Batch>> Replica<P> {
-    /// Where the very same request was answered, if a certified head covers that. Orders nothing.
-    #[must_use]
-    pub fn recall(&self, request: &Request) -> Option<Index> {
-        self.answered_before(request)
+/// With this many lanes, each lane lingers as long as a single primary does.
+const LINGER_LANES: u32 = 4;
+
+/// Says whom the replica must suspect.
+#[derive(Clone, Copy, Debug, Default)]
+#[must_use]
+pub(crate) struct Overdue {
+    /// The proposer has not ordered a request or a rejoin in time, or cannot order any.
+    pub(crate) proposer: bool,
+    /// The primary has not ordered a no-op or an outcome in time.
+    pub(crate) primary: bool,
+}
+
+/// A rejoin that waits to be ordered. Its signed reports prove it, so any replica may forward it.
+#[derive(Debug)]
+struct Offer {
+    rejoin: Rejoin,
+    since: Time,
+    is_forwarded: bool,
+}
+
+/// Holds requests and rejoins until they are executed, and times the replicas that must order them.
+pub(crate) struct Demand {
+    config: Arc<Config>,
+    admission: Admission,
+    batcher: Batcher,
+    no_ops: NoOps,
+    view: View,
+    /// `None` during a view change.
+    primary: Option<ReplicaId>,
+    primary_since: Time,
+    proposer: Option<ReplicaId>,
+    proposer_since: Time,
+    is_timer_armed: bool,
+    offers: BTreeMap<ReplicaId, Offer>,
+    /// The nonce of each replica's last ordered rejoin. A repeated offer is not ordered again.
+    rejoined: BTreeMap<ReplicaId, Digest>,
+    /// The gateways whose entries came by state transfer. They get a reply when it finishes.
+    deferred: Vec<(Ticket, Index)>,
+}
+
+impl Demand {
+    pub(crate) fn new(config: Arc<Config>) -> Self {
+        let n = config.committee.n();
+        let mut limits = config.limits.clone();
+        limits.undecided_bytes_max /= n.saturating_sub(1).max(1);
+        if config.lanes {
+            // Every batch costs all replicas' votes, so more lanes must not mean more batches.
+            let lanes = u32::try_from(n).unwrap_or(u32::MAX);
+            limits.linger = limits.linger.saturating_mul(lanes) / LINGER_LANES;
+        }
+        Self {
+            admission: Admission::new(&config),
+            batcher: Batcher::new(limits),
+            no_ops: NoOps::default(),
+            view: View(0),
+            primary: None,
+            primary_since: Time::default(),
+            proposer: None,
+            proposer_since: Time::default(),
+            is_timer_armed: false,
+            offers: BTreeMap::new(),
+            rejoined: BTreeMap::new(),
+            deferred: Vec::new(),
+            config,
+        }
     }
 
-    /// Whether a request under the same key waits here to be ordered or executed.
-    #[must_use]
-    pub fn is_running(&self, request: &Request) -> bool {
-        self.batcher.is_running(request)
+    pub(crate) fn batcher(&self) -> &Batcher {
+        &self.batcher
     }
 
-    pub(crate) fn submit(
+    pub(crate) fn held(&self) -> impl Iterator<Item = QueueUsage> {
+        let (n, waiting) = (self.config.committee.n() as u64, self.config.limits.waiting_max);
+        let own = [
+            QueueUsage::new("replica.rejoined", self.rejoined.len(), n),
+            QueueUsage::new("replica.offers", self.offers.len(), n),
+            QueueUsage::new("replica.transferred", self.deferred.len(), waiting as u64),
+        ];
+        own.into_iter().chain(self.batcher.held(n))
+    }
+
+    // --- who leads -----------------------------------------------------------------------------
+
+    pub(crate) fn view(&self) -> View {
+        self.view
+    }
+
+    pub(crate) fn primary(&self) -> Option<ReplicaId> {
+        self.primary
+    }
+
+    pub(crate) fn is_primary(&self, votes: bool) -> bool {
+        votes && self.primary == Some(self.config.me)
+    }
+
+    pub(crate) fn is_proposer(&self, votes: bool) -> bool {
+        votes && self.proposer == Some(self.config.me)
+    }
+
+    pub(crate) fn start(&mut self, now: Time) {
+        (self.primary_since, self.proposer_since) = (now, now);
+    }
+
+    pub(crate) fn stop(&mut self) {
+        (self.primary, self.proposer) = (None, None);
+    }
+
+    /// Enters a view, and hands all waiting requests to a new proposer. Returns whether this
+    /// replica has taken over as the proposer.
+    pub(crate) fn enter<P: Protocol>(
         &mut self,
-        at: Moment,
-        submissions: Vec<Submission>,
+        now: Time,
+        view: View,
+        primary: ReplicaId,
+        proposer: ReplicaId,
+        votes: bool,
+        out: &mut Effects<P>,
+    ) -> bool {
+        if (self.view, self.primary) != (view, Some(primary)) {
+            self.primary_since = now;
+        }
+        (self.view, self.primary) = (view, Some(primary));
+        out.push(Effect::View { view, primary: Some(primary) });
+        if self.proposer == Some(proposer) && proposer != primary {
+            // The proposer still holds the requests; only the primary has changed.
+            return false;
+        }
+        (self.proposer, self.proposer_since) = (Some(proposer), now);
+        self.restart_timeouts(now);
+        if proposer != self.config.me {
+            self.batcher.stop_leading();
+            let oldest = self.batcher.oldest(self.config.limits.waiting_per_peer_max);
+            self.forward_to_proposer(oldest, votes, out);
+            return false;
+        }
+        if !seeded(Bug::RequestsLostOnViewChange) {
+            self.batcher.enqueue_all();
+        }
+        self.offers.values().for_each(|offer| self.batcher.enqueue_rejoin(offer.rejoin.clone()));
+        true
+    }
+
+    /// Begins a view change. With lanes, the proposer may stay the same.
+    pub(crate) fn leave<P: Protocol>(
+        &mut self,
+        to: View,
+        proposer: Option<ReplicaId>,
         out: &mut Effects<P>,
     ) {
-        let mut placed = Vec::new();
+        (self.view, self.primary) = (to, None);
+        if self.proposer != proposer {
+            self.proposer = None;
+            self.batcher.stop_leading();
+        }
+        out.push(Effect::View { view: to, primary: None });
+    }
+
+    // --- requests ------------------------------------------------------------------------------
+
+    /// Takes requests from this replica's gateway.
+    pub(crate) fn submit<P: Protocol>(
+        &mut self,
+        now: Time,
+        submissions: Vec<Submission>,
+        outcomes: &Outcomes,
+        facts: Facts<'_>,
+        out: &mut Effects<P>,
+    ) -> Overdue {
+        let mut added = Vec::new();
         for Submission { ticket, request } in submissions {
-            match self.place(at, ticket, Proposal::from(request)) {
-                Ok(Some(request)) => placed.push(request),
-                Ok(None) => {}
+            match self.add(now, ticket, Proposal::from(request), facts.log) {
+                Ok(request) => added.push(request),
                 Err(reply) => out.push(Effect::Reply { ticket, reply }),
             }
         }
-        if self.proposer.is_some_and(|proposer| self.unreachable.contains(&proposer)) {
-            self.expect_sooner(at, out);
-        } else {
-            self.forward_to_primary(placed, out);
+        if self.proposer.is_some_and(|proposer| facts.unreachable.contains(&proposer)) {
+            return self.shorten_timeouts(now, outcomes, facts, out);
         }
+        self.forward_to_proposer(added, facts.votes, out);
+        Overdue::default()
     }
 
-    /// Keeps a submitted request until it is executed, unless it can be answered at once.
-    fn place(
+    /// Keeps a submitted request until it is executed, or returns an immediate reply.
+    fn add(
         &mut self,
-        at: Moment,
+        now: Time,
         ticket: Ticket,
         proposal: Proposal,
-    ) -> Result<Option<Asked>, Reply> {
+        log: &Log,
+    ) -> Result<Asked, Reply> {
         let admitted = self.admission.admit(proposal).map_err(Reply::Refused)?;
         let request = admitted.request().clone();
-        if let Some(index) = self.answered_before(&request) {
+        if let Some(index) = log.certified_answer(&request) {
             return Err(Reply::Earlier(index));
         }
-        // Whatever answers it stands at this place or behind it.
-        let since = Index(self.certifier.stable().map_or(0, |stable| stable.head.size));
-        match self.batcher.place(at.now, Source::Gateway(ticket), admitted, since) {
-            Ok(()) => Ok(Some(Asked { request, since })),
+        // Any entry that answers the request has at least this index.
+        let since = Index(log.certifier().stable().map_or(0, |stable| stable.head.size));
+        match self.batcher.place(now, Source::Gateway(ticket), admitted, since) {
+            Ok(()) => Ok(Asked { request, since }),
             Err(Unplaced::Known | Unplaced::KeyRuns) => Err(Reply::Refused(Refusal::new(
                 409,
                 "request-running",
@@ -83,255 +248,373 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         }
     }
 
-    /// Where the very same request was answered under a certified head.
-    pub(crate) fn answered_before(&self, request: &Request) -> Option<Index> {
-        let index = self.execution.as_ref()?.first_of_key(request)?;
-        let proven = self.certifier.covers(index) || seeded(Bug::AnswersUncertified);
-        proven.then_some(index)
-    }
-
-    pub(crate) fn forwarded(
+    /// Takes requests that a peer forwarded.
+    pub(crate) fn on_forward<P: Protocol>(
         &mut self,
-        at: Moment,
+        now: Time,
         from: ReplicaId,
         requests: Vec<Asked>,
+        facts: Facts<'_>,
         out: &mut Effects<P>,
     ) {
-        let mut placed = Vec::new();
+        let mut added = Vec::new();
         for Asked { request, since } in requests {
-            if self.is_executed(&request) {
+            if facts.log.execution().is_some_and(|execution| execution.is_executed(&request)) {
                 continue;
             }
-            let Ok(admitted) = self.admission.admit(Proposal::part_of_verified(request.clone()))
-            else {
-                let charge = "malformed";
-                let evidence = Vec::new();
-                out.push(Effect::Accuse(Accusation { replica: from, charge, evidence }));
-                // What was placed before it waits here, and must be proposed.
+            let salt = request.salt;
+            let Ok(admitted) = self.admission.admit(Proposal::part_of_verified(request)) else {
+                out.push(Effect::accuse_unproven(from, "malformed"));
+                // The requests before this one already wait here, and must still be proposed.
                 break;
             };
-            if self.batcher.place(at.now, Source::Peer(from), admitted, since).is_ok() {
-                placed.push(request);
+            if self.batcher.place(now, Source::Peer(from), admitted, since).is_ok() {
+                added.push(salt);
             }
         }
-        // A forwarded request is not passed on: its own replica sends it to all, if need be.
-        if self.leads() && !seeded(Bug::ForwardsDropped) {
-            placed.iter().for_each(|request| self.batcher.enqueue(request.salt));
+        // A backup does not forward these at once: their own replica sends them to all if needed.
+        if self.is_proposer(facts.votes) && !seeded(Bug::ForwardsDropped) {
+            added.into_iter().for_each(|salt| self.batcher.enqueue(salt));
         }
     }
 
-    fn is_executed(&self, request: &Request) -> bool {
-        self.execution.as_ref().is_some_and(|execution| execution.is_executed(request))
-    }
-
-    /// Gives requests to whoever leads.
-    pub(crate) fn forward_to_primary(&mut self, requests: Vec<Asked>, out: &mut Effects<P>) {
+    fn forward_to_proposer<P: Protocol>(
+        &mut self,
+        requests: Vec<Asked>,
+        votes: bool,
+        out: &mut Effects<P>,
+    ) {
         match self.proposer {
-            Some(primary) if primary == self.config.me && self.votes => {
+            _ if self.is_proposer(votes) => {
                 requests.iter().for_each(|asked| self.batcher.enqueue(asked.request.salt));
             }
-            Some(primary) => {
-                forward(&To::One(primary), requests, out);
-            }
-            // A view change runs: everything that waits is handed on when a view is entered.
+            Some(proposer) => forward(&To::One(proposer), requests, out),
+            // A view change is running. `enter` forwards all waiting requests when it ends.
             None => {}
         }
     }
 
-    pub(crate) fn propose(&mut self, at: Moment, out: &mut Effects<P>) {
-        self.batcher.keep_outcome(self.instances.awaited());
-        self.batcher.set_backlog(self.backlog());
-        while self.leads()
-            && let Some(batch) = self.batcher.next(at, !self.config.lanes && self.is_crowded())
-        {
-            self.drive(at, protocol::Input::Propose(batch), out);
+    /// Notes that a gateway no longer waits for a reply.
+    pub(crate) fn abandon(&mut self, ticket: Ticket) {
+        self.batcher.abandon(ticket);
+        self.deferred.retain(|(waiting, _)| *waiting != ticket);
+    }
+
+    /// Notes that a batch is ordered, so that its requests no longer time out.
+    pub(crate) fn on_ordered(&mut self, batch: &Batch) {
+        self.batcher.ordered(batch);
+    }
+
+    /// Marks exactly the requests in decided slots as ordered, after some such slots were dropped.
+    pub(crate) fn recheck_ordered(&mut self, log: &Log) {
+        if self.config.instances {
+            let ahead = log.decided().range(log.executed().next()..);
+            self.batcher.mark_ordered(ahead.filter_map(|(_, ordered)| ordered.batch()));
         }
+    }
+
+    /// Removes an executed slot's requests. Returns the gateways that wait for its certificate.
+    pub(crate) fn on_executed<P: Protocol>(
+        &mut self,
+        recorded: &Recorded,
+        out: &mut Effects<P>,
+    ) -> Vec<(Ticket, Index, bool)> {
+        let tickets = self.release(recorded);
+        self.refuse_expired(&recorded.expired, out);
+        self.no_ops.pad(&self.config, recorded);
+        tickets
+    }
+
+    fn release(&mut self, recorded: &Recorded) -> Vec<(Ticket, Index, bool)> {
+        let mut tickets = Vec::new();
+        for result in &recorded.outcomes {
+            let Some(waiting) = self.batcher.remove(&result.request) else { continue };
+            tickets.extend(waiting.ticket.map(|ticket| (ticket, result.index, result.fresh)));
+        }
+        tickets
+    }
+
+    /// Refuses requests so old that the replay table cannot tell whether they were executed.
+    fn refuse_expired<P: Protocol>(&mut self, expired: &[Asked], out: &mut Effects<P>) {
+        for asked in expired {
+            let waiting = self.batcher.expire(asked);
+            let Some(ticket) = waiting.and_then(|waiting| waiting.ticket) else { continue };
+            let reply = Reply::Refused(Refusal::new(
+                504,
+                "request-expired",
+                "the request waited longer than answers are remembered; nothing is known of it",
+            ));
+            out.push(Effect::Reply { ticket, reply });
+        }
+    }
+
+    // --- proposing -----------------------------------------------------------------------------
+
+    /// Tells the batcher which slots the service instances still have to answer.
+    pub(crate) fn follow_outcomes(&mut self, outcomes: &Outcomes, log: &Log) {
+        self.batcher.keep_outcome(outcomes.awaited());
+        self.batcher.set_backlog(outcomes.backlog(log));
+    }
+
+    /// The next batch to propose. If the window `is_crowded`, it holds only an outcome.
+    pub(crate) fn next_batch(&mut self, at: Moment, is_crowded: bool) -> Option<Batch> {
+        self.batcher.next(at, is_crowded)
+    }
+
+    pub(crate) fn enqueue_outcome(&mut self, outcome: Outcome) {
+        self.batcher.enqueue_outcome(outcome);
+    }
+
+    pub(crate) fn set_room(&mut self, room: u32) {
+        self.batcher.set_room(room);
+    }
+
+    pub(crate) fn take_back(&mut self, batch: Batch) {
+        self.batcher.take_back(batch);
+    }
+
+    pub(crate) fn on_own_batch_decided(&mut self, now: Time) {
+        self.batcher.decided(now);
+    }
+
+    pub(crate) fn on_answers(&mut self, answers: &[Response]) {
+        self.batcher.answered(answers);
+    }
+
+    pub(crate) fn arm_batch_timer<P: Protocol>(&mut self, out: &mut Effects<P>) {
         if let Some(after) = self.batcher.pause_timer() {
             out.push(Effect::Timer { timer: Timer::Batch, after });
         }
     }
 
-    /// What the program that orders has is nobody else's to order, until the engine gives it back.
-    pub(crate) fn tell_orderer(&mut self, asked: ToOrderer<Batch>, out: &mut Effects<P>) {
-        if let ToOrderer::Order(batch) = &asked {
-            self.batcher.ordered(batch);
-        }
-        out.push(Effect::ToOrderer(asked));
+    pub(crate) fn on_batch_timer(&mut self) {
+        self.batcher.end_pause();
     }
 
-    pub(crate) fn arm_patience(&mut self, out: &mut Effects<P>) {
-        let fills = self.fill > self.executed();
-        let expects = fills
-            || self.instances.owed_since().is_some()
+    // --- rejoins and no-ops --------------------------------------------------------------------
+
+    /// Takes the rejoin of a replica that lost its disk. That replica does not vote yet, so it must
+    /// be replaced first if it is the proposer.
+    pub(crate) fn on_rejoin_offer(
+        &mut self,
+        now: Time,
+        via: ReplicaId,
+        rejoin: Rejoin,
+        votes: bool,
+    ) -> Overdue {
+        let replica = rejoin.replica;
+        let is_ordered = self.rejoined.get(&replica) == Some(&rejoin.nonce);
+        if is_ordered || !self.admission.may_rejoin(&rejoin) {
+            return Overdue::default();
+        }
+        let new = Offer { rejoin: rejoin.clone(), since: now, is_forwarded: via != replica };
+        self.offers.entry(replica).or_insert(new).rejoin = rejoin.clone();
+        if self.is_proposer(votes) {
+            self.batcher.enqueue_rejoin(rejoin);
+            return Overdue::default();
+        }
+        Overdue { proposer: self.proposer == Some(replica), primary: false }
+    }
+
+    /// Notes the rejoins in a decided batch. Returns the view in which those replicas resume.
+    pub(crate) fn on_rejoins_ordered(&mut self, batch: Option<&Batch>) -> Option<View> {
+        let mut to = None;
+        for item in batch.map_or(&[][..], |batch| &batch.items) {
+            let Item::Rejoin(rejoin) = item else { continue };
+            self.rejoined.insert(rejoin.replica, rejoin.nonce);
+            // A primary that orders an older rejoin again still owes the current one.
+            let offer = self.offers.get(&rejoin.replica);
+            if offer.is_some_and(|offer| offer.rejoin.nonce == rejoin.nonce) {
+                self.offers.remove(&rejoin.replica);
+            }
+            self.no_ops.require(rejoin::bound(rejoin, self.config.window));
+            to = to.max(Some(rejoin::view(rejoin, self.config.committee)));
+        }
+        to
+    }
+
+    /// The slot through which this replica must order no-ops, if it is the primary. The engine is
+    /// told in every view, because the last primary may not have finished.
+    pub(crate) fn fill_target(&self, facts: Facts<'_>) -> Option<Slot> {
+        self.is_primary(facts.votes).then(|| self.no_ops.target(facts.log))?
+    }
+
+    /// Whether a rejoining replica still waits for no-ops.
+    pub(crate) fn awaits_no_ops(&self, log: &Log) -> bool {
+        self.no_ops.are_awaited(log)
+    }
+
+    /// Whether large bodies have required further no-ops since the last call.
+    pub(crate) fn take_new_padding(&mut self) -> bool {
+        self.no_ops.take_new_padding()
+    }
+
+    // --- timeouts ------------------------------------------------------------------------------
+
+    /// Arms the request timer if this replica expects anything to be ordered.
+    pub(crate) fn arm_request_timer<P: Protocol>(
+        &mut self,
+        outcomes: &Outcomes,
+        log: &Log,
+        out: &mut Effects<P>,
+    ) {
+        let is_expecting = self.awaits_no_ops(log)
+            || outcomes.owed_since().is_some()
             || !self.batcher.is_empty()
             || !self.offers.is_empty();
-        if expects && !self.patience_armed {
-            self.patience_armed = true;
+        if is_expecting && !self.is_timer_armed {
+            self.is_timer_armed = true;
             let after = Some(self.config.limits.patience / 4);
             out.push(Effect::Timer { timer: Timer::Patience, after });
         }
     }
 
-    /// A primary that ignores requests is suspected: after half the patience they go to all, so
-    /// that all expect them; after the whole, this replica wants another view.
-    pub(crate) fn on_request_timeout(&mut self, at: Moment, out: &mut Effects<P>) {
-        self.patience_armed = false;
-        let (Some(primary), true) = (self.proposer, self.votes) else { return };
-        let patience = self.config.limits.patience + self.batcher.carriage();
-        let entered = self.entered;
-        let waited = |since: Time| at.now.since(since.max(entered));
-        let (mut to_all, mut to_primary) = (Vec::new(), Vec::new());
-        let mut ignored = false;
-        let (backlog, backlogged) = (self.backlog(), self.is_backlogged());
+    /// Forwards what has waited for half the timeout, and finds what has waited for all of it.
+    pub(crate) fn check_timeouts<P: Protocol>(
+        &mut self,
+        now: Time,
+        outcomes: &Outcomes,
+        facts: Facts<'_>,
+        out: &mut Effects<P>,
+    ) -> Overdue {
+        self.is_timer_armed = false;
+        let (Some(proposer), true) = (self.proposer, facts.votes) else {
+            return Overdue::default();
+        };
+        let timeout = self.config.limits.patience + self.batcher.carriage();
+        let waited = |since: Time| now.since(since.max(self.proposer_since));
+        let (mut to_all, mut to_proposer) = (Vec::new(), Vec::new());
+        let mut is_ignored = false;
+        let backlog = outcomes.backlog(facts.log);
+        let is_backlogged = outcomes.is_backlogged(facts.log);
         for waiting in self.batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
-            if backlogged || waiting.is_excused(backlog, waited(waiting.since) >= patience / 2) {
-                waiting.since = at.now;
+            if is_backlogged || waiting.is_excused(backlog, waited(waiting.since) >= timeout / 2) {
+                waiting.since = now;
             }
             let waited = waited(waiting.since);
-            if waited >= patience / 2 && !waiting.spread {
-                // One that a peer forwarded may never have reached the primary.
-                let own = waiting.ticket.is_some();
-                let spread = if own { &mut to_all } else { &mut to_primary };
-                spread.push(waiting.asked());
+            if waited >= timeout / 2 && !waiting.spread {
+                // A request that a peer forwarded here may never have reached the proposer.
+                let requests =
+                    if waiting.ticket.is_some() { &mut to_all } else { &mut to_proposer };
+                requests.push(waiting.asked());
                 waiting.spread = true;
             }
-            ignored |= waited >= patience;
+            is_ignored |= waited >= timeout;
         }
-        let order_entered = self.order_entered;
-        let owed = |since: Time| at.now.since(since.max(order_entered)) >= patience;
-        let unfilled = self.unfilled_since(at.now).is_some_and(owed);
-        let unsettled = self.instances.owed_since().is_some_and(owed);
         for offer in self.offers.values_mut() {
             let waited = waited(offer.since);
-            if waited >= patience / 2 && !offer.passed_on {
-                offer.passed_on = true;
+            if waited >= timeout / 2 && !offer.is_forwarded {
+                offer.is_forwarded = true;
                 let message = Message::RejoinOffer(offer.rejoin.clone());
-                out.push(Effect::Send { to: To::One(primary), message });
+                out.push(Effect::Send { to: To::One(proposer), message });
             }
-            ignored |= waited >= patience;
+            is_ignored |= waited >= timeout;
         }
         forward(&To::All, to_all, out);
-        forward(&To::One(primary), to_primary, out);
-        // Said again as long as it is so: the engine forgets a suspicion that few share.
-        if ignored && primary != self.config.me {
-            self.drive(at, protocol::Input::Suspect, out);
-        }
-        if (unfilled || unsettled) && self.primary.is_some_and(|primary| primary != self.config.me)
-        {
-            self.drive(at, protocol::Input::SuspectPrimary, out);
+        forward(&To::One(proposer), to_proposer, out);
+        let owed = [self.no_ops.owed_since(now, facts.log), outcomes.owed_since()];
+        let is_late = |since: Time| now.since(since.max(self.primary_since)) >= timeout;
+        Overdue {
+            proposer: is_ignored && proposer != self.config.me,
+            primary: owed.into_iter().flatten().any(is_late),
         }
     }
 
-    /// Says anew which requests wait for nothing but the instances: those in decided slots.
-    pub(crate) fn mark_ordered(&mut self) {
-        if self.config.instances {
-            let ahead = self.decided.range(self.executed().next()..);
-            self.batcher.mark_ordered(ahead.filter_map(|(_, ordered)| ordered.batch()));
-        }
-    }
-
-    /// Refuses what was ordered too late in slots that came by state transfer: their log does not
-    /// hold it, and it never will be executed.
-    pub(crate) fn refuse_overdue(&mut self, out: &mut Effects<P>) {
-        // Instances keep a replica behind for long enough that what waits for them expires.
-        let Some(execution) = self.execution.as_ref().filter(|_| self.config.instances) else {
-            return;
-        };
-        let waiting = self.batcher.waiting().map(Waiting::asked);
-        let overdue: Vec<_> = waiting.filter(|asked| execution.is_expired(asked)).collect();
-        self.refuse_expired(&overdue, out);
-    }
-
-    /// Since when the primary owes the same slot to who rejoins.
-    fn unfilled_since(&mut self, now: Time) -> Option<Time> {
-        let executed = self.executed();
-        let through = self.fill.min(self.last_for_all());
-        let mut owed = (executed.next().0..=through.0).map(Slot);
-        let first = owed.find(|slot| !self.decided.contains_key(slot));
-        self.unfilled = first.map(|first| match self.unfilled {
-            Some((known, since)) if known == first => (known, since),
-            _ => (first, now),
-        });
-        self.unfilled.map(|(_, since)| since)
-    }
-
-    /// A link broke or came back. What the primary owes us when its link breaks goes to all.
-    pub(crate) fn link(&mut self, at: Moment, peer: ReplicaId, up: bool, out: &mut Effects<P>) {
-        if up {
-            self.unreachable.remove(&peer);
-            // A peer that just started wants to know how far the others are.
-            let message = Message::Progress(self.progress());
-            out.push(Effect::Send { to: To::One(peer), message });
-            return;
-        }
-        self.unreachable.insert(peer);
-        self.unlinked(peer);
-        if self.proposer == Some(peer) && !self.batcher.is_empty() {
-            self.expect_sooner(at, out);
-        }
-    }
-
-    /// The link to the primary is down: requests go to all at once, and it is suspected sooner.
-    fn expect_sooner(&mut self, at: Moment, out: &mut Effects<P>) {
-        let patience = self.config.limits.patience;
-        let early = Time(at.now.0.saturating_sub(nanos(patience) / 2));
-        for waiting in self.batcher.waiting_mut() {
-            waiting.since = waiting.since.min(early);
-        }
-        self.entered = self.entered.min(early);
-        if self.primary == self.proposer {
-            self.order_entered = self.order_entered.min(early);
-        }
-        self.on_request_timeout(at, out);
-    }
-
-    /// A replica that lost its disk asks to be ordered back in. It does not vote before that, so
-    /// if it leads, it must be replaced first; and a leader that ignores it is suspected.
-    pub(crate) fn offered(
+    pub(crate) fn on_link_down<P: Protocol>(
         &mut self,
-        at: Moment,
-        via: ReplicaId,
-        rejoin: Rejoin,
+        now: Time,
+        peer: ReplicaId,
+        outcomes: &Outcomes,
+        facts: Facts<'_>,
         out: &mut Effects<P>,
-    ) {
-        let replica = rejoin.replica;
-        let known = self.rejoined.get(&replica) == Some(&rejoin.nonce);
-        if known || !self.admission.may_rejoin(&rejoin) {
-            return;
+    ) -> Overdue {
+        if self.proposer != Some(peer) || self.batcher.is_empty() {
+            return Overdue::default();
         }
-        let fresh = Offer { rejoin: rejoin.clone(), since: at.now, passed_on: via != replica };
-        let offer = self.offers.entry(replica).or_insert(fresh);
-        offer.rejoin = rejoin.clone();
-        if self.leads() {
-            self.batcher.enqueue_rejoin(rejoin);
-        } else if self.proposer == Some(replica) {
-            self.drive(at, protocol::Input::Suspect, out);
-        }
+        self.shorten_timeouts(now, outcomes, facts, out)
     }
 
-    /// A view is entered: its primary has all the patience for what waits.
-    pub(crate) fn expect_anew(&mut self, now: Time) {
+    /// Skips the first half of the timeout, because the link to the proposer is down.
+    fn shorten_timeouts<P: Protocol>(
+        &mut self,
+        now: Time,
+        outcomes: &Outcomes,
+        facts: Facts<'_>,
+        out: &mut Effects<P>,
+    ) -> Overdue {
+        let timeout_ns = u64::try_from(self.config.limits.patience.as_nanos()).unwrap_or(u64::MAX);
+        let earlier = Time(now.0.saturating_sub(timeout_ns / 2));
+        for waiting in self.batcher.waiting_mut() {
+            waiting.since = waiting.since.min(earlier);
+        }
+        self.proposer_since = self.proposer_since.min(earlier);
+        if self.primary == self.proposer {
+            self.primary_since = self.primary_since.min(earlier);
+        }
+        self.check_timeouts(now, outcomes, facts, out)
+    }
+
+    /// Gives a new proposer the whole timeout for everything that waits.
+    fn restart_timeouts(&mut self, now: Time) {
         for waiting in self.batcher.waiting_mut() {
             (waiting.spread, waiting.excused) = (false, None);
             waiting.views = waiting.views.saturating_add(1);
         }
         for offer in self.offers.values_mut() {
-            (offer.since, offer.passed_on) = (now, false);
+            (offer.since, offer.is_forwarded) = (now, false);
         }
+    }
+
+    // --- state transfer ------------------------------------------------------------------------
+
+    /// Drops the offers of the replicas that rejoin in a transferred slot.
+    pub(crate) fn drop_executed_offers(&mut self, executed: &Executed) {
+        for entry in &executed.fresh {
+            if let EntryKind::Rejoin(replica) = entry.kind {
+                self.offers.remove(&replica);
+            }
+        }
+    }
+
+    /// Removes a transferred slot's requests, and defers their replies. If too many are deferred,
+    /// the rest get no reply, as if it had been lost.
+    pub(crate) fn on_transferred(&mut self, recorded: &Recorded) {
+        let room = self.config.limits.waiting_max.saturating_sub(self.deferred.len());
+        let tickets = self.release(recorded).into_iter().take(room);
+        self.deferred.extend(tickets.map(|(ticket, index, _)| (ticket, index)));
+    }
+
+    pub(crate) fn defer_replies(&mut self, tickets: Vec<(Ticket, Index)>) {
+        self.deferred.extend(tickets);
+    }
+
+    /// Stops waiting for this replica's own proposals: the transferred slots may contain them, and
+    /// the engine does not commit those.
+    pub(crate) fn on_transfer_finished(&mut self, log: &Log) {
+        self.batcher.forget_proposed();
+        self.recheck_ordered(log);
+    }
+
+    /// Replies to the requests that the transferred slots answered, or that expired in them.
+    pub(crate) fn reply_after_transfer<P: Protocol>(&mut self, log: &Log, out: &mut Effects<P>) {
+        let execution = log.execution();
+        // Slots that the engine committed in the meantime may not be certified yet.
+        let is_proven = |index: &Index| log.certifier().covers(*index);
+        let answered = self.batcher.take_answered(|it| execution?.answered(it).filter(is_proven));
+        for (ticket, index) in std::mem::take(&mut self.deferred).into_iter().chain(answered) {
+            out.push(Effect::Reply { ticket, reply: Reply::Earlier(index) });
+        }
+        // Service instances can delay a replica until its requests expire. The transferred log does
+        // not hold expired requests, so nothing else would refuse them.
+        let Some(execution) = execution.filter(|_| self.config.instances) else { return };
+        let waiting = self.batcher.waiting().map(Waiting::asked);
+        let expired: Vec<_> = waiting.filter(|asked| execution.is_expired(asked)).collect();
+        self.refuse_expired(&expired, out);
     }
 }
 
-/// A rejoin that waits to be ordered. The reports in it bind the replica, so anybody may pass it
-/// on.
-#[derive(Debug)]
-pub(crate) struct Offer {
-    pub(crate) rejoin: Rejoin,
-    since: Time,
-    passed_on: bool,
-}
-
-/// Sends requests, in messages that every link carries.
-fn forward<P: Protocol<Command = Batch>>(to: &To, requests: Vec<Asked>, out: &mut Effects<P>) {
+/// Sends requests in messages that are small enough for every link.
+fn forward<P: Protocol>(to: &To, requests: Vec<Asked>, out: &mut Effects<P>) {
     let (mut part, mut bytes) = (Vec::new(), 0_usize);
     let mut send = |part: Vec<Asked>| {
         if !part.is_empty() {
@@ -348,8 +631,4 @@ fn forward<P: Protocol<Command = Batch>>(to: &To, requests: Vec<Asked>, out: &mu
         part.push(asked);
     }
     send(part);
-}
-
-fn nanos(duration: std::time::Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

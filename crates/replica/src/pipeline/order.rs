@@ -1,6 +1,7 @@
 //! `Batch -> Ordered`: what the engine decided, in slot order.
 
-use quorate_types::{Batch, Slot};
+use quorate_protocol::{Input, Outbox, Protocol};
+use quorate_types::{Batch, Moment, Slot};
 use std::sync::Arc;
 
 /// A decided slot. Made by the engine's commits alone.
@@ -34,11 +35,6 @@ impl Ordered {
         self.batch.as_deref()
     }
 
-    /// The batch, to be kept.
-    pub(crate) fn shared(&self) -> Option<&Arc<Batch>> {
-        self.batch.as_ref()
-    }
-
     /// The batch, to be changed.
     pub(crate) fn batch_mut(&mut self) -> Option<&mut Batch> {
         self.batch.as_mut().map(Arc::make_mut)
@@ -48,5 +44,55 @@ impl Ordered {
     #[must_use]
     pub fn state(&self) -> &Arc<str> {
         &self.state
+    }
+}
+
+/// Owns the engine, and knows whether this replica may vote.
+pub(crate) struct Voter<P> {
+    engine: P,
+    /// False before the start, after a lost disk until the rejoin, and after a halt.
+    votes: bool,
+    /// The last slot that the engine committed or was told to be stable.
+    known: Slot,
+}
+
+impl<P: Protocol> Voter<P> {
+    pub(crate) fn new(engine: P) -> Self {
+        Self { engine, votes: false, known: Slot(0) }
+    }
+
+    pub(crate) fn engine(&self) -> &P {
+        &self.engine
+    }
+
+    pub(crate) fn votes(&self) -> bool {
+        self.votes
+    }
+
+    pub(crate) fn start(&mut self) {
+        self.votes = true;
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.votes = false;
+    }
+
+    pub(crate) fn on_commit(&mut self, slot: Slot) {
+        self.known = self.known.max(slot);
+    }
+
+    /// Passes an input to the engine. The log may have brought the state to a slot that the engine
+    /// never committed; the engine learns of such a stable slot as an installed one.
+    pub(crate) fn handle(&mut self, at: Moment, input: Input<P>, out: &mut Outbox<P>) {
+        let input = match input {
+            Input::Stable(stable) if stable.slot > self.known => Input::Installed(stable),
+            other => other,
+        };
+        match &input {
+            Input::Start { stable, .. } => self.known = stable.slot,
+            Input::Installed(stable) => self.known = self.known.max(stable.slot),
+            _ => {}
+        }
+        self.engine.handle(at, input, out);
     }
 }

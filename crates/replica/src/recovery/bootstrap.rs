@@ -35,15 +35,8 @@
 //! The tests go through every state of three replicas with lost disks, crashes, and messages that
 //! come late, twice or never.
 
-use crate::{
-    message::Message,
-    port::{Effect, Record},
-    recovery::rejoin::Rejoining,
-    replica::{Effects, Replica},
-};
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_protocol::{Protocol, To};
-use quorate_types::{Batch, Digest, Moment, ReplicaId};
+use quorate_types::{Digest, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What replicas say to each other until they vote.
@@ -70,7 +63,7 @@ pub struct Disks {
 
 /// What is to be done by a replica without votes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Turn {
+pub(crate) enum StartAction {
     /// Wait for others.
     Wait,
     /// Vote, from an empty log.
@@ -95,18 +88,30 @@ pub(crate) struct Bootstrap {
 }
 
 impl Bootstrap {
-    fn new(others: usize, disks: Disks, nonce: Digest) -> Self {
+    pub(super) fn new(others: usize, disks: Disks, nonce: Digest) -> Self {
         let (heard, remembered_by) = (BTreeMap::new(), BTreeSet::new());
         Self { others, disks, heard, remembered_by, is_lost: false, nonce }
     }
 
-    fn greeting(&self, to: ReplicaId, votes: bool) -> Greeting {
+    pub(super) fn disks(&self) -> &Disks {
+        &self.disks
+    }
+
+    pub(super) fn nonce(&self) -> Digest {
+        self.nonce
+    }
+
+    pub(super) fn has_heard(&self, peer: ReplicaId) -> bool {
+        self.heard.contains_key(&peer)
+    }
+
+    pub(super) fn greeting(&self, to: ReplicaId, votes: bool) -> Greeting {
         let remembers = self.disks.others.get(&to).copied();
         Greeting { disk: self.disks.own, remembers, votes }
     }
 
     /// Takes a greeting, at a replica without votes; `true` if there is more to write down.
-    fn hear(&mut self, from: ReplicaId, greeting: Greeting) -> bool {
+    pub(super) fn hear(&mut self, from: ReplicaId, greeting: Greeting) -> bool {
         self.heard.insert(from, greeting.disk);
         match greeting.remembers {
             Some(disk) if disk == self.disks.own => {
@@ -125,118 +130,22 @@ impl Bootstrap {
     }
 
     /// The link to a replica broke: it may come back on another disk.
-    fn unlink(&mut self, replica: ReplicaId) {
+    pub(super) fn unlink(&mut self, replica: ReplicaId) {
         self.heard.remove(&replica);
     }
 
-    fn turn(&self) -> Turn {
+    pub(super) fn action(&self) -> StartAction {
         let is_known = self.remembered_by.len() == self.others;
         match self.is_lost {
-            true => Turn::Rejoin,
-            false if is_known && self.disks.others.len() == self.others => Turn::Begin,
-            false => Turn::Wait,
+            true => StartAction::Rejoin,
+            false if is_known && self.disks.others.len() == self.others => StartAction::Begin,
+            false => StartAction::Wait,
         }
     }
 
     /// How many replicas greeted, and how many disks are written down.
     pub(crate) fn held(&self) -> [usize; 2] {
         [self.heard.len().max(self.remembered_by.len()), self.disks.others.len()]
-    }
-}
-
-impl<P: Protocol<Command = Batch>> Replica<P> {
-    /// Takes what the vote log says of disks, in a cluster that begins so. `true` if this replica
-    /// has to ask the others whether this is the first start: it has no vote log, and nothing
-    /// that only a replica has which began.
-    pub(crate) fn set_out(
-        &mut self,
-        known: Option<Disks>,
-        (may_be_first, log_size): (bool, u64),
-        nonce: Digest,
-        out: &mut Effects<P>,
-    ) -> bool {
-        if !self.config.bootstrap {
-            return false;
-        }
-        let asks = may_be_first && (known.is_some() || log_size <= 1);
-        let is_new = known.is_none();
-        let disks = known.unwrap_or(Disks { own: nonce, others: BTreeMap::new() });
-        let others = self.config.committee.n().saturating_sub(1);
-        self.bootstrap = Some(Bootstrap::new(others, disks, nonce));
-        if asks && is_new {
-            self.write_disks_down(out);
-        }
-        asks
-    }
-
-    /// Whether it is still open whether this is the first start.
-    pub(crate) fn waits_for_first_start(&self) -> bool {
-        self.bootstrap.is_some() && !self.votes && self.rejoining.is_none()
-    }
-
-    /// Who has to come before the cluster can begin; `None` where that is no question.
-    pub(crate) fn missing_at_first_start(&self) -> Option<Vec<ReplicaId>> {
-        let bootstrap = self.bootstrap.as_ref().filter(|_| self.waits_for_first_start())?;
-        let me = self.config.me;
-        let is_missing = |it: &ReplicaId| *it != me && !bootstrap.heard.contains_key(it);
-        Some(self.config.committee.replicas().filter(is_missing).collect())
-    }
-
-    /// Makes durable which disks are known. The log forgets what is old, so this is said again
-    /// whenever it does.
-    pub(crate) fn write_disks_down(&self, out: &mut Effects<P>) {
-        if let Some(bootstrap) = &self.bootstrap {
-            let record = Record::Disks(bootstrap.disks.clone());
-            out.push(Effect::Persist { slot: None, record });
-        }
-    }
-
-    /// Greets all others, as long as this replica does not vote.
-    pub(crate) fn greet(&self, out: &mut Effects<P>) {
-        let Some(bootstrap) = self.bootstrap.as_ref().filter(|_| !self.votes) else { return };
-        for peer in self.config.committee.replicas().filter(|it| *it != self.config.me) {
-            let message = Message::Greeting(bootstrap.greeting(peer, false));
-            out.push(Effect::Send { to: To::One(peer), message });
-        }
-    }
-
-    /// The link to a replica broke.
-    pub(crate) fn unlinked(&mut self, peer: ReplicaId) {
-        if let Some(bootstrap) = &mut self.bootstrap {
-            bootstrap.unlink(peer);
-        }
-    }
-
-    pub(crate) fn greeted(
-        &mut self,
-        at: Moment,
-        from: ReplicaId,
-        greeting: Greeting,
-        out: &mut Effects<P>,
-    ) {
-        let Some(bootstrap) = &mut self.bootstrap else { return };
-        if self.votes {
-            if !greeting.votes {
-                let message = Message::Greeting(bootstrap.greeting(from, true));
-                out.push(Effect::Send { to: To::One(from), message });
-            }
-            return;
-        }
-        let is_news = bootstrap.hear(from, greeting);
-        let (turn, nonce) = (bootstrap.turn(), bootstrap.nonce);
-        if is_news {
-            self.write_disks_down(out);
-            self.greet(out);
-        }
-        match turn {
-            Turn::Begin if self.rejoining.is_none() => self.vote_from_here(at, None, out),
-            Turn::Rejoin if self.rejoining.is_none() => {
-                out.push(Effect::DiskLost);
-                self.rejoining = Some(Rejoining::new(nonce));
-                self.tick(at, out);
-            }
-            Turn::Begin | Turn::Rejoin | Turn::Wait => {}
-        }
     }
 }
 

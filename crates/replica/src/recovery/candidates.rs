@@ -1,96 +1,125 @@
-//! When a state becomes a snapshot: it is set aside after enough writes, and kept once certified.
+//! Decides when to take a snapshot, and keeps the newest ones for peers.
+//!
+//! After enough writes, the state is set aside as a candidate. The candidate becomes a snapshot if
+//! its own slot gets a certificate.
 
+use super::snapshot::Snapshot;
 use crate::{
-    pipeline::{record::Recorded, signatures::Signatures},
-    port::Effect,
-    recovery::snapshot::Snapshot,
-    replica::{Effects, Replica, SNAPSHOTS_MAX},
+    pipeline::{log::Log, record::Recorded, signatures::Signatures},
+    port::{Effect, Effects},
 };
 use quorate_proof::Frontier;
 use quorate_protocol::Protocol;
+use quorate_service::State;
 use quorate_types::{
-    Batch, Slot, StableCertificate,
+    QueueUsage, Slot, StableCertificate,
     bug::{Bug, seeded},
 };
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
+
+/// The most snapshots, and the most candidates, that a replica keeps. A peer may still be fetching
+/// the snapshot before the newest.
+const SNAPSHOTS_MAX: usize = 2;
 
 /// The state after a slot that is not certified yet.
-pub(crate) struct Candidate {
+struct Candidate {
     slot: Slot,
     frontier: Frontier,
-    service: quorate_service::State,
-    replay: quorate_service::State,
+    service: State,
+    replay: State,
     signatures: Signatures,
 }
 
-impl<P: Protocol<Command = Batch>> Replica<P> {
-    pub(crate) fn consider_snapshot(&mut self, recorded: &Recorded) {
-        let bytes: usize = recorded
-            .items
-            .iter()
-            .filter_map(|item| item.exchange.as_ref())
-            .map(|exchange| exchange.request.body.len() + exchange.response.body.len() + 256)
-            .sum();
-        self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes as u64);
-        let Some(execution) = &self.execution else { return };
-        // A larger state is saved more rarely, so that saving stays a fraction of the writing.
-        let bytes = execution.state().bytes() + execution.replay().map().bytes();
-        let threshold = self.config.limits.snapshot_bytes.max(bytes / 2);
-        if self.bytes_since_snapshot < threshold {
+/// The newest snapshots and candidates, oldest first.
+pub(super) struct Snapshots {
+    /// The fewest bytes of exchanges between two candidates.
+    interval_bytes: u64,
+    bytes_since_candidate: u64,
+    candidates: VecDeque<Candidate>,
+    kept: VecDeque<Arc<Snapshot>>,
+}
+
+impl Snapshots {
+    pub(super) fn new(interval_bytes: u64) -> Self {
+        let (candidates, kept) = (VecDeque::new(), VecDeque::new());
+        Self { interval_bytes, bytes_since_candidate: 0, candidates, kept }
+    }
+
+    pub(super) fn newest(&self) -> Option<&Arc<Snapshot>> {
+        self.kept.back()
+    }
+
+    pub(super) fn at(&self, slot: Slot) -> Option<&Arc<Snapshot>> {
+        self.kept.iter().find(|snapshot| snapshot.slot() == slot)
+    }
+
+    pub(super) fn held(&self) -> [QueueUsage; 2] {
+        [
+            QueueUsage::new("replica.candidates", self.candidates.len(), SNAPSHOTS_MAX as u64),
+            QueueUsage::new("replica.snapshots", self.kept.len(), SNAPSHOTS_MAX as u64),
+        ]
+    }
+
+    /// Sets the state aside if enough was written since the last candidate.
+    pub(super) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
+        let exchanges = recorded.items.iter().filter_map(|item| item.exchange.as_ref());
+        let bytes: usize =
+            exchanges.map(|it| it.request.body.len() + it.response.body.len() + 256).sum();
+        self.bytes_since_candidate = self.bytes_since_candidate.saturating_add(bytes as u64);
+        let Some(execution) = log.execution() else { return };
+        // A larger state is saved less often, so that snapshots stay a fraction of all writes.
+        let state_bytes = execution.state().bytes() + execution.replay().map().bytes();
+        if self.bytes_since_candidate < self.interval_bytes.max(state_bytes / 2) {
             return;
         }
-        self.bytes_since_snapshot = 0;
-        let candidate = Candidate {
+        self.bytes_since_candidate = 0;
+        self.candidates.push_back(Candidate {
             slot: recorded.slot(),
-            frontier: self.recorder.frontier().clone(),
+            frontier: log.frontier().clone(),
             service: execution.state().clone(),
             replay: execution.replay().map().clone(),
             signatures: execution.signatures(),
-        };
-        self.candidates.push_back(candidate);
+        });
         if self.candidates.len() > SNAPSHOTS_MAX {
             self.candidates.pop_front();
         }
     }
 
-    /// A candidate whose very slot was certified becomes a snapshot.
-    pub(crate) fn keep_snapshot(
+    /// Turns the candidate of the certified slot into a snapshot, and drops older candidates.
+    pub(super) fn on_certified<P: Protocol>(
         &mut self,
         certificate: &Arc<StableCertificate>,
         out: &mut Effects<P>,
     ) {
-        while let Some(candidate) = self.candidates.front() {
-            if candidate.slot > certificate.slot() {
-                return;
+        while self.candidates.front().is_some_and(|it| it.slot <= certificate.slot())
+            && let Some(candidate) = self.candidates.pop_front()
+        {
+            if candidate.slot != certificate.slot() && !seeded(Bug::SnapshotOfAnotherSlot) {
+                // The candidate's slot got no certificate of its own, so take another one soon.
+                self.bytes_since_candidate = self.interval_bytes;
+                continue;
             }
-            let Some(candidate) = self.candidates.pop_front() else { return };
-            if candidate.slot == certificate.slot() || seeded(Bug::SnapshotOfAnotherSlot) {
-                let snapshot = Arc::new(Snapshot {
-                    certificate: certificate.clone(),
-                    frontier: candidate.frontier,
-                    service: candidate.service,
-                    replay: match seeded(Bug::SnapshotWithoutReplayTable) {
-                        true => quorate_service::State::new(),
-                        false => candidate.replay,
-                    },
-                    signatures: candidate.signatures,
-                });
-                self.keep(snapshot.clone());
-                let (size, signatures) = (snapshot.frontier.size(), snapshot.signatures);
-                out.push(Effect::Seal { size, signatures });
-                out.push(Effect::Snapshot(snapshot));
-            } else {
-                // Passed over by a later certificate: take another soon.
-                self.bytes_since_snapshot = self.config.limits.snapshot_bytes;
+            let Candidate { frontier, service, mut replay, signatures, .. } = candidate;
+            if seeded(Bug::SnapshotWithoutReplayTable) {
+                replay = State::new();
             }
+            let certificate = certificate.clone();
+            self.save(Snapshot { certificate, frontier, service, replay, signatures }, out);
         }
     }
 
-    /// Keeps a snapshot for peers, and the one before, which somebody may be fetching.
-    pub(crate) fn keep(&mut self, snapshot: Arc<Snapshot>) {
-        self.snapshots.push_back(snapshot);
-        if self.snapshots.len() > SNAPSHOTS_MAX {
-            self.snapshots.pop_front();
+    /// Keeps a new snapshot, and has the driver write it.
+    pub(super) fn save<P: Protocol>(&mut self, snapshot: Snapshot, out: &mut Effects<P>) {
+        let snapshot = Arc::new(snapshot);
+        self.keep(snapshot.clone());
+        out.push(Effect::Seal { size: snapshot.frontier.size(), signatures: snapshot.signatures });
+        out.push(Effect::Snapshot(snapshot));
+    }
+
+    pub(super) fn keep(&mut self, snapshot: Arc<Snapshot>) {
+        self.kept.push_back(snapshot);
+        if self.kept.len() > SNAPSHOTS_MAX {
+            self.kept.pop_front();
         }
     }
 }

@@ -41,7 +41,8 @@ pub(crate) fn report(
     signer: &VoteSigner,
     nonce: &Digest,
     replica: ReplicaId,
-    (executed, view): (Slot, View),
+    executed: Slot,
+    view: View,
     stable: Option<Arc<StableCertificate>>,
 ) -> RejoinReport {
     let signature = Signature([0; 64]);

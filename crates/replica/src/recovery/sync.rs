@@ -192,9 +192,9 @@ pub(crate) enum Step {
     /// Ask for the next piece.
     Ask,
     /// Execute these slots of that peer again, each with all its items.
-    Repeat(ReplicaId, Vec<Vec<LogItem>>),
+    Repeat(Vec<Vec<LogItem>>),
     /// Store these slots of that peer, each with all its items.
-    Store(ReplicaId, Vec<Vec<LogItem>>),
+    Store(Vec<Vec<LogItem>>),
     /// Store entries without exchanges; with what opens the state behind them, if it is known.
     StoreEntries(Vec<LogItem>, Option<Opened>),
     /// All of the snapshot is here.
@@ -382,8 +382,8 @@ impl Syncer {
             session.frontier.push(leaf_hash(item.entry.as_bytes()));
         }
         match session.phase {
-            Phase::Store => Step::Store(from, slots),
-            _ => Step::Repeat(from, slots),
+            Phase::Store => Step::Store(slots),
+            _ => Step::Repeat(slots),
         }
     }
 

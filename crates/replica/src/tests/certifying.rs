@@ -1,10 +1,8 @@
 use super::*;
 use crate::{
     message::{Cosign, ExecProof},
-    pipeline::certify::{
-        Answer, Certifier, OwnHeadWrong, Stabilised, wrong_result, wrong_result_holds,
-    },
-    port::Ticket,
+    pipeline::certify::{Certifier, OwnHeadWrong, Stabilised, wrong_result, wrong_result_holds},
+    port::{Reply, Ticket},
 };
 use quorate_proof::{SignatureCheck, cosignature_message, head_text, verify_stable};
 use quorate_types::{Head, Index};
@@ -49,10 +47,8 @@ fn a_quorum_of_cosignatures_certifies_and_answers() {
     verify_stable(&policy(), &verifier(), &stabilised.certificate).unwrap();
     let answers: Vec<_> = stabilised.answers.iter().map(|(ticket, _)| *ticket).collect();
     assert_eq!(answers, [Ticket(1), Ticket(2)]);
-    assert!(
-        matches!(&stabilised.answers[0].1, Answer::Certified(c) if c.facts().index == Index(2))
-    );
-    assert!(matches!(&stabilised.answers[1].1, Answer::Earlier(Index(1))));
+    assert!(matches!(&stabilised.answers[0].1, Reply::Certified(c) if c.facts().index == Index(2)));
+    assert!(matches!(&stabilised.answers[1].1, Reply::Earlier(Index(1))));
     assert!(certifier.covers(Index(2)) && !certifier.covers(Index(3)));
 }
 

@@ -1,14 +1,18 @@
 //! What a replica does with requests while the primary owes it their order.
 
 use super::*;
-use crate::{Effect, Input, Message, Recovered, Replica, Submission, Ticket, Timer};
+use crate::{
+    Effect, Input, Message, Recovered, Replica, Submission, Ticket,
+    outcomes::Outcomes,
+    pipeline::{Facts, demand::Demand, log::Log},
+};
 use quorate_crypto::{Inbound, VoteSigner, verify_batch};
 use quorate_protocol::{
     To,
     pbft::{Pbft, PbftConfig},
 };
-use quorate_types::{Slot, Time};
-use std::time::Duration;
+use quorate_types::{Slot, Time, View};
+use std::{collections::BTreeSet, time::Duration};
 
 type Engine = Pbft<Batch>;
 type Effects = Vec<Effect<Engine>>;
@@ -93,26 +97,25 @@ fn what_waits_goes_to_all_when_the_link_to_the_primary_breaks() {
     assert_eq!(link(&mut replica, 0, false), [To::All]);
 }
 
-/// What a replica says when its patience is asked for, in milliseconds after it entered the view.
-fn impatient(replica: &mut Replica<Engine>, ms: u64) -> bool {
-    let mut effects = Effects::new();
-    let now = Time(1).plus(Duration::from_millis(ms));
-    replica.handle(now, GENESIS, Input::Timer(Timer::Patience), &mut effects);
-    let engine = |effect: &Effect<Engine>| {
-        matches!(effect, Effect::Send { to: To::All, message: Message::Engine(_) })
-    };
-    effects.iter().any(engine)
-}
-
 #[test]
-fn rule_28a_a_primary_that_orders_no_no_ops_for_who_rejoins_is_suspected() {
-    let patience = u64::try_from(config().limits.patience.as_millis()).unwrap();
-    let mut replica = started();
-    assert!(!impatient(&mut replica, 2 * patience), "it owes nothing");
-    replica.fill = Slot(3);
-    assert!(!impatient(&mut replica, 3 * patience), "it has just begun to owe them");
-    replica.decided.insert(Slot(1), crate::pipeline::order::Ordered::new(Slot(1), None));
-    assert!(!impatient(&mut replica, 4 * patience), "it goes on: slot 2 comes next");
-    assert!(!impatient(&mut replica, 5 * patience - 1));
-    assert!(impatient(&mut replica, 5 * patience));
+fn a_primary_that_orders_no_no_ops_for_a_rejoining_replica_is_suspected() {
+    let config = Arc::new(Config { me: ReplicaId(1), ..config() });
+    let signer = VoteSigner::Mac { keyring: keyring(), replica: config.me };
+    let outcomes = Outcomes::new(config.clone(), signer);
+    let mut log = Log::new(config.clone(), Box::new(Kv), cosigner(1), verifier());
+    let mut demand = Demand::new(config.clone());
+    demand.enter(Time(1), View(0), ReplicaId(0), ReplicaId(0), true, &mut Effects::new());
+    let is_suspected = |demand: &mut Demand, log: &Log, after: Duration| {
+        let facts = Facts { log, unreachable: &BTreeSet::new(), votes: true };
+        demand.check_timeouts(Time(1).plus(after), &outcomes, facts, &mut Effects::new()).primary
+    };
+    let timeout = config.limits.patience;
+    assert!(!is_suspected(&mut demand, &log, 2 * timeout), "it owes nothing");
+    let rejoin = Item::Rejoin(rejoining::rejoin(vec![rejoining::claim(0, 0, 0)]));
+    demand.on_rejoins_ordered(Some(&Batch { time: GENESIS, items: vec![rejoin] }));
+    assert!(!is_suspected(&mut demand, &log, 3 * timeout), "it has just begun to owe them");
+    log.insert_decided(Ordered::new(Slot(1), None));
+    assert!(!is_suspected(&mut demand, &log, 4 * timeout), "it makes progress: slot 2 is next");
+    assert!(!is_suspected(&mut demand, &log, 5 * timeout - Duration::from_millis(1)));
+    assert!(is_suspected(&mut demand, &log, 5 * timeout));
 }

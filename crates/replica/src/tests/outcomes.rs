@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     message::Message,
     outcomes::{
-        Instances,
+        Outcomes,
         answers::{self, was_called},
         outcome::{self, Agreed, double_report_holds},
     },
@@ -27,6 +27,15 @@ fn agreed(answers: &[(u16, Option<u8>)]) -> Agreed {
     let outcome = Outcome { slot: Slot(3), reports: reports.collect() };
     assert!(outcome::is_sound(&outcome, committee(), 8));
     outcome::results(&outcome, committee(), ChainRules::NEWEST)[0]
+}
+
+fn outcomes(window: u64) -> Outcomes {
+    let signer = VoteSigner::Mac { keyring: keyring(), replica: ReplicaId(0) };
+    Outcomes::new(Arc::new(Config { instances: true, window, ..config() }), signer)
+}
+
+fn holding(outcome: &Outcome) -> Batch {
+    Batch { time: GENESIS, items: vec![Item::Outcome(outcome.clone())] }
 }
 
 fn sound(slot: u64, reports: Vec<Report>) -> bool {
@@ -97,15 +106,15 @@ fn fewer_than_all_unequal_or_silent_reports_are_not_unanimous() {
 
 #[test]
 fn an_answer_is_there_for_who_asks_a_moment_after_its_slot_was_certified() {
-    let mut instances = Instances::new(committee(), 128, 8);
+    let mut outcomes = outcomes(128);
     let (report, answers) = (unsigned(0, &[Some(1)]), vec![Some(Response::new(200))]);
-    instances.recall(Record::<u8>::Report { report, answers }, Slot(0));
+    outcomes.restore(Record::<u8>::Report { report, answers }, Slot(0));
     let slot = Slot(3);
     let ask = Message::<u8>::AskAnswer { slot, digest: digest(1) };
-    instances.forget(slot);
-    assert!(instances.wants_message(&ask, slot));
-    instances.forget(Slot(100));
-    assert!(!instances.wants_message(&ask, Slot(100)));
+    outcomes.forget(slot);
+    assert!(outcomes.wants(&ask, slot));
+    outcomes.forget(Slot(100));
+    assert!(!outcomes.wants(&ask, Slot(100)));
 }
 
 /// A replica that lags by more than a window hears of an outcome once, and of another one for the
@@ -117,14 +126,14 @@ fn of_several_outcomes_for_one_slot_the_first_counts_however_far_ahead_it_came()
         Outcome { slot: Slot(3), reports: reports.collect() }
     };
     let (first, second) = (outcome([Some(1), Some(1), Some(2)]), outcome([None; 3]));
-    let mut instances = Instances::new(committee(), 1, 8);
-    instances.decided(Slot(4), Slot(0), &first);
-    instances.decided(Slot(5), Slot(0), &second);
-    assert_eq!(instances.ordered(Slot(3)), Some(&first));
+    let mut outcomes = outcomes(1);
+    outcomes.on_decided(Slot(4), &holding(&first), Slot(0));
+    outcomes.on_decided(Slot(5), &holding(&second), Slot(0));
+    assert_eq!(outcomes.ordered(Slot(3)), Some(&first));
     // About a slot that is not decided yet, or settled.
-    instances.decided(Slot(3), Slot(3), &second);
-    instances.forget(Slot(3));
-    assert_eq!(instances.ordered(Slot(3)), None);
+    outcomes.on_decided(Slot(3), &holding(&second), Slot(3));
+    outcomes.forget(Slot(3));
+    assert_eq!(outcomes.ordered(Slot(3)), None);
 }
 
 #[test]

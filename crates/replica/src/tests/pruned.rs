@@ -91,7 +91,7 @@ impl Fetching {
             Some(other) => panic!("{other:?}"),
         };
         match step {
-            Step::Store(_, slots) => {
+            Step::Store(slots) => {
                 let before = self.syncer.opened().map_or(Signatures::NONE, |it| it.signatures);
                 let opened = slots.iter().fold(None, |known: Option<Opened>, slot| {
                     Some(open(slot, known.map_or(before, |known| known.signatures)).unwrap())

@@ -8,7 +8,7 @@ use quorate_types::{Rejoin, RejoinReport, Slot, StableCertificate, View};
 
 const WINDOW: u64 = 16;
 
-fn claim(reporter: u16, executed: u64, in_view: u64) -> RejoinReport {
+pub(super) fn claim(reporter: u16, executed: u64, in_view: u64) -> RejoinReport {
     RejoinReport {
         reporter: ReplicaId(reporter),
         executed: Slot(executed),
@@ -18,7 +18,7 @@ fn claim(reporter: u16, executed: u64, in_view: u64) -> RejoinReport {
     }
 }
 
-fn rejoin(reports: Vec<RejoinReport>) -> Rejoin {
+pub(super) fn rejoin(reports: Vec<RejoinReport>) -> Rejoin {
     Rejoin { replica: ReplicaId(3), nonce: digest(1), reports }
 }
 
@@ -89,8 +89,7 @@ fn rule_28a_one_liar_among_more_than_a_quorum_cannot_keep_a_replica_out() {
         assert!(rejoining.offer().is_none(), "r{by}");
         let reporter = Config { me: ReplicaId(by), ..config.clone() };
         let signer = VoteSigner::Mac { keyring: keyring(), replica: ReplicaId(by) };
-        let place = (Slot(9), View(in_view));
-        let report = report(&reporter, &signer, &nonce, ReplicaId(6), place, None);
+        let report = report(&reporter, &signer, &nonce, ReplicaId(6), Slot(9), View(in_view), None);
         let verifier = Verifier::mac(committee, keyring(), policy());
         rejoining.add(&config, &verifier, &nonce, report);
     }
@@ -105,8 +104,7 @@ fn a_report_is_taken_once_for_its_nonce_with_its_certificate_and_signature() {
     let answer = |by: u16, nonce: &Digest, stable| {
         let reporter = Config { me: ReplicaId(by), ..config.clone() };
         let signer = VoteSigner::Mac { keyring: keyring(), replica: ReplicaId(by) };
-        let place = (Slot(9), View(1));
-        report(&reporter, &signer, nonce, ReplicaId(3), place, stable)
+        report(&reporter, &signer, nonce, ReplicaId(3), Slot(9), View(1), stable)
     };
     let certificate = certificate_of_slot(8);
     let mut wrong = StableCertificate::clone(&certificate);

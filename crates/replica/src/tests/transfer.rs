@@ -148,7 +148,7 @@ fn rule_12_whoever_takes_over_in_a_transfer_begins_with_a_whole_slot() {
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 100);
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
     let (first, _) = syncer.question().unwrap();
-    let Step::Repeat(_, slots) = syncer.page(first, page_of(&log, 3, 6)) else { panic!() };
+    let Step::Repeat(slots) = syncer.page(first, page_of(&log, 3, 6)) else { panic!() };
     assert_eq!(slots.concat(), log[3..5], "one slot is whole");
     let size = log.len() as u64;
     assert_eq!(syncer.question(), Some((first, Sync::AskPage { from: Index(6), size })));
@@ -156,8 +156,8 @@ fn rule_12_whoever_takes_over_in_a_transfer_begins_with_a_whole_slot() {
     let (second, question) = syncer.question().unwrap();
     assert_ne!(first, second);
     assert_eq!(question, Sync::AskPage { from: Index(5), size });
-    let Step::Repeat(of, slots) = syncer.page(second, page_of(&log, 5, size)) else { panic!() };
-    assert_eq!((of, slots.concat()), (second, log[5..].to_vec()));
+    let Step::Repeat(slots) = syncer.page(second, page_of(&log, 5, size)) else { panic!() };
+    assert_eq!(slots.concat(), log[5..]);
     assert!(syncer.is_fetched());
 }
 
@@ -171,7 +171,7 @@ fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
     let (peer, _) = syncer.question().unwrap();
     syncer.manifest(peer, Manifest { certificate }, &verifier(), &frontier(&log[..1]));
     let all = page_of(&log, 1, log.len() as u64);
-    let Step::Store(_, slots) = syncer.page(peer, all) else { panic!() };
+    let Step::Store(slots) = syncer.page(peer, all) else { panic!() };
     let mut known = None;
     for slot in &slots {
         let before = known.map_or(Signatures::NONE, |known: Opened| known.signatures);
@@ -281,7 +281,7 @@ fn a_transfer_that_nobody_leads_on_is_given_up_whatever_they_offer() {
     assert!(syncer.begin(newer.clone(), &own));
     let (peer, _) = syncer.question().unwrap();
     syncer.manifest(peer, Manifest { certificate: newer }, &verifier(), &own);
-    let Step::Store(_, slots) = syncer.page(peer, page_of(&log, 1, 13)) else { panic!() };
+    let Step::Store(slots) = syncer.page(peer, page_of(&log, 1, 13)) else { panic!() };
     let known = slots.iter().fold(None, |known: Option<Opened>, slot| {
         open(slot, known.map_or(Signatures::NONE, |known| known.signatures))
     });

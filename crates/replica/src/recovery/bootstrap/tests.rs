@@ -83,7 +83,7 @@ impl World {
             // It matters no more: states that differ in it alone are one.
             machine.process.heard.clear();
         }
-        if machine.process.turn() == Turn::Begin || careless && all_greet {
+        if machine.process.action() == StartAction::Begin || careless && all_greet {
             (machine.votes, machine.began) = (true, machine.began + 1);
         }
         if machine == self.machines[usize::from(to)] {
@@ -99,7 +99,7 @@ impl World {
     fn rejoin(&mut self, me: u16) {
         let others_vote = replicas().filter(|it| *it != me).all(|it| self.votes(it));
         let machine = &mut self.machines[usize::from(me)];
-        if others_vote && machine.process.turn() == Turn::Rejoin {
+        if others_vote && machine.process.action() == StartAction::Rejoin {
             machine.votes = true;
             self.greet(me);
         }

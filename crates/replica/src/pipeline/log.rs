@@ -1,0 +1,415 @@
+//! The replica's log: decided slots, the state that they lead to, and its certificates.
+//!
+//! [`Log`] takes a slot through the stages `execute`, `record` and `certify`. Slots come from the
+//! engine, from the replica's own disk after a restart, or from a peer in state transfer.
+//!
+//! The Merkle log ends where execution ends, with one exception: a state transfer towards a
+//! snapshot stores entries ahead of execution. It then installs the snapshot, or discards them.
+
+use super::{
+    certify::{Certifier, OwnHeadWrong, Stabilised},
+    execute::{Diverged, Executed, Execution, Rules},
+    order::Ordered,
+    record::{Recorded, Recorder},
+    signatures::Signatures,
+};
+use crate::{
+    config::Config,
+    message::{Cosign, ExecProof, Progress},
+    port::{Effect, Effects, Ticket},
+    recovery::{snapshot::Snapshot, sync::by_slot},
+};
+use quorate_crypto::{Cosigner, Verifier};
+use quorate_proof::{Entry, Frontier, leaf_hash, verify_stable};
+use quorate_protocol::Protocol;
+use quorate_service::Service;
+use quorate_types::{
+    Call, Index, LogItem, QueueUsage, ReplicaId, Request, Response, Slot, StableCertificate,
+    bug::{Bug, seeded},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The ledger has checked every record's checksum, so the disk is not the likely cause.
+const REPLAYS_DIFFERENTLY: &str =
+    "the log replays differently (was `service`, its code or another setting changed?)";
+
+/// The result of a step that may complete a certificate.
+pub(crate) type Certification = Result<Option<Stabilised>, OwnHeadWrong>;
+
+/// Executes, records and certifies slots in order.
+pub(crate) struct Log {
+    config: Arc<Config>,
+    verifier: Verifier,
+    /// The decided slots that wait to be executed.
+    decided: BTreeMap<Slot, Ordered>,
+    /// `None` after a snapshot failed to install, which halts the replica.
+    execution: Option<Execution>,
+    recorder: Recorder,
+    /// The end of the executed entries, while state transfer has stored others behind them.
+    before_store: Option<Frontier>,
+    certifier: Certifier,
+}
+
+impl Log {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        service: Box<dyn Service>,
+        cosigner: Cosigner,
+        verifier: Verifier,
+    ) -> Self {
+        let origin = config.domain.origin().to_owned();
+        Self {
+            verifier,
+            decided: BTreeMap::new(),
+            execution: Some(Execution::genesis(service, Rules::from(&*config))),
+            recorder: Recorder::new(Frontier::new()),
+            before_store: None,
+            certifier: Certifier::new(config.me, config.committee, cosigner, origin, config.window),
+            config,
+        }
+    }
+
+    pub(crate) fn verifier(&self) -> &Verifier {
+        &self.verifier
+    }
+
+    pub(crate) fn execution(&self) -> Option<&Execution> {
+        self.execution.as_ref()
+    }
+
+    pub(crate) fn certifier(&self) -> &Certifier {
+        &self.certifier
+    }
+
+    /// The right edge of the Merkle log.
+    pub(crate) fn frontier(&self) -> &Frontier {
+        self.recorder.frontier()
+    }
+
+    /// The decided slots that wait to be executed.
+    pub(crate) fn decided(&self) -> &BTreeMap<Slot, Ordered> {
+        &self.decided
+    }
+
+    /// Whether a slot is decided and waits to be executed.
+    pub(crate) fn is_decided(&self, slot: Slot) -> bool {
+        self.decided.contains_key(&slot)
+    }
+
+    /// The last executed slot.
+    pub(crate) fn executed(&self) -> Slot {
+        self.execution.as_ref().map_or(Slot(0), |execution| execution.record().slot)
+    }
+
+    pub(crate) fn stable_slot(&self) -> Slot {
+        self.certifier.stable_slot()
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        Progress { executed: self.executed(), stable: self.stable_slot() }
+    }
+
+    /// The last slot that may hold any batch. Later ones are reserved for outcomes.
+    pub(crate) fn last_unreserved(&self) -> Slot {
+        let half = if self.config.instances { self.config.window / 2 } else { u64::MAX };
+        Slot(self.stable_slot().0.saturating_add(half))
+    }
+
+    /// The index of the entry that answered the same request, if a certified head covers it.
+    pub(crate) fn certified_answer(&self, request: &Request) -> Option<Index> {
+        let index = self.execution.as_ref()?.first_of_key(request)?;
+        let is_proven = self.certifier.covers(index) || seeded(Bug::AnswersUncertified);
+        is_proven.then_some(index)
+    }
+
+    /// The current state as a snapshot, if the last executed slot is certified.
+    pub(crate) fn certified_state(&self) -> Option<Snapshot> {
+        let (certificate, execution) = (self.certifier.stable()?, self.execution.as_ref()?);
+        let is_current = certificate.record == *execution.record()
+            && self.frontier().size() == certificate.head.size;
+        is_current.then(|| Snapshot {
+            certificate: certificate.clone(),
+            frontier: self.frontier().clone(),
+            service: execution.state().clone(),
+            replay: execution.replay().map().clone(),
+            signatures: execution.signatures(),
+        })
+    }
+
+    pub(crate) fn held(&self) -> Vec<QueueUsage> {
+        let items = self.config.limits.batch_items_max as u64;
+        let decided = QueueUsage::new("replica.decided", self.decided.len(), self.decided_max());
+        let replay = self.execution.iter().flat_map(|execution| execution.replay().held(items));
+        [decided].into_iter().chain(self.certifier.held(items)).chain(replay).collect()
+    }
+
+    fn decided_max(&self) -> u64 {
+        self.config.window.saturating_mul(2)
+    }
+
+    // --- slots from the engine -----------------------------------------------------------------
+
+    pub(crate) fn insert_decided(&mut self, ordered: Ordered) {
+        self.decided.insert(ordered.slot(), ordered);
+    }
+
+    /// Drops the decided slots that state transfer has executed.
+    pub(crate) fn drop_executed(&mut self) {
+        let executed = self.executed();
+        while self.decided.first_key_value().is_some_and(|(slot, _)| *slot <= executed) {
+            self.decided.pop_first();
+        }
+    }
+
+    /// Drops the oldest decided slots if too many wait. Returns whether it dropped any.
+    ///
+    /// The engine runs at most one window ahead of a certified slot. Peers hold the slots below
+    /// that one, so state transfer can fetch them. The newer slots must stay: a quorum may need
+    /// this replica to certify them, and the engine does not commit them again.
+    pub(crate) fn drop_excess(&mut self) -> bool {
+        let has_excess = self.decided.len() as u64 > self.decided_max();
+        while self.decided.len() as u64 > self.decided_max() {
+            self.decided.pop_first();
+        }
+        has_excess
+    }
+
+    /// The next slot, if it is decided and not too far ahead of the newest certificate.
+    pub(crate) fn next_executable(&self) -> Option<Slot> {
+        let next = self.executed().next();
+        (self.certifier.has_room() && self.is_decided(next)).then_some(next)
+    }
+
+    /// The calls that the next slot makes to the service instance. The state does not change.
+    pub(crate) fn calls(&mut self, slot: Slot) -> Option<Vec<Call>> {
+        Some(self.execution.as_mut()?.calls(self.decided.get(&slot)?))
+    }
+
+    /// Executes and records the next slot, with the agreed answers to its calls.
+    pub(crate) fn execute(&mut self, slot: Slot, answers: Vec<Response>) -> Option<Recorded> {
+        let mut ordered = self.decided.remove(&slot)?;
+        if seeded(Bug::BatchOrderDiffers) && self.config.me.0 % 2 == 1 {
+            ordered.batch_mut().into_iter().for_each(|batch| batch.items.reverse());
+        }
+        let executed = self.execution.as_mut()?.execute_answered(&ordered, answers);
+        Some(self.record(executed))
+    }
+
+    pub(crate) fn record(&mut self, executed: Executed) -> Recorded {
+        self.recorder.record(executed)
+    }
+
+    // --- certificates --------------------------------------------------------------------------
+
+    /// Cosigns a recorded slot. Also returns the peers' cosignatures that came before it.
+    pub(crate) fn cosign(
+        &mut self,
+        recorded: Recorded,
+        tickets: Vec<(Ticket, Index, bool)>,
+    ) -> (Cosign, BTreeMap<ReplicaId, Cosign>) {
+        let cosign = self.certifier.open(recorded, tickets);
+        (cosign, self.certifier.take_early(cosign.slot))
+    }
+
+    /// Counts a peer's cosignature, or accuses the peer if it is invalid.
+    pub(crate) fn add_cosign<P: Protocol>(
+        &mut self,
+        from: ReplicaId,
+        cosign: Cosign,
+        out: &mut Effects<P>,
+    ) -> Certification {
+        let result = self.certifier.add(&self.verifier, from, cosign);
+        if let Some(replica) = self.certifier.take_bad_share() {
+            out.push(Effect::accuse_unproven(replica, "malformed"));
+        }
+        result
+    }
+
+    /// Counts a collector's proof, or accuses the collector if it is invalid.
+    pub(crate) fn add_proof<P: Protocol>(
+        &mut self,
+        from: ReplicaId,
+        proof: Arc<ExecProof>,
+        out: &mut Effects<P>,
+    ) -> Certification {
+        if !self.certifier.keep_proof(&self.verifier, proof) {
+            out.push(Effect::accuse_unproven(from, "malformed"));
+            return Ok(None);
+        }
+        self.apply_early_proof()
+    }
+
+    /// Certifies the first executed slot for which a collector's proof has arrived.
+    pub(crate) fn apply_early_proof(&mut self) -> Certification {
+        self.certifier.take_proof(&self.verifier)
+    }
+
+    /// Adds the engine's state to a slot that was executed from the log.
+    pub(crate) fn add_engine_state(&mut self, ordered: &Ordered) -> Certification {
+        self.certifier.complete(&self.verifier, ordered.slot(), ordered.state())
+    }
+
+    /// Adopts a verified certificate for an executed slot.
+    pub(crate) fn adopt(&mut self, certificate: Arc<StableCertificate>) -> Certification {
+        self.certifier.adopt(&self.verifier, certificate)
+    }
+
+    /// Makes a transfer's target stable. Returns the gateways that wait for entries up to it.
+    pub(crate) fn skip_to(&mut self, target: Arc<StableCertificate>) -> Vec<(Ticket, Index)> {
+        self.certifier.restart(Some(target))
+    }
+
+    // --- slots from the disk -------------------------------------------------------------------
+
+    /// Executes the stored log again. A crash may have torn the last slot, so that slot is cut
+    /// unless a certificate covers it; the engine then commits it again.
+    pub(crate) fn restore<P: Protocol>(
+        &mut self,
+        log_size: u64,
+        snapshot: Option<&Snapshot>,
+        items: Vec<LogItem>,
+        certificate: Option<Arc<StableCertificate>>,
+        out: &mut Effects<P>,
+    ) -> Result<(), String> {
+        match snapshot {
+            Some(snapshot) => {
+                self.restore_snapshot(snapshot)
+                    .map_err(|why| format!("own snapshot wrong: {why}"))?;
+            }
+            None => self.restore_genesis(log_size, out)?,
+        }
+        let certified = certificate.as_ref().map_or(0, |certificate| certificate.head.size);
+        let mut slots = by_slot(items);
+        if log_size > certified
+            && !seeded(Bug::LastSlotNotCut)
+            && let Some(last) = slots.pop()
+            && !seeded(Bug::TruncationForgotten)
+        {
+            out.push(Effect::Truncate { size: log_size.saturating_sub(last.len() as u64) });
+        }
+        // Older slots came from a state transfer that a crash interrupted. Peers certified them.
+        let first_open = slots.len().saturating_sub(self.certifier.recovered_max());
+        for (position, slot) in slots.into_iter().enumerate() {
+            let execution = self.execution.as_mut().ok_or("no state")?;
+            let executed =
+                execution.repeat(&slot).map_err(|why| format!("{REPLAYS_DIFFERENTLY}: {why}"))?;
+            let recorded = self.record(executed);
+            let size = recorded.head.size;
+            if size > certified && position >= first_open {
+                // The next ticks retransmit the cosignature until a quorum has signed.
+                self.certifier.open(recorded, Vec::new());
+            } else if let Some(certificate) = certificate.as_ref().filter(|it| it.head.size == size)
+                && (certificate.head != recorded.head || certificate.record != recorded.record)
+            {
+                return Err(format!("{REPLAYS_DIFFERENTLY}: it misses its certified head"));
+            }
+        }
+        let Some(certificate) = certificate else { return Ok(()) };
+        if certificate.head.size > self.frontier().size() {
+            return Err("own log is shorter than its certified head".to_owned());
+        }
+        verify_stable(self.verifier.policy(), &self.verifier, &certificate)
+            .map_err(|error| format!("own certificate wrong: {error}"))?;
+        // No gateway waits yet.
+        self.skip_to(certificate);
+        Ok(())
+    }
+
+    fn restore_genesis<P: Protocol>(
+        &mut self,
+        log_size: u64,
+        out: &mut Effects<P>,
+    ) -> Result<(), &'static str> {
+        let entry = self.execution.as_ref().ok_or("no state")?.genesis_entry().text();
+        let mut frontier = Frontier::new();
+        frontier.push(leaf_hash(entry.as_bytes()));
+        self.recorder = Recorder::new(frontier);
+        if log_size == 0 {
+            let items = Arc::new(vec![LogItem { entry, exchange: None, opening: None }]);
+            out.push(Effect::Append { from: Index(0), items });
+        }
+        Ok(())
+    }
+
+    fn restore_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+        verify_stable(self.verifier.policy(), &self.verifier, &snapshot.certificate)
+            .map_err(|error| error.to_string())?;
+        let head = snapshot.certificate.head;
+        if snapshot.frontier.size() != head.size || snapshot.frontier.root() != head.root {
+            return Err("its frontier is not its head's".to_owned());
+        }
+        Ok(self.install(snapshot)?)
+    }
+
+    // --- slots from peers ----------------------------------------------------------------------
+
+    /// Replaces the state and the end of the log with a snapshot's.
+    pub(crate) fn install(&mut self, snapshot: &Snapshot) -> Result<(), &'static str> {
+        let service = self.execution.take().ok_or("no state")?.into_service();
+        let (state, replay) = (snapshot.service.clone(), snapshot.replay.clone());
+        let (record, signatures) = (snapshot.certificate.record, snapshot.signatures);
+        let rules = Rules::from(&*self.config);
+        self.execution =
+            Some(Execution::restore(service, rules, record, state, replay, signatures)?);
+        self.recorder = Recorder::new(snapshot.frontier.clone());
+        self.before_store = None;
+        Ok(())
+    }
+
+    /// Executes fetched slots. The caller must [`Self::record`] each result.
+    ///
+    /// A page proves its entries, but not their exchanges. If a Byzantine peer's exchanges lead to
+    /// other entries, the state is rolled back.
+    pub(crate) fn execute_fetched(
+        &mut self,
+        slots: Vec<Vec<LogItem>>,
+    ) -> Result<Vec<Executed>, Diverged> {
+        let Some(execution) = &mut self.execution else { return Ok(Vec::new()) };
+        let before = execution.checkpoint();
+        let mut results = Vec::new();
+        for slot in slots {
+            let first = slot.first().and_then(|item| Entry::parse(&item.entry).ok());
+            if first.is_none_or(|entry| entry.index != execution.record().next_index) {
+                // The engine has committed this slot in the meantime.
+                continue;
+            }
+            match execution.repeat(&slot) {
+                Ok(executed) => results.push(executed),
+                Err(diverged) => {
+                    execution.roll_back(before);
+                    return Err(diverged);
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    /// Appends proven items without executing them. `seal` is the hash of the clients' signatures
+    /// up to the last item, if the driver must keep it.
+    pub(crate) fn store<P: Protocol>(
+        &mut self,
+        items: Vec<LogItem>,
+        seal: Option<Signatures>,
+        out: &mut Effects<P>,
+    ) {
+        if !items.is_empty() {
+            let mut frontier = self.frontier().clone();
+            self.before_store.get_or_insert_with(|| frontier.clone());
+            let from = Index(frontier.size());
+            items.iter().for_each(|item| frontier.push(leaf_hash(item.entry.as_bytes())));
+            self.recorder = Recorder::new(frontier);
+            out.push(Effect::Append { from, items: Arc::new(items) });
+        }
+        if let Some(signatures) = seal {
+            out.push(Effect::Seal { size: self.frontier().size(), signatures });
+        }
+    }
+
+    /// Cuts off the items that were stored without being executed.
+    pub(crate) fn discard_stored<P: Protocol>(&mut self, out: &mut Effects<P>) {
+        if let Some(frontier) = self.before_store.take() {
+            out.push(Effect::Truncate { size: frontier.size() });
+            self.recorder = Recorder::new(frontier);
+        }
+    }
+}

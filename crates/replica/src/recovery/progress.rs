@@ -1,0 +1,96 @@
+//! Compares this replica's progress with what its peers claim.
+//!
+//! A claim is unproven. But if f + 1 peers claim a stable slot, a correct one has reached it.
+
+use crate::message::Progress;
+use quorate_types::{Committee, QueueUsage, ReplicaId, Slot};
+use std::collections::BTreeMap;
+
+/// Each peer's last claim, and for how long this replica has made no progress.
+pub(crate) struct PeerProgress {
+    committee: Committee,
+    claims: BTreeMap<ReplicaId, Progress>,
+    at_last_tick: Progress,
+    /// The ticks since this replica last made progress.
+    stalled_ticks: u32,
+    /// How many of the latest such ticks found f + 1 peers ahead.
+    lagging_ticks: u32,
+}
+
+impl PeerProgress {
+    pub(super) fn new(committee: Committee) -> Self {
+        let at_last_tick = Progress { executed: Slot(0), stable: Slot(0) };
+        Self {
+            committee,
+            claims: BTreeMap::new(),
+            at_last_tick,
+            stalled_ticks: 0,
+            lagging_ticks: 0,
+        }
+    }
+
+    /// The highest stable slot that any peer claims.
+    pub(crate) fn highest_stable(&self) -> Slot {
+        self.claims.values().map(|claim| claim.stable).max().unwrap_or_default()
+    }
+
+    /// By how many slots f + 1 peers are ahead. Returns `None` until enough peers have reported.
+    pub(crate) fn slots_ahead_of(&self, executed: Slot) -> Option<u64> {
+        let has_quorum = self.claims.len() + 1 >= self.committee.quorum();
+        has_quorum.then(|| self.credible_stable().0.saturating_sub(executed.0))
+    }
+
+    pub(crate) fn executed_at_last_tick(&self) -> Slot {
+        self.at_last_tick.executed
+    }
+
+    /// Whether the last tick found no progress.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled_ticks > 0
+    }
+
+    pub(super) fn stalled_ticks(&self) -> u32 {
+        self.stalled_ticks
+    }
+
+    pub(super) fn is_lagging(&self) -> bool {
+        self.lagging_ticks > 1
+    }
+
+    pub(super) fn held(&self, peers: u64) -> QueueUsage {
+        QueueUsage::new("replica.peers", self.claims.len(), peers)
+    }
+
+    /// Notes a peer's claim. Returns its previous one.
+    pub(super) fn insert(&mut self, peer: ReplicaId, claim: Progress) -> Option<Progress> {
+        self.claims.insert(peer, claim)
+    }
+
+    /// Returns whether this replica has made progress since the last tick.
+    pub(super) fn tick(&mut self, own: Progress) -> bool {
+        let moved = std::mem::replace(&mut self.at_last_tick, own) != own;
+        let lags = !moved && self.credible_stable() > own.stable;
+        self.stalled_ticks = if moved { 0 } else { self.stalled_ticks.saturating_add(1) };
+        self.lagging_ticks = if lags { self.lagging_ticks.saturating_add(1) } else { 0 };
+        moved
+    }
+
+    pub(super) fn on_caught_up(&mut self) {
+        self.lagging_ticks = 0;
+    }
+
+    /// Picks a peer whose stable slot is in a range. Each stalled tick picks the next one.
+    pub(super) fn pick(&self, above: Slot, through: Slot) -> Option<ReplicaId> {
+        let peers =
+            || self.claims.iter().filter(|(_, it)| it.stable > above && it.stable <= through);
+        let turn = usize::try_from(self.stalled_ticks).unwrap_or(0).checked_rem(peers().count())?;
+        peers().nth(turn).map(|(peer, _)| *peer)
+    }
+
+    /// The highest stable slot that f + 1 peers claim.
+    fn credible_stable(&self) -> Slot {
+        let mut slots: Vec<Slot> = self.claims.values().map(|claim| claim.stable).collect();
+        slots.sort_unstable_by(|a, b| b.cmp(a));
+        slots.get(self.committee.f()).copied().unwrap_or_default()
+    }
+}
