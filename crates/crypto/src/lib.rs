@@ -11,6 +11,7 @@
 //! | [`domain`] | what ties a vote to one chain and one kind of statement |
 //! | [`claim`] | what a message claims: every signature in it |
 //! | [`request_claims`] | what requests, batches and rejoins claim |
+//! | [`membership`] | the replicas of one epoch, and their public keys |
 //! | [`verifier`] | what decides whether a claim is true |
 //! | [`verify`] | the stage: decoded messages in, verified or refused ones out |
 //!
@@ -25,6 +26,7 @@ pub mod domain;
 pub mod keys;
 pub mod lock;
 pub mod mac;
+pub mod membership;
 mod recent;
 pub mod request_claims;
 pub mod share;
@@ -38,6 +40,7 @@ pub use domain::Domain;
 pub use keys::{KeyError, PublicKeys, ReplicaKeys, Role, SecretKey};
 pub use lock::KeyLock;
 pub use mac::MacKeyring;
+pub use membership::{Membership, VoteKeys};
 pub use recent::Recent;
 pub use request_claims::{acceptance_statement, rejoin_claims, rejoin_statement, report_statement};
 pub use share::{CommonSecret, Share};

@@ -25,6 +25,7 @@
 //! [`port`] says what both are. Nothing here reads a clock, a file or a socket, so the simulator
 //! runs the very same code.
 
+mod assemble;
 pub mod bodies;
 pub mod config;
 pub mod message;
@@ -43,6 +44,7 @@ pub use pipeline::{admit, certify, execute, order, record, replay, signatures};
 pub use recovery::{bootstrap, entries, rejoin, snapshot, sync};
 
 pub use answers::{departure, was_called};
+pub use assemble::{AssembleError, EngineOptions, assemble};
 pub use certify::{Certified, wrong_result_holds};
 pub use config::{Config, Limits};
 pub use deploy::Deployments;

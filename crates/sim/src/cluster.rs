@@ -5,11 +5,11 @@ use crate::{
     rng::Rng,
     wrong::{Wrong, Wrongs},
 };
-use quorate_crypto::{Counter, CounterKeys, Domain, Verifier};
+use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
 use quorate_ledger::Owner;
 use quorate_proof::{ChainRules, Coverage, Origin, Policy};
-use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, pbft::PbftConfig};
-use quorate_replica::{Config, Limits, Replica};
+use quorate_protocol::{Engine, EngineKind};
+use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
 use quorate_service::{Elsewhere, Kv, Service};
 use quorate_types::{
     Chain, Committee, FaultModel, PublicKey, ReplicaId, Time, UnixMillis, View, lanes::owner_of,
@@ -163,7 +163,7 @@ impl Cluster {
         let name = "simulation.localhost".to_owned();
         let origin = Origin { name, chain, model };
         let policy = keys.policy(&origin, committee).ok()?;
-        keys.verifier(committee, policy.clone()).ok()?;
+        keys.membership(committee, policy.clone()).verifier().ok()?;
         let limits = Limits {
             patience: tuning.view_timeout * 4 / 3,
             snapshot_bytes: tuning.snapshot_bytes,
@@ -234,32 +234,25 @@ impl Cluster {
             window: self.window,
             limits: self.limits.clone(),
         };
-        let mut engine = PbftConfig::new(me, self.committee, domain);
-        engine.window = self.window;
-        engine.view_timeout = self.view_timeout;
-        if self.engine.fault_model() == FaultModel::Hybrid {
-            engine = engine.trusting(counter);
-        }
-        let signer = self.keys.vote_signer(me);
-        let (items, bytes) = (self.limits.batch_items_max, self.limits.batch_bytes_max);
-        let lanes = DqbftConfig::new(me, self.committee);
-        let lanes = DqbftConfig { patience: self.view_timeout, ..lanes };
-        let lanes = lanes.with_batches(items, bytes, self.instances);
-        let engine =
-            Engine::new(self.engine, engine, lanes, signer.clone()).expect("it has a counter");
+        let options = EngineOptions {
+            kind: self.engine,
+            view_timeout: self.view_timeout,
+            domain,
+            counter: (self.engine.fault_model() == FaultModel::Hybrid).then_some(counter),
+            endorsement: None,
+        };
         let service: Box<dyn Service> = match self.wrong.contains(&me) {
             _ if self.instances => Box::new(Elsewhere::default()),
             true => Box::new(Wrong::new(Kv, self.wrongs.clone())),
             false => Box::new(Kv),
         };
-        Replica::new(
-            config,
-            engine,
-            service,
-            signer,
-            self.keys.cosigner(me).clone(),
-            self.verifier(),
-        )
+        let (signer, cosigner) = (self.keys.vote_signer(me), self.keys.cosigner(me).clone());
+        assemble(&self.membership(), config, options, service, signer, cosigner)
+            .expect("the keys were checked when the cluster was created")
+    }
+
+    fn membership(&self) -> Membership {
+        self.keys.membership(self.committee, self.policy.clone())
     }
 
     /// What a wall clock says that is off by so much.
@@ -272,7 +265,7 @@ impl Cluster {
     /// Checks what replicas sign.
     #[must_use]
     pub fn verifier(&self) -> Verifier {
-        let verifier = self.keys.verifier(self.committee, self.policy.clone());
+        let verifier = self.membership().verifier();
         verifier.expect("the keys were tried when the cluster was made")
     }
 

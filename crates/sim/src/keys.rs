@@ -1,10 +1,10 @@
 //! Who signs, and how: keyed MACs, or the signatures of production.
 
 use quorate_crypto::{
-    CosignKeys, Cosigner, Counter, MacKeyring, Role, SecretKey, Verifier, VerifierError, VoteSigner,
+    CosignKeys, Cosigner, Counter, MacKeyring, Membership, Role, SecretKey, VoteKeys, VoteSigner,
 };
 use quorate_proof::{Origin, Policy, PolicyError, flat_policy, sha256};
-use quorate_types::{Committee, PublicKey, ReplicaId, Signature};
+use quorate_types::{Committee, Epoch, PublicKey, ReplicaId, Signature};
 use serde::{Deserialize, Serialize};
 
 /// What stands in for signatures in a run.
@@ -108,23 +108,18 @@ impl Keys {
         Policy::parse(&flat_policy(origin, &members, committee.quorum()))
     }
 
-    /// What decides whether a signature is right.
-    ///
-    /// # Errors
-    /// [`VerifierError`], which would be a defect of the keys.
-    pub fn verifier(
-        &self,
-        committee: Committee,
-        policy: Policy,
-    ) -> Result<Verifier, VerifierError> {
+    /// The membership of the first epoch, with these keys.
+    #[must_use]
+    pub fn membership(&self, committee: Committee, policy: Policy) -> Membership {
         let key = |(vote, _): &(VoteSigner, Cosigner)| match vote {
             VoteSigner::Ed25519(key) => Some(key.public()),
             VoteSigner::Mac { .. } => None,
         };
-        match self.replicas.iter().map(key).collect::<Option<Vec<PublicKey>>>() {
-            Some(keys) => Verifier::new(committee, &keys, policy),
-            None => Ok(Verifier::mac(committee, MacKeyring::new(self.seed), policy)),
-        }
+        let vote_keys = match self.replicas.iter().map(key).collect() {
+            Some(keys) => VoteKeys::Ed25519(keys),
+            None => VoteKeys::Mac(MacKeyring::new(self.seed)),
+        };
+        Membership { epoch: Epoch(0), committee, vote_keys, policy }
     }
 }
 

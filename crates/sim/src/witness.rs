@@ -148,13 +148,15 @@ fn convinces(cluster: &Cluster, verifier: &Verifier, accusation: &Accusation) ->
             Some(wrong_result_holds(&policy, &Strict, accused, &first, &second))
         }
         ("equivocation" | "double-vote", _) => {
-            let verifier = cluster.keys.verifier(cluster.committee, policy.clone()).ok()?;
+            let verifier =
+                cluster.keys.membership(cluster.committee, policy.clone()).verifier().ok()?;
             let domain = Domain::new(policy.origin_text());
             let read = Accusation { evidence: vec![first, second], ..accusation.clone() };
             Some(evidence_holds(&read, &domain, |claims| verifier.check(claims)))
         }
         ("double-report", _) => {
-            let verifier = cluster.keys.verifier(cluster.committee, policy.clone()).ok()?;
+            let verifier =
+                cluster.keys.membership(cluster.committee, policy.clone()).verifier().ok()?;
             let domain = Domain::new(policy.origin_text());
             let check = |claims: &[Claim]| verifier.check(claims);
             Some(double_report_holds(&domain, accused, (&first, &second), check))

@@ -1,0 +1,41 @@
+//! The members of a cluster during one epoch.
+
+use crate::{MacKeyring, Verifier, VerifierError};
+use quorate_proof::Policy;
+use quorate_types::{Committee, Epoch, PublicKey};
+
+/// Says who the replicas are and which keys they sign with. It is equal at all replicas.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    /// The epoch in which this membership applies.
+    pub epoch: Epoch,
+    /// The number of replicas, and how many of them may be faulty.
+    pub committee: Committee,
+    /// The keys that verify the replicas' votes.
+    pub vote_keys: VoteKeys,
+    /// The keys that verify certificates, and the quorum that a certificate needs.
+    pub policy: Policy,
+}
+
+/// The keys that verify votes.
+#[derive(Clone, Debug)]
+pub enum VoteKeys {
+    /// One public key per replica, in the order of their ids.
+    Ed25519(Vec<PublicKey>),
+    /// Keyed hashes, which replace all signatures in a simulation.
+    Mac(MacKeyring),
+}
+
+impl Membership {
+    /// Creates a verifier for these members' votes and certificates.
+    ///
+    /// # Errors
+    /// [`VerifierError`] unless each replica has one valid key of each kind.
+    pub fn verifier(&self) -> Result<Verifier, VerifierError> {
+        let policy = self.policy.clone();
+        match &self.vote_keys {
+            VoteKeys::Ed25519(keys) => Verifier::new(self.committee, keys, policy),
+            VoteKeys::Mac(keyring) => Ok(Verifier::mac(self.committee, *keyring, policy)),
+        }
+    }
+}

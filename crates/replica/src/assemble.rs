@@ -1,0 +1,77 @@
+//! Builds a replica from a [`Membership`].
+
+use crate::{config::Config, replica::Replica};
+use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
+use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, pbft::PbftConfig};
+use quorate_service::Service;
+use quorate_types::{PublicKey, Signature};
+use std::{fmt, time::Duration};
+
+/// The settings of the engine that neither the membership nor [`Config`] contains.
+#[derive(Clone, Debug)]
+pub struct EngineOptions {
+    /// Which engine orders requests.
+    pub kind: EngineKind,
+    /// How long the engine waits for a view to make progress.
+    pub view_timeout: Duration,
+    /// The domain of the engine's votes. With trusted counters it also tracks their keys.
+    pub domain: Domain,
+    /// The key of this replica's trusted counter, if the engine needs one.
+    pub counter: Option<PublicKey>,
+    /// The signature of the counter's identity key over that key.
+    pub endorsement: Option<Signature>,
+}
+
+/// Why a replica cannot be built.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum AssembleError {
+    /// The membership's keys are not valid.
+    Keys(VerifierError),
+    /// The engine needs a trusted counter, and the options name none.
+    NoCounter,
+}
+
+impl fmt::Display for AssembleError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Keys(error) => error.fmt(f),
+            Self::NoCounter => f.write_str("the engine has no trusted counter"),
+        }
+    }
+}
+
+impl std::error::Error for AssembleError {}
+
+/// Builds a replica whose engine, verifier, certifier and collectors all use one membership.
+///
+/// The membership and the engine's kind override `committee`, `policy`, `lanes` and `collects` in
+/// `config`.
+///
+/// # Errors
+/// [`AssembleError`] if a key is invalid or the trusted counter is missing.
+pub fn assemble(
+    membership: &Membership,
+    config: Config,
+    options: EngineOptions,
+    service: Box<dyn Service>,
+    signer: VoteSigner,
+    cosigner: Cosigner,
+) -> Result<Replica<Engine>, AssembleError> {
+    let EngineOptions { kind, view_timeout, domain, counter, endorsement } = options;
+    let (me, committee) = (config.me, membership.committee);
+    let config = Config {
+        committee,
+        policy: membership.policy.digest(),
+        lanes: kind.has_lanes(),
+        collects: kind.collects_cosignatures(committee.n()),
+        ..config
+    };
+    let order = PbftConfig::new(me, committee, domain);
+    let order = PbftConfig { window: config.window, view_timeout, counter, endorsement, ..order };
+    let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
+    let lanes = DqbftConfig { patience: view_timeout, ..DqbftConfig::new(me, committee) };
+    let lanes = lanes.with_batches(items, bytes, config.instances);
+    let engine = Engine::new(kind, order, lanes, signer.clone()).ok_or(AssembleError::NoCounter)?;
+    let verifier = membership.verifier().map_err(AssembleError::Keys)?;
+    Ok(Replica::new(config, engine, service, signer, cosigner, verifier))
+}
