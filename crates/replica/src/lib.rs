@@ -1,29 +1,37 @@
-//! The pipeline around one ordering engine, sans-IO.
+//! One replica: the pipeline around an ordering engine, without I/O.
 //!
-//! A request goes through the files of this crate in this order, and each stage's type can be made
-//! by that stage alone, so that an answer without a quorum's proof does not compile:
+//! [`Replica::handle`] takes an [`Input`] and pushes [`Effect`]s; [`port`] defines both. No code
+//! here reads a clock, a file or a socket, so the simulator runs the same code as a node.
+//! [`assemble()`] builds a replica from a membership.
 //!
-//! | file | turns | into |
+//! [`Replica`] only dispatches. Each of its parts has private state and checks its own invariants:
+//!
+//! | part | in | owns |
 //! |---|---|---|
-//! | [`admit`] | a [`admit::Proposal`] | [`admit::Admitted`]: correct replicas accept it |
-//! | `batch` | admitted requests | a batch, when this replica leads |
-//! | `judge` | a proposed batch | whether the engine may vote for it |
-//! | [`order`] | a batch, by the engine | [`order::Ordered`]: decided, in slot order |
-//! | `instances`, [`outcome`], [`answers`] | a slot's calls | answers, where the service runs outside |
+//! | `Demand` | `pipeline/demand` | the primary, the proposer, waiting requests and their timeouts |
+//! | `Judge` | `pipeline/judge` | verdicts on proposals, and the window's reserve for outcomes |
+//! | `Voter` | `pipeline/order` | the engine, and whether this replica may vote |
+//! | `Log` | `pipeline/log` | decided slots, the replicated state, the Merkle log, certificates |
+//! | `Collectors` | `pipeline/collect` | the receivers of this replica's cosignatures |
+//! | `Outcomes` | `outcomes/` | calls to the service instance, and outcome reports |
+//! | `Recovery` | `recovery/` | peers' progress, state transfer, snapshots, rejoin, bootstrap |
+//!
+//! A request passes these stages of `pipeline/` in order. Only a stage can create its own output
+//! type, so a response without a quorum's proof does not compile.
+//!
+//! | stage | turns | into |
+//! |---|---|---|
+//! | [`admit`] | a [`admit::Proposal`] | [`admit::Admitted`]: every correct replica accepts it |
+//! | `batch` | admitted requests | a batch, if this replica is the proposer |
+//! | `judge` | a proposed batch | a verdict for the engine |
+//! | [`order`] | a batch, through the engine | [`order::Ordered`]: decided, in slot order |
 //! | [`execute`] | an ordered slot | [`execute::Executed`]: responses, and the new state's root |
-//! | [`deploy`] | an operator's word for a new program | the version that instances run |
-//! | [`record`] | an executed slot | [`record::Recorded`]: entries, and the log's head after them |
+//! | [`record`] | an executed slot | [`record::Recorded`]: entries, and the log's new head |
 //! | `collect`, [`certify`] | a recorded slot | [`certify::Certified`]: a quorum cosigned the head |
 //!
-//! Beside the stream stand [`replay`] (at most once), [`signatures`] (what no exchange covers),
-//! [`snapshot`], [`sync`] (state transfer), [`entries`] (of what others pruned), [`rejoin`] (a
-//! lost disk) and [`bootstrap`] (the first start); `held` says how much each keeps, and may keep.
-//! [`difference`] compares a replayed answer with the log, [`retries`] says when a replay is tried
-//! again, and [`acceptance`] says which differences operators have accepted.
-//! [`bodies`] carries large bodies between replicas; `candidates` says when a state is saved.
-//! [`replica`] holds them together: [`Replica::handle`] takes an [`Input`] and pushes [`Effect`]s;
-//! [`port`] says what both are. Nothing here reads a clock, a file or a socket, so the simulator
-//! runs the very same code.
+//! Execution uses [`replay`] to run each request at most once, and [`signatures`] to protect the
+//! clients' signatures. [`message`] defines what replicas send each other, and `quota` limits what
+//! a peer may request. [`bodies`] transfers large bodies; the driver runs it beside the replica.
 
 mod assemble;
 pub mod bodies;

@@ -1,15 +1,5 @@
 //! The dispatcher: passes each input to the part that owns it, and the part's result to the next.
 //!
-//! | part | owns |
-//! |---|---|
-//! | `Voter` | the engine, and whether this replica may vote |
-//! | `Demand` | the primary, the proposer, waiting requests, forwarding and request timeouts |
-//! | `Judge` | verdicts on proposals, and the window's reserve for outcomes |
-//! | `Outcomes` | calls to the service instance, and outcome reports |
-//! | `Log` | decided slots, the replicated state, the Merkle log and its certificates |
-//! | `Collectors` | who receives this replica's cosignatures |
-//! | `Recovery` | peers' progress, state transfer, snapshots, rejoin and bootstrap |
-//!
 //! A part changes only its own state. It pushes the effects that it can decide alone, and returns
 //! whatever another part must act on. Only this file calls the engine.
 
@@ -211,6 +201,27 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.demand.arm_request_timer(&self.outcomes, &self.log, out);
         let is_in_view = self.voter.votes() && self.demand.primary().is_some();
         self.recovery.announce_readiness(is_in_view, out);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// Checks the invariants of all parts, in constant time. No message and no content of the disk
+    /// can break one. With debug assertions, [`Self::handle`] calls this after every input.
+    ///
+    /// # Panics
+    /// If the replica's own code has broken an invariant.
+    pub fn check_invariants(&self) {
+        if self.voter.is_halted() {
+            return;
+        }
+        self.voter.check_invariants(self.log.stable_slot());
+        self.demand.check_invariants();
+        self.judge.check_invariants(self.log.stable_slot());
+        self.outcomes.check_invariants(self.log.progress());
+        self.log.check_invariants(self.recovery.replaces_state());
+        self.collectors.check_invariants();
+        self.recovery.check_invariants(self.voter.votes());
     }
 
     // --- inputs --------------------------------------------------------------------------------
@@ -368,7 +379,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     /// Stops this replica, because it cannot mask what happened.
     fn halt(&mut self, reason: String, out: &mut Effects<P>) {
-        self.voter.stop();
+        self.voter.halt();
         self.demand.stop();
         out.push(Effect::Halt(reason));
     }

@@ -480,6 +480,10 @@ impl Process {
         self.now = now;
         let clock = Cluster::clock(now, self.skew_ms);
         self.replica.handle(now, clock, input, &mut self.effects);
+        // With debug assertions, `handle` has checked them already.
+        if !cfg!(debug_assertions) {
+            self.replica.check_invariants();
+        }
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Timer { timer, after } => acts.push(Act::Timer { timer, after }),

@@ -29,7 +29,7 @@ mod slot;
 
 use crate::{
     config::Config,
-    message::Message,
+    message::{Message, Progress},
     pipeline::{batch::Backlog, execute::Rules, log::Log, order::Ordered},
     port::{Effect, Effects, Record, Timer},
     quota::Quota,
@@ -164,6 +164,20 @@ impl Outcomes {
             QueueUsage::new("copies.fetched", fetched, self.config.limits.batch_items_max as u64),
             QueueUsage::new("copies.accused", self.accused.len(), n),
         ]
+    }
+
+    pub(crate) fn check_invariants(&self, own: Progress) {
+        let ordered_max = Self::slots_max(&self.config);
+        assert!(self.ordered.len() as u64 <= ordered_max, "ordered outcomes are bounded");
+        let first = self.ordered.first_key_value();
+        assert!(first.is_none_or(|(slot, _)| *slot > own.stable), "stable slots are forgotten");
+        let next = own.executed.next();
+        assert!(self.called <= next, "the instance gets a slot only after all earlier ones");
+        if let Some(awaited) = &self.awaited {
+            assert!(self.config.instances, "only a service instance is awaited");
+            assert!(awaited.slot <= next, "a slot is awaited only after all earlier ones");
+            awaited.check_invariants();
+        }
     }
 
     // --- the log -------------------------------------------------------------------------------

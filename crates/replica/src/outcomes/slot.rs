@@ -158,6 +158,14 @@ impl Awaited {
         }
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(!self.calls.is_empty(), "a slot without calls awaits nothing");
+        let results = self.agreed.as_ref().map_or(self.calls.len(), Vec::len);
+        assert_eq!(results, self.calls.len(), "every call has one result");
+        assert!(self.proposed_in.is_none() || self.owed_since.is_some(), "a proposal was due");
+        assert!(!self.has_waited || self.inconclusive_since.is_some(), "a wait has a beginning");
+    }
+
     /// The agreed answers, if this replica has all of them.
     pub(super) fn answers(
         &self,

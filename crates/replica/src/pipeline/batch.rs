@@ -308,6 +308,16 @@ impl Batcher {
         ]
     }
 
+    pub(crate) fn check_invariants(&self) {
+        let count = self.waiting.len();
+        assert_eq!(self.held.count, count, "the load counts every waiting request");
+        assert!(count > 0 || self.held.bytes == 0, "removing a request frees its bytes");
+        assert!(count <= self.limits.waiting_max, "the number of waiting requests is bounded");
+        assert!(self.held.bytes <= self.limits.waiting_bytes_max, "their bytes are bounded");
+        assert!(self.running.len() <= count, "every running key belongs to a waiting request");
+        assert!(self.tickets.len() <= count, "every ticket belongs to a waiting request");
+    }
+
     /// Puts a rejoin in line; one a replica at a time.
     pub(crate) fn enqueue_rejoin(&mut self, rejoin: Rejoin) {
         self.rejoins.retain(|waiting| waiting.replica != rejoin.replica);

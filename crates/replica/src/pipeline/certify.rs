@@ -202,6 +202,16 @@ impl Certifier {
         ]
     }
 
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.open.len() <= self.recovered_max(), "uncertified slots are bounded");
+        assert!(self.proven.len() as u64 <= self.window, "early proofs are bounded");
+        assert!(self.recent.len() as u64 <= self.window, "recent certificates are bounded");
+        assert!(self.bad_share.is_none(), "an invalid cosignature is reported at once");
+        let newest = self.open.last_key_value();
+        let is_cosigned = newest.is_none_or(|(_, open)| open.signed.contains_key(&self.me));
+        assert!(is_cosigned, "a replica cosigns each slot that it executes");
+    }
+
     /// Whether the log is certified past an index.
     pub(crate) fn covers(&self, index: Index) -> bool {
         self.stable.as_ref().is_some_and(|certificate| certificate.head.size > index.0)

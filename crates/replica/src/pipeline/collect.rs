@@ -71,6 +71,12 @@ impl Collectors {
         }
     }
 
+    pub(crate) fn check_invariants(&self) {
+        let is_unused = self.routes.is_empty() && self.received.is_empty() && self.deputies == 0;
+        assert!(self.config.collects || is_unused, "without collectors, all get each cosignature");
+        assert!(self.deputies == 0 || self.deputy_ticks > 0, "deputies serve for a limited time");
+    }
+
     /// Sends this replica's cosignature. `engine` is the engine's state after the slot.
     pub(crate) fn send<P: Protocol>(
         &mut self,

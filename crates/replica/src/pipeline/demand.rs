@@ -118,6 +118,14 @@ impl Demand {
         own.into_iter().chain(self.batcher.held(n))
     }
 
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.primary.is_none() || self.proposer.is_some(), "a view has a proposer");
+        let is_expecting = !self.batcher.is_empty() || !self.offers.is_empty();
+        assert!(!is_expecting || self.is_timer_armed, "a timer runs while anything waits");
+        assert!(self.offers.len() <= self.config.committee.n(), "only members offer rejoins");
+        self.batcher.check_invariants();
+    }
+
     // --- who leads -----------------------------------------------------------------------------
 
     pub(crate) fn view(&self) -> View {

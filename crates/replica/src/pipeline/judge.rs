@@ -156,6 +156,15 @@ impl Judge {
         ]
     }
 
+    pub(crate) fn check_invariants(&self, stable: Slot) {
+        let judged = self.judged.len();
+        assert!(self.config.instances || judged == 0, "only outcomes need a reserve");
+        assert!(self.held_back.len() <= judged, "every held-back verdict is on a known proposal");
+        assert!(self.outcomes.len() <= judged, "every proposed outcome is in a known proposal");
+        let first = self.judged.first_key_value();
+        assert!(first.is_none_or(|(slot, _)| *slot > stable), "stable slots are forgotten");
+    }
+
     /// Remembers a proposal, and works out what its verdict may have to wait for.
     fn note(
         &mut self,

@@ -143,6 +143,17 @@ impl Log {
         [decided].into_iter().chain(self.certifier.held(items)).chain(replay).collect()
     }
 
+    /// `is_replacing` says whether a state transfer is about to replace the state.
+    pub(crate) fn check_invariants(&self, is_replacing: bool) {
+        assert!(self.decided.len() as u64 <= self.decided_max(), "decided slots are bounded");
+        assert!(self.before_store.is_none() || is_replacing, "only a transfer stores ahead");
+        let size = self.before_store.as_ref().unwrap_or(self.frontier()).size();
+        let next = self.execution.as_ref().map(|execution| execution.record().next_index);
+        // The log is empty until the replica starts.
+        assert!(size == 0 || next == Some(Index(size)), "the log ends where execution ends");
+        self.certifier.check_invariants();
+    }
+
     fn decided_max(&self) -> u64 {
         self.config.window.saturating_mul(2)
     }

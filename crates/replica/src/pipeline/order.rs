@@ -52,13 +52,14 @@ pub(crate) struct Voter<P> {
     engine: P,
     /// False before the start, after a lost disk until the rejoin, and after a halt.
     votes: bool,
+    is_halted: bool,
     /// The last slot that the engine committed or was told to be stable.
     known: Slot,
 }
 
 impl<P: Protocol> Voter<P> {
     pub(crate) fn new(engine: P) -> Self {
-        Self { engine, votes: false, known: Slot(0) }
+        Self { engine, votes: false, is_halted: false, known: Slot(0) }
     }
 
     pub(crate) fn engine(&self) -> &P {
@@ -73,8 +74,16 @@ impl<P: Protocol> Voter<P> {
         self.votes = true;
     }
 
-    pub(crate) fn stop(&mut self) {
-        self.votes = false;
+    pub(crate) fn halt(&mut self) {
+        (self.votes, self.is_halted) = (false, true);
+    }
+
+    pub(crate) fn is_halted(&self) -> bool {
+        self.is_halted
+    }
+
+    pub(crate) fn check_invariants(&self, stable: Slot) {
+        assert!(!self.votes || self.known >= stable, "a running engine knows the stable slot");
     }
 
     pub(crate) fn on_commit(&mut self, slot: Slot) {

@@ -60,6 +60,12 @@ impl Snapshots {
         ]
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(self.candidates.len() <= SNAPSHOTS_MAX, "candidates are bounded");
+        assert!(self.kept.len() <= SNAPSHOTS_MAX, "snapshots are bounded");
+        assert!(self.candidates.iter().is_sorted_by_key(|it| it.slot), "candidates are in order");
+    }
+
     /// Sets the state aside if enough was written since the last candidate.
     pub(super) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
         let exchanges = recorded.items.iter().filter_map(|item| item.exchange.as_ref());

@@ -99,6 +99,16 @@ impl Recovery {
         own.into_iter().chain(self.snapshots.held())
     }
 
+    pub(crate) fn check_invariants(&self, votes: bool) {
+        assert!(!(votes && self.is_rejoining()), "a rejoining replica does not vote");
+        assert!(!self.is_ready || votes, "a ready replica votes");
+        assert!(!(self.is_ready && self.is_transferring()), "a ready replica has its state");
+        self.peers.check_invariants();
+        self.syncer.check_invariants();
+        self.snapshots.check_invariants();
+        self.rejoining.iter().for_each(|it| it.check_invariants(&self.config));
+    }
+
     // --- progress ------------------------------------------------------------------------------
 
     pub(crate) fn peers(&self) -> &PeerProgress {

@@ -61,6 +61,10 @@ impl PeerProgress {
         QueueUsage::new("replica.peers", self.claims.len(), peers)
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(self.lagging_ticks <= self.stalled_ticks, "only a stalled replica lags");
+    }
+
     /// Notes a peer's claim. Returns its previous one.
     pub(super) fn insert(&mut self, peer: ReplicaId, claim: Progress) -> Option<Progress> {
         self.claims.insert(peer, claim)

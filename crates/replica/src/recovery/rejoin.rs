@@ -87,6 +87,12 @@ impl Rejoining {
         }
     }
 
+    pub(crate) fn check_invariants(&self, config: &Config) {
+        assert!(!self.reports.contains_key(&config.me), "only peers report");
+        let reports = self.offer.as_ref().map(|offer| offer.reports.len());
+        assert!(reports.is_none_or(|it| it == config.committee.quorum()), "an offer has a quorum");
+    }
+
     /// How many reports came so far.
     pub(crate) fn reports(&self) -> usize {
         self.reports.len()

@@ -220,6 +220,18 @@ impl Syncer {
         Self { me, committee, snapshot_lag, session: None, next_peer: me.0 }
     }
 
+    pub(crate) fn check_invariants(&self) {
+        let Some(Session { phase, stored, peer, .. }) = &self.session else { return };
+        assert!(*peer != self.me || self.committee.n() == 1, "a replica asks its peers");
+        match phase {
+            Phase::Repeat => assert!(stored.is_none(), "only a snapshot follows stored entries"),
+            Phase::State { .. } => {
+                assert!(matches!(stored, Some(Stored::Opened(_))), "the state's roots are proven");
+            }
+            Phase::Manifest | Phase::Store => {}
+        }
+    }
+
     /// Whether a transfer runs.
     pub(crate) fn is_running(&self) -> bool {
         self.session.is_some()
