@@ -478,7 +478,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
             pipeline: ordering.pipeline,
             waiting_max: ordering.waiting_max,
             waiting_per_peer_max: ordering.waiting_max.div_ceil(2),
-            patience: ordering.view_timeout(),
+            request_timeout: ordering.view_timeout(),
             snapshot_bytes: snapshots.every_bytes,
             snapshot_lag: snapshots.install_lag,
             gather_max,

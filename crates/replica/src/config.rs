@@ -69,11 +69,11 @@ pub struct Limits {
     pub waiting_per_peer_max: usize,
     /// How long a request may stay unordered before the primary is suspected; after half of it,
     /// the request goes to all.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     /// How often a replica tells the others how far it is.
     pub progress: Duration,
     /// How long a question of state transfer may stay unanswered.
-    pub sync_patience: Duration,
+    pub sync_timeout: Duration,
     /// How long after one rejoin of a replica it is helped to another.
     pub rejoin_pause: Duration,
     /// How far an agreed time may lie from a backup's clock.
@@ -116,9 +116,9 @@ impl Default for Limits {
             waiting_max: 16_384,
             waiting_bytes_max: 256 << 20,
             waiting_per_peer_max: 8_192,
-            patience: Duration::from_millis(1_000),
+            request_timeout: Duration::from_millis(1_000),
             progress: Duration::from_millis(500),
-            sync_patience: Duration::from_millis(1_000),
+            sync_timeout: Duration::from_millis(1_000),
             rejoin_pause: Duration::from_millis(2_000),
             clock_skew_max: Duration::from_secs(2),
             replay_window: 32_768,

@@ -40,7 +40,7 @@ pub enum Message<M> {
     /// What the sender's instance of the service answered in a slot.
     Report(Report),
     /// The reports about a slot, for who still waits for them. Never answered.
-    Told(Vec<Report>),
+    OutcomeReports(Vec<Report>),
     /// Send the agreed answer of this digest.
     AskAnswer {
         /// The slot in which it was given.
@@ -214,7 +214,7 @@ impl<M: Claims> Claims for Message<M> {
             | Self::RejoinAsk { .. }
             | Self::RejoinReport { .. }
             | Self::RejoinOffer(_)
-            | Self::Told(_)
+            | Self::OutcomeReports(_)
             | Self::AskAnswer { .. }
             | Self::Answer { .. }
             | Self::ExecProof(_)
@@ -232,7 +232,7 @@ impl<M: Claims> Claims for Message<M> {
             }
             Self::RejoinOffer(rejoin) => rejoin.claims(domain, out),
             Self::Report(report) => report.claims(domain, out),
-            Self::Told(reports) => reports.iter().for_each(|it| it.claims(domain, out)),
+            Self::OutcomeReports(reports) => reports.iter().for_each(|it| it.claims(domain, out)),
             Self::Cosign(_)
             | Self::Progress(_)
             | Self::Sync(_)

@@ -103,7 +103,7 @@ pub enum Timer<T> {
     /// The engine's.
     Engine(T),
     /// Look whether the primary ignores requests.
-    Patience,
+    Request,
     /// Tell the others how far we are, and see whether we lag.
     Progress,
     /// Propose what waits, though a fuller batch would be cheaper.

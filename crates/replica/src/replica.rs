@@ -118,7 +118,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// The current state as a snapshot, for checkers. It is `None` unless the last executed slot is
     /// certified.
     #[must_use]
-    pub fn standing(&self) -> Option<Snapshot> {
+    pub fn certified_state(&self) -> Option<Snapshot> {
         self.log.certified_state()
     }
 
@@ -136,7 +136,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     /// This replica's status.
     #[must_use]
-    pub fn sight(&self) -> ReplicaStatus {
+    pub fn status(&self) -> ReplicaStatus {
         ReplicaStatus::new(&self.config, &self.demand, &self.recovery, facts!(self))
     }
 
@@ -169,7 +169,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::Greeting(_) => self.recovery.has_bootstrap(),
             Message::Progress(_) | Message::Sync(_) => true,
             Message::Report(_)
-            | Message::Told(_)
+            | Message::OutcomeReports(_)
             | Message::AskAnswer { .. }
             | Message::Answer { .. } => {
                 self.config.instances && self.outcomes.wants(message, self.log.stable_slot())
@@ -245,7 +245,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Input::FromOrderer(it) => self.drive(at, protocol::Input::FromOrderer(it), out),
             Input::Timer(Timer::Engine(it)) => self.drive(at, protocol::Input::Timer(it), out),
             Input::Timer(Timer::Batch) => self.demand.on_batch_timer(),
-            Input::Timer(Timer::Patience) => {
+            Input::Timer(Timer::Request) => {
                 let overdue = self.demand.check_timeouts(at.now, &self.outcomes, facts!(self), out);
                 self.suspect(at, overdue, out);
             }
@@ -310,7 +310,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Message::Sync(sync) => self.on_sync(at, via, sync, out),
             Message::Report(_)
-            | Message::Told(_)
+            | Message::OutcomeReports(_)
             | Message::AskAnswer { .. }
             | Message::Answer { .. } => {
                 self.outcomes.on_message(via, message, self.log.executed(), &mut self.quota, out);

@@ -261,7 +261,7 @@ impl<'a> Machine<'a> {
     }
 
     fn height(&self) -> u64 {
-        self.seats.first().map_or(0, |machine_id| machine_id.process.replica().sight().executed.0)
+        self.seats.first().map_or(0, |machine_id| machine_id.process.replica().status().executed.0)
     }
 
     fn happen(&mut self, event: Event) -> Result<(), Box<dyn Error>> {

@@ -165,7 +165,7 @@ impl Cluster {
         let policy = keys.policy(&origin, committee).ok()?;
         keys.membership(committee, policy.clone()).verifier().ok()?;
         let limits = Limits {
-            patience: tuning.view_timeout * 4 / 3,
+            request_timeout: tuning.view_timeout * 4 / 3,
             snapshot_bytes: tuning.snapshot_bytes,
             snapshot_lag: tuning.snapshot_lag,
             batch_items_max: tuning.batch_items_max,

@@ -105,7 +105,7 @@ pub fn describe(message: &Sent) -> Described {
             let answers: Vec<String> = answers.collect();
             described("Report", format!("s{}", report.slot), answers.join(", "))
         }
-        Message::Told(reports) => {
+        Message::OutcomeReports(reports) => {
             let slot = reports.first().map_or(Slot(0), |report| report.slot);
             let rest = format!("reports of {}", names(reports.iter().map(|it| it.reporter)));
             described("Told", format!("s{slot}"), rest)
@@ -330,7 +330,7 @@ pub fn timer(timer: &TimerName) -> &'static str {
         }
         Timer::Engine(dqbft::Timer::Gather) => "references waited for long enough",
         Timer::Engine(dqbft::Timer::Watch) => "time to look who keeps others waiting",
-        Timer::Patience => "requests wait for too long",
+        Timer::Request => "requests wait for too long",
         Timer::Progress => "time for a Progress",
         Timer::Batch => "a batch waited for long enough",
         Timer::Sync => "a peer sends nothing",

@@ -139,15 +139,15 @@ pub struct Belief {
 impl Belief {
     fn of(machine: &Machine) -> Option<Self> {
         let replica = machine.process.as_ref()?.replica();
-        let sight = replica.sight();
+        let status = replica.status();
         Some(Self {
-            view: sight.view,
-            primary: sight.primary,
+            view: status.view,
+            primary: status.primary,
             committed: replica.engine().committed(),
-            executed: sight.executed,
-            stable: sight.stable,
-            votes: sight.votes,
-            syncing: sight.syncing,
+            executed: status.executed,
+            stable: status.stable,
+            votes: status.votes,
+            syncing: status.syncing,
             ready: machine.ready,
         })
     }

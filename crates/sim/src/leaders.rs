@@ -67,7 +67,7 @@ impl World {
         let replaced = self.cluster.leader(*instance, left);
         let stable = |at: MachineId| {
             let process = self.machines[at.position()].process.as_ref();
-            process.map(|process| process.replica().sight().stable)
+            process.map(|process| process.replica().status().stable)
         };
         let lags = stable(MachineId::first(replaced)) < stable(at);
         let is_faulty = |replica| self.plan.cast.faulty.contains(&replica);

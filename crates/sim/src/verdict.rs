@@ -33,8 +33,8 @@ impl World {
         let mut level = None;
         for at in self.serving() {
             let Some(process) = &self.machines[at.position()].process else { return false };
-            let sight = process.replica().sight();
-            if !sight.votes || sight.stable != sight.executed || process.log().size() < needed {
+            let status = process.replica().status();
+            if !status.votes || status.stable != status.executed || process.log().size() < needed {
                 return false;
             }
             // The state's digest is the hash of this.
@@ -70,10 +70,10 @@ impl World {
                 sights.push(format!("{at}{role} is down"));
                 continue;
             };
-            let (sight, engine) = (process.replica().sight(), process.replica().engine());
+            let (status, engine) = (process.replica().status(), process.replica().engine());
             let (ready, committed) = (machine.ready, engine.committed());
             sights.push(format!(
-                "{at}{role}: ready {ready}, committed {committed}, {sight:?}, {engine:?}"
+                "{at}{role}: ready {ready}, committed {committed}, {status:?}, {engine:?}"
             ));
         }
         let phase = if self.probing { "after the probes" } else { "before the probes" };
@@ -110,9 +110,9 @@ impl World {
                 (0..log.size()).map_while(|i| log.item(Index(i)).ok().flatten()).collect()
             });
             logs.push(self.reference_log.completed(items));
-            self.outcome.views = self.outcome.views.max(process.replica().sight().view.0);
+            self.outcome.views = self.outcome.views.max(process.replica().status().view.0);
             ends.extend(Process::state(process));
-            states.extend(process.replica().standing());
+            states.extend(process.replica().certified_state());
         }
         match self.cluster.wrongs.count() {
             0 => {}

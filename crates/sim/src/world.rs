@@ -542,9 +542,9 @@ impl World {
         self.outcome.rejoins += u64::from(!machine.voted && replica.may_vote());
         machine.voted = replica.may_vote();
         match (machine.transfer, replica.is_transferring()) {
-            (None, true) => machine.transfer = Some(replica.sight().executed),
+            (None, true) => machine.transfer = Some(replica.status().executed),
             (Some(from), false) => {
-                self.outcome.transfers += u64::from(replica.sight().executed > from);
+                self.outcome.transfers += u64::from(replica.status().executed > from);
                 machine.transfer = None;
             }
             _ => {}

@@ -92,7 +92,7 @@ impl Outcomes {
     fn is_valid(&self, domain: &Domain, batch: &Batch) -> bool {
         let [Item::Outcome(outcome)] = &batch.items[..] else { return false };
         let inbound = Inbound { via: ReplicaId(0), message: batch.clone() };
-        outcome::is_sound(outcome, self.verifier.committee(), self.calls_max)
+        outcome::is_valid(outcome, self.verifier.committee(), self.calls_max)
             && verify_one(&self.verifier, domain, inbound).is_ok()
     }
 }

@@ -95,7 +95,7 @@ where
         let mut round = Round::default();
         loop {
             let Parts { replica, standing, lanes, restarted_counters, .. } = &self.parts;
-            standing.update(replica.sight(), lanes(replica.engine()));
+            standing.update(replica.status(), lanes(replica.engine()));
             standing.reach.counters_restarted(restarted_counters(replica.engine()));
             let deadline = self.timers.values().min().map(|due| self.instant(*due));
             self.parts.inbox.take(deadline, &mut round);

@@ -147,7 +147,7 @@ fn in_every_state_only_the_named_bytes_arrive_and_they_still_can() {
 }
 
 #[test]
-fn a_peer_fills_its_own_share_alone_and_not_for_long() {
+fn a_peer_fills_only_its_own_share_and_only_for_a_while() {
     let mut scene = Scene::new(8);
     let right = Body::new(Bytes::from_static(b"right"));
     scene.tell(SENDER, Input::Keep(right.clone()));

@@ -37,7 +37,7 @@ pub(crate) fn digest(answer: &Response) -> Digest {
 pub fn admit(rules: &Rules, request: &Request, answer: Response) -> Response {
     let mut answer = answer;
     answer.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
-    let mut answer = rules.fields().response(request, answer);
+    let mut answer = rules.headers().response(request, answer);
     if response_content(&request.method, &answer).is_empty() {
         answer.body.clear();
     }
@@ -46,9 +46,9 @@ pub fn admit(rules: &Rules, request: &Request, answer: Response) -> Response {
     }
     // Whatever the content is, its digest has one length; to hash a long one takes a while.
     let body = std::mem::take(&mut answer.body);
-    let base = rules.fields().base(&rules.authority, request, &answer);
+    let base = rules.headers().base(&rules.authority, request, &answer);
     answer.body = body;
-    if base.is_err() || is_own(request, &answer) {
+    if base.is_err() || is_reserved(request, &answer) {
         return UNCOVERABLE.covered(rules, request);
     }
     answer
@@ -80,7 +80,11 @@ pub(crate) fn admitted(
 }
 
 /// The answer to a call that is void.
-pub(crate) fn void(rules: &Rules, request: &Request, agreed: Agreed) -> Option<Response> {
+pub(crate) fn no_agreement_error(
+    rules: &Rules,
+    request: &Request,
+    agreed: Agreed,
+) -> Option<Response> {
     match agreed {
         Agreed::Answer(_) => None,
         Agreed::Disagree => Some(DISAGREE.covered(rules, request)),
@@ -93,9 +97,9 @@ pub(crate) fn void(rules: &Rules, request: &Request, agreed: Agreed) -> Option<R
 /// was agreed on, nor of one that was too long together with those beside it in its slot.
 #[must_use]
 pub fn departure(rules: &Rules, answer: Response, recorded: &Exchange) -> Option<Response> {
-    let untold = [DISAGREE, TOO_LARGE].map(|it| it.covered(rules, &recorded.request));
+    let uninformative = [DISAGREE, TOO_LARGE].map(|it| it.covered(rules, &recorded.request));
     let answer = admit(rules, &recorded.request, answer);
-    (answer != recorded.response && !untold.contains(&recorded.response)).then_some(answer)
+    (answer != recorded.response && !uninformative.contains(&recorded.response)).then_some(answer)
 }
 
 /// Whether the instances of a service executed a request to come to this answer. Who feeds an
@@ -110,7 +114,7 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     if answer.field(FIRST_ANSWER).is_some() {
         return false;
     }
-    !(problem && OWN.without_a_call().any(|own| says(&exchange.request, answer, own)))
+    !(problem && RESERVED.not_executed().any(|own| equals_error(&exchange.request, answer, own)))
 }
 
 /// Whether an answer of the log says that too few instances answered.
@@ -118,80 +122,80 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
 pub fn is_unanswered(answer: &Response) -> bool {
     // The answer to a `HEAD` keeps only the length of its body.
     let length = || answer.field("content-length").and_then(|length| length.parse().ok());
-    let silent = OWN.silent();
+    let silent = RESERVED.silent();
     answer.status == silent.status
         && (answer.body == silent.body
             || answer.body.is_empty() && length() == Some(silent.body.len()))
 }
 
 /// Whether an answer pretends to be one that no instance gives.
-pub(crate) fn is_own(request: &Request, answer: &Response) -> bool {
-    OWN.0.iter().any(|own| says(request, answer, own))
+pub(crate) fn is_reserved(request: &Request, answer: &Response) -> bool {
+    RESERVED.0.iter().any(|own| equals_error(request, answer, own))
 }
 
 /// The answers that no instance gives, made once: every answer is held against them. Instances are
 /// not called for the first ones.
-struct Own([Response; 7]);
+struct Reserved([Response; 7]);
 
-static OWN: LazyLock<Own> = LazyLock::new(|| {
+static RESERVED: LazyLock<Reserved> = LazyLock::new(|| {
     let [disagree, silent, too_large, uncoverable] =
-        [DISAGREE, SILENT, TOO_LARGE, UNCOVERABLE].map(StandIn::problem);
+        [DISAGREE, SILENT, TOO_LARGE, UNCOVERABLE].map(Substitute::problem);
     let (key, signature, table) = (key_reused(), signature_outside_window(), replay_table_full());
-    Own([key, signature, table, silent, disagree, too_large, uncoverable])
+    Reserved([key, signature, table, silent, disagree, too_large, uncoverable])
 });
 
-impl Own {
+impl Reserved {
     fn silent(&self) -> &Response {
         &self.0[3]
     }
 
-    fn without_a_call(&self) -> impl Iterator<Item = &Response> {
+    fn not_executed(&self) -> impl Iterator<Item = &Response> {
         self.0.iter().take(4)
     }
 }
 
 /// Whether an answer to a request says what one of the order's own says. To a `HEAD` only the
 /// length of it is left.
-pub(crate) fn says(request: &Request, answer: &Response, own: &Response) -> bool {
+pub(crate) fn equals_error(request: &Request, answer: &Response, own: &Response) -> bool {
     let length = || answer.field("content-length").and_then(|length| length.parse().ok());
-    let alike = answer.body == own.body
+    let equal = answer.body == own.body
         || request.method == "HEAD" && answer.body.is_empty() && length() == Some(own.body.len());
-    answer.status == own.status && alike
+    answer.status == own.status && equal
 }
 
 /// A 502 that is recorded where no instance's answer can be.
 #[derive(Clone, Copy)]
-struct StandIn {
+struct Substitute {
     code: &'static str,
     detail: &'static str,
 }
 
-impl StandIn {
+impl Substitute {
     fn problem(self) -> Response {
         Response::problem(502, self.code, self.detail)
     }
 
     /// As it stands in the log.
     fn covered(self, rules: &Rules, request: &Request) -> Response {
-        rules.fields().response(request, self.problem())
+        rules.headers().response(request, self.problem())
     }
 }
 
-const DISAGREE: StandIn = StandIn {
+const DISAGREE: Substitute = Substitute {
     code: "copies-disagree",
     detail: "the service's instances executed the request, and too few of them gave the same \
              answer",
 };
 
-const SILENT: StandIn = StandIn {
+const SILENT: Substitute = Substitute {
     code: "copies-silent",
     detail: "too few of the service's instances answered; the request counts as not executed",
 };
 
-const TOO_LARGE: StandIn =
-    StandIn { code: "copy-too-large", detail: "the service gave a longer answer than is taken" };
+const TOO_LARGE: Substitute =
+    Substitute { code: "copy-too-large", detail: "the service gave a longer answer than is taken" };
 
-const UNCOVERABLE: StandIn = StandIn {
+const UNCOVERABLE: Substitute = Substitute {
     code: "copy-uncoverable",
     detail: "the service gave an answer that no proof can cover",
 };

@@ -65,26 +65,28 @@ impl Deployments {
         stored.and_then(Result::ok).unwrap_or_default()
     }
 
-    fn accept(&mut self, word: &Acceptance, index: Index, quorum: usize) -> Response {
+    fn accept(&mut self, acceptance: &Acceptance, index: Index, quorum: usize) -> Response {
         let next = self.count.saturating_add(1);
-        let before = self.accepted.get(&word.replica);
-        if word.deployment != next || before.is_some_and(|before| before.serial >= word.serial) {
+        let before = self.accepted.get(&acceptance.replica);
+        if acceptance.deployment != next
+            || before.is_some_and(|before| before.serial >= acceptance.serial)
+        {
             let detail = format!("deployment {next} is open, and newer words of a replica count");
             return Response::problem(409, "deploy-outdated", &detail);
         }
-        if self.version == Some(word.version) {
+        if self.version == Some(acceptance.version) {
             let detail = "the service runs this very version";
             return Response::problem(409, "deploy-same-version", detail);
         }
-        let accepted = Accepted { version: word.version, serial: word.serial };
-        self.accepted.insert(word.replica, accepted);
-        let alike = self.accepted.values().filter(|it| it.version == word.version).count();
-        if alike < quorum {
+        let accepted = Accepted { version: acceptance.version, serial: acceptance.serial };
+        self.accepted.insert(acceptance.replica, accepted);
+        let equal = self.accepted.values().filter(|it| it.version == acceptance.version).count();
+        if equal < quorum {
             return Response::new(COUNTED);
         }
         *self = Self {
             count: next,
-            version: Some(word.version),
+            version: Some(acceptance.version),
             decided: index,
             accepted: BTreeMap::new(),
         };
@@ -109,7 +111,7 @@ pub fn is_deployment(chain: ChainRules, request: &Request) -> bool {
 pub fn decided(chain: ChainRules, exchange: &Exchange) -> Option<Digest> {
     let Exchange { request, response } = exchange;
     let decides = is_deployment(chain, request) && response.status == DECIDED;
-    decides.then(|| Acceptance::in_request(request)).flatten().map(|word| word.version)
+    decides.then(|| Acceptance::in_request(request)).flatten().map(|acceptance| acceptance.version)
 }
 
 /// Executes an acceptance, whose signature was verified before it was ordered.
@@ -119,12 +121,12 @@ pub(crate) fn answer(
     index: Index,
     quorum: usize,
 ) -> Response {
-    let Some(word) = Acceptance::in_request(request) else {
+    let Some(acceptance) = Acceptance::in_request(request) else {
         // None is admitted.
         return Response::problem(400, "deploy-malformed", "this is no acceptance");
     };
     let mut deployments = Deployments::of(state);
-    let response = deployments.accept(&word, index, quorum);
+    let response = deployments.accept(&acceptance, index, quorum);
     state.put(KEY, deployments.to_wire());
     response
 }

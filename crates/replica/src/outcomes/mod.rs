@@ -366,7 +366,7 @@ impl Outcomes {
         };
         match message {
             Message::Report(report) => is_useful(report),
-            Message::Told(reports) => {
+            Message::OutcomeReports(reports) => {
                 reports.len() <= self.config.committee.n()
                     && reports.iter().all(|it| is_awaited(it.slot) && is_useful(it))
             }
@@ -387,7 +387,7 @@ impl Outcomes {
     ) {
         match message {
             Message::Report(report) => self.on_report(via, report, executed, quota, out),
-            Message::Told(reports) => {
+            Message::OutcomeReports(reports) => {
                 let is_unanimous =
                     outcome::unanimous(reports.iter(), self.config.committee).is_some();
                 for report in reports {
@@ -439,7 +439,7 @@ impl Outcomes {
         }
         // A peer that repeats its report on an executed slot lacks the other reports.
         if via == reporter && slot <= executed && quota.take(via) {
-            let message = Message::Told(known.reports.values().cloned().collect());
+            let message = Message::OutcomeReports(known.reports.values().cloned().collect());
             out.push(Effect::Send { to: To::One(via), message });
         }
     }

@@ -65,16 +65,16 @@ pub(crate) fn report(
 /// number is right follows: f + 1 of the reporters are correct. Its signatures are among its
 /// claims.
 #[must_use]
-pub fn is_sound(outcome: &Outcome, committee: Committee, calls_max: usize) -> bool {
+pub fn is_valid(outcome: &Outcome, committee: Committee, calls_max: usize) -> bool {
     let Some(first) = outcome.reports.first() else { return false };
     let calls = first.answers.len();
-    let alike = |report: &Report| report.slot == outcome.slot && report.answers.len() == calls;
+    let equal = |report: &Report| report.slot == outcome.slot && report.answers.len() == calls;
     let ascends = outcome.reports.windows(2).all(|pair| pair[0].reporter < pair[1].reporter);
     let mut reporters = Tally::new(committee);
     reporters.extend(outcome.reports.iter().map(|report| report.reporter));
     ascends
         && (1..=calls_max).contains(&calls)
-        && outcome.reports.iter().all(alike)
+        && outcome.reports.iter().all(equal)
         && reporters.count() == outcome.reports.len()
         && (reporters.is_quorum() || seeded(Bug::OutcomeUnchecked))
 }
@@ -102,8 +102,8 @@ pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
     let (reports, f) = (&outcome.reports, committee.f());
     let is_settled = |call: usize| {
         let answers = || reports.iter().filter_map(|report| *report.answers.get(call)?);
-        let alike = answers().map(|one| answers().filter(|other| *other == one).count());
-        let most = alike.max().unwrap_or(0);
+        let equal = answers().map(|one| answers().filter(|other| *other == one).count());
+        let most = equal.max().unwrap_or(0);
         most > f || reports.len() - most > f
     };
     reports.len().max(committee.quorum()) > 2 * f
@@ -112,16 +112,16 @@ pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
 
 fn result(reports: &[&Report], call: usize, committee: Committee) -> Agreed {
     let mut answered = Tally::new(committee);
-    let mut alike: BTreeMap<Digest, Tally> = BTreeMap::new();
+    let mut equal: BTreeMap<Digest, Tally> = BTreeMap::new();
     for report in reports {
         if let Some(Some(answer)) = report.answers.get(call) {
             answered.add(report.reporter);
-            alike.entry(*answer).or_insert_with(|| Tally::new(committee)).add(report.reporter);
+            equal.entry(*answer).or_insert_with(|| Tally::new(committee)).add(report.reporter);
         }
     }
     let enough = |tally: &Tally| tally.has_one_correct() || seeded(Bug::OneReportIsEnough);
     // Of two that f + 1 reported each, the more frequent; the lower digest where that is equal.
-    let best = alike.iter().filter(|(_, tally)| enough(tally));
+    let best = equal.iter().filter(|(_, tally)| enough(tally));
     let best = best.min_by_key(|(digest, tally)| (std::cmp::Reverse(tally.count()), **digest));
     match best {
         Some((digest, _)) => Agreed::Answer(*digest),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn of_three_replicas_two_that_differ_need_the_third() {
+    fn two_different_reports_of_three_are_inconclusive() {
         let three = Committee::new(3, FaultModel::Hybrid).unwrap();
         let sets: [&[u8]; 6] = [&[1, 1], &[0, 0], &[1, 2, 3], &[1, 0, 0], &[1, 2], &[1, 0]];
         let conclusive = sets.map(|answers| is_conclusive(&outcome(answers), three));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_reports_of_all_settle_nothing_where_a_second_report_could_spoil_the_outcome() {
+    fn equal_reports_settle_nothing_if_a_double_report_could_spoil_the_outcome() {
         let [three, four] = [3, 4].map(|n| Committee::new(n, FaultModel::Hybrid).unwrap());
         assert_eq!(results(&outcome(&[1, 2]), three, ChainRules::NEWEST), [Agreed::Disagree]);
         assert!(unanimous(outcome(&[1; 3]).reports.iter(), three).is_none());

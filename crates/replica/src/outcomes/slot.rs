@@ -183,7 +183,7 @@ impl Awaited {
                     let own = kept(call).or_else(|| own.get(digest).copied());
                     own.map(|it| &it.response).or_else(|| self.fetched.get(digest)).cloned()
                 }
-                error => answers::void(rules, &self.calls.get(call)?.request, *error),
+                error => answers::no_agreement_error(rules, &self.calls.get(call)?.request, *error),
             })
             .collect()
     }

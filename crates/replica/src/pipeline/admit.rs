@@ -141,7 +141,7 @@ impl Admission {
     /// Whether a rejoin carries believable reports of a quorum of others.
     #[must_use]
     pub fn may_rejoin(&self, rejoin: &Rejoin) -> bool {
-        rejoin::is_sound(rejoin, self.committee)
+        rejoin::is_valid(rejoin, self.committee)
     }
 
     fn may_order(&self, item: &Item) -> bool {
@@ -151,7 +151,7 @@ impl Admission {
             // The engine makes and reads them, and no lane orders any.
             Item::Reference(_) | Item::Strike(..) => false,
             Item::Outcome(it) => {
-                self.instances && outcome::is_sound(it, self.committee, self.items_max)
+                self.instances && outcome::is_valid(it, self.committee, self.items_max)
             }
         }
     }

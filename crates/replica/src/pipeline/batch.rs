@@ -57,7 +57,7 @@ pub(crate) struct Waiting {
     /// When this replica began to expect it to be ordered.
     pub(crate) since: Time,
     /// Whether it was sent to all.
-    pub(crate) spread: bool,
+    pub(crate) is_escalated: bool,
     /// Whether it was ordered, and waits for the instances of the service.
     pub(crate) ordered: bool,
     /// Until the instances have executed this slot, nobody is blamed that it is not ordered.
@@ -80,11 +80,11 @@ const ANSWERS_BYTES: usize = 40 << 20;
 
 /// Why a request does not wait here.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Unplaced {
+pub(crate) enum NotAdded {
     /// It waits here already.
     Known,
     /// Another one with its client and key waits here.
-    KeyRuns,
+    KeyRunning,
     /// There is no room.
     Full,
 }
@@ -161,7 +161,7 @@ pub(crate) struct Batcher {
     running: BTreeMap<ReplayKey, Salt>,
     /// The requests that a gateway of this replica waits for.
     tickets: BTreeMap<Ticket, Salt>,
-    held: Load,
+    load: Load,
     per_peer: BTreeMap<ReplicaId, Load>,
     queue: VecDeque<Salt>,
     rejoins: VecDeque<Rejoin>,
@@ -194,7 +194,7 @@ impl Batcher {
             waiting: BTreeMap::new(),
             running: BTreeMap::new(),
             tickets: BTreeMap::new(),
-            held: Load::default(),
+            load: Load::default(),
             per_peer: BTreeMap::new(),
             queue: VecDeque::new(),
             rejoins: VecDeque::new(),
@@ -215,26 +215,26 @@ impl Batcher {
     }
 
     /// Keeps a request until it is executed.
-    pub(crate) fn place(
+    pub(crate) fn add(
         &mut self,
         now: Time,
         source: Source,
         admitted: Admitted,
         asked: Index,
-    ) -> Result<(), Unplaced> {
+    ) -> Result<(), NotAdded> {
         let salt = admitted.request().salt;
         let key = ReplayKey::of(admitted.request());
         if let Some(known) = self.waiting.get_mut(&salt) {
             // A Byzantine replica's word for how old it is must not outlast its gateway's.
-            let younger = known.admitted == admitted && asked > known.asked;
-            if !younger || matches!(source, Source::Gateway(_)) {
-                return Err(Unplaced::Known);
+            let is_newer = known.admitted == admitted && asked > known.asked;
+            if !is_newer || matches!(source, Source::Gateway(_)) {
+                return Err(NotAdded::Known);
             }
             known.asked = asked;
             return Ok(());
         }
         if matches!(source, Source::Gateway(_)) && self.running.contains_key(&key) {
-            return Err(Unplaced::KeyRuns);
+            return Err(NotAdded::KeyRunning);
         }
         let (ticket, peer) = match source {
             Source::Gateway(ticket) => (Some(ticket), None),
@@ -242,27 +242,27 @@ impl Batcher {
         };
         let weight = admitted.weight();
         let Limits { waiting_max, waiting_bytes_max, waiting_per_peer_max, .. } = self.limits;
-        if !self.held.has_room(weight, waiting_max, waiting_bytes_max) {
-            return Err(Unplaced::Full);
+        if !self.load.has_room(weight, waiting_max, waiting_bytes_max) {
+            return Err(NotAdded::Full);
         }
         if let Some(peer) = peer {
-            let held = self.per_peer.entry(peer).or_default();
+            let load = self.per_peer.entry(peer).or_default();
             // What one may fill leaves room for the others.
-            if !held.has_room(weight, waiting_per_peer_max, waiting_bytes_max / 2) {
-                return Err(Unplaced::Full);
+            if !load.has_room(weight, waiting_per_peer_max, waiting_bytes_max / 2) {
+                return Err(NotAdded::Full);
             }
-            held.add(weight);
+            load.add(weight);
         }
-        self.held.add(weight);
+        self.load.add(weight);
         self.running.entry(key).or_insert(salt);
         self.tickets.extend(ticket.map(|ticket| (ticket, salt)));
-        let (spread, ordered, excused) = (false, false, None);
+        let (is_escalated, ordered, excused) = (false, false, None);
         let waiting = Waiting {
             admitted,
             ticket,
             asked,
             since: now,
-            spread,
+            is_escalated,
             ordered,
             excused,
             views: 0,
@@ -281,8 +281,8 @@ impl Batcher {
     pub(crate) fn enqueue(&mut self, salt: Salt) {
         if self.queue.len() >= self.queue_max() {
             // What was executed by others' proposals, and what stands there twice.
-            let mut line = BTreeSet::new();
-            let waits = |salt: &Salt| self.waiting.contains_key(salt) && line.insert(*salt);
+            let mut seen = BTreeSet::new();
+            let waits = |salt: &Salt| self.waiting.contains_key(salt) && seen.insert(*salt);
             self.queue.retain(waits);
         }
         self.queue.push_back(salt);
@@ -299,7 +299,7 @@ impl Batcher {
         let (most, bytes) = (waiting_max as u64, waiting_bytes_max as u64);
         [
             QueueUsage::new("batch.waiting", self.waiting.len(), most),
-            QueueUsage::new("batch.waiting-bytes", self.held.bytes, bytes),
+            QueueUsage::new("batch.waiting-bytes", self.load.bytes, bytes),
             QueueUsage::new("batch.running", self.running.len(), most),
             QueueUsage::new("batch.tickets", self.tickets.len(), most),
             QueueUsage::new("batch.queue", self.queue.len(), self.queue_max() as u64),
@@ -310,10 +310,10 @@ impl Batcher {
 
     pub(crate) fn check_invariants(&self) {
         let count = self.waiting.len();
-        assert_eq!(self.held.count, count, "the load counts every waiting request");
-        assert!(count > 0 || self.held.bytes == 0, "removing a request frees its bytes");
+        assert_eq!(self.load.count, count, "the load counts every waiting request");
+        assert!(count > 0 || self.load.bytes == 0, "removing a request frees its bytes");
         assert!(count <= self.limits.waiting_max, "the number of waiting requests is bounded");
-        assert!(self.held.bytes <= self.limits.waiting_bytes_max, "their bytes are bounded");
+        assert!(self.load.bytes <= self.limits.waiting_bytes_max, "their bytes are bounded");
         assert!(self.running.len() <= count, "every running key belongs to a waiting request");
         assert!(self.tickets.len() <= count, "every ticket belongs to a waiting request");
     }
@@ -330,7 +330,7 @@ impl Batcher {
     }
 
     /// Requests of this batch wait for nothing but the instances.
-    pub(crate) fn ordered(&mut self, batch: &Batch) {
+    pub(crate) fn on_ordered(&mut self, batch: &Batch) {
         for item in &batch.items {
             if let Item::Request(asked) = item
                 && let Some(waiting) = self.waiting.get_mut(&asked.request.salt)
@@ -344,7 +344,7 @@ impl Batcher {
     /// transfer brought may have passed over one that was ordered too late.
     pub(crate) fn mark_ordered<'a>(&mut self, batches: impl Iterator<Item = &'a Batch>) {
         self.waiting.values_mut().for_each(|waiting| waiting.ordered = false);
-        batches.for_each(|batch| self.ordered(batch));
+        batches.for_each(|batch| self.on_ordered(batch));
     }
 
     /// Drops an outcome in line unless it is of the slot that is awaited.
@@ -396,9 +396,9 @@ impl Batcher {
             self.running.remove(&key);
         }
         let weight = waiting.admitted.weight();
-        self.held.remove(weight);
-        if let Some(held) = waiting.peer.and_then(|peer| self.per_peer.get_mut(&peer)) {
-            held.remove(weight);
+        self.load.remove(weight);
+        if let Some(load) = waiting.peer.and_then(|peer| self.per_peer.get_mut(&peer)) {
+            load.remove(weight);
         }
         Some(waiting)
     }
@@ -459,7 +459,7 @@ impl Batcher {
     }
 
     /// One of the undecided batches was decided.
-    pub(crate) fn decided(&mut self, now: Time) {
+    pub(crate) fn on_decided(&mut self, now: Time) {
         if self.in_flight == 1 {
             self.took = now.since(self.proposed);
         }
@@ -508,7 +508,7 @@ impl Batcher {
 
     /// The instances gave these answers to a slot. Those of one slot are bounded together, so that
     /// where they are long the next slots ask for fewer.
-    pub(crate) fn answered(&mut self, answers: &[Response]) {
+    pub(crate) fn on_answers(&mut self, answers: &[Response]) {
         let longest = answers.iter().map(|answer| answer.body.len()).max().unwrap_or(0);
         self.answer_bytes = longest.max(self.answer_bytes / 2);
     }
@@ -525,7 +525,7 @@ impl Batcher {
     }
 
     /// Whether what is in line should not wait for more.
-    fn is_ripe(&self) -> bool {
+    fn is_due(&self) -> bool {
         let waiting = self.queue.len() + self.rejoins.len();
         let enough = self.in_flight == 0 && self.backlog.is_none() && waiting >= self.last;
         let has_turn = matches!(self.turn, Turn::After(_)) && !self.waits_for_turn();
@@ -540,7 +540,7 @@ impl Batcher {
     /// The next batch, if it should be proposed now. Where the window is `crowded`, there is room
     /// for an outcome alone.
     pub(crate) fn next(&mut self, at: Moment, crowded: bool) -> Option<Batch> {
-        let may_fill = !crowded && self.is_ripe();
+        let may_fill = !crowded && self.is_due();
         if self.room == 0 {
             return None;
         }
@@ -596,22 +596,22 @@ impl Batcher {
 
     /// How long links may take for what waits, where that is much: a primary that is busy sending
     /// long contents is not to be suspected. At 8 MiB a second, and for a few of the longest.
-    pub(crate) fn carriage(&self) -> Duration {
+    pub(crate) fn extra_timeout(&self) -> Duration {
         let longest = self.waiting.values().map(|it| transfer_time(it.admitted.weight(), it.views));
-        longest.fold(transfer_time(self.held.bytes, 0), Duration::max)
+        longest.fold(transfer_time(self.load.bytes, 0), Duration::max)
     }
 
     /// The clock that a fresh proposal's time is compared with. One with a large body has aged on
     /// its way here, for as long as its primary is given for it.
     pub(crate) fn clock_for(&self, batch: &Batch, clock: UnixMillis) -> UnixMillis {
-        let on_its_way = |item: &Item| match item {
+        let in_transit = |item: &Item| match item {
             Item::Request(Asked { request, .. }) => {
                 let views = self.waiting.get(&request.salt).map_or(0, |it| it.views);
                 transfer_time(request.bytes(), views)
             }
             _ => Duration::ZERO,
         };
-        let longest = batch.items.iter().map(on_its_way).max().unwrap_or_default();
+        let longest = batch.items.iter().map(in_transit).max().unwrap_or_default();
         let longest = u64::try_from(longest.as_millis()).unwrap_or(0);
         batch.time.clamp(UnixMillis(clock.0.saturating_sub(longest)), clock)
     }

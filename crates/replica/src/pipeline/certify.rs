@@ -125,7 +125,7 @@ pub(crate) struct Certifier {
     early: BTreeMap<Slot, BTreeMap<ReplicaId, Cosign>>,
     /// Verified proofs for slots not executed here yet, by the log's size.
     proven: BTreeMap<u64, Arc<ExecProof>>,
-    bad_share: Option<ReplicaId>,
+    invalid_signer: Option<ReplicaId>,
     stable: Option<Arc<StableCertificate>>,
     /// The certificates of the last slots, against which late cosignatures are held.
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
@@ -149,7 +149,7 @@ impl Certifier {
             open: BTreeMap::new(),
             early: BTreeMap::new(),
             proven: BTreeMap::new(),
-            bad_share: None,
+            invalid_signer: None,
             stable: None,
             recent: BTreeMap::new(),
             accused: BTreeSet::new(),
@@ -206,7 +206,7 @@ impl Certifier {
         assert!(self.open.len() <= self.recovered_max(), "uncertified slots are bounded");
         assert!(self.proven.len() as u64 <= self.window, "early proofs are bounded");
         assert!(self.recent.len() as u64 <= self.window, "recent certificates are bounded");
-        assert!(self.bad_share.is_none(), "an invalid cosignature is reported at once");
+        assert!(self.invalid_signer.is_none(), "an invalid cosignature is reported at once");
         let newest = self.open.last_key_value();
         let is_cosigned = newest.is_none_or(|(_, open)| open.signed.contains_key(&self.me));
         assert!(is_cosigned, "a replica cosigns each slot that it executes");
@@ -287,15 +287,15 @@ impl Certifier {
         if SignatureCheck::check(verifier, &key.key, &open.message, &cosign.signature) {
             open.signed.insert(from, cosign.signature);
         } else {
-            self.bad_share = Some(from);
+            self.invalid_signer = Some(from);
         }
         self.stabilise(verifier, cosign.slot)
     }
 
     /// Who just sent a cosignature that does not verify. It is known by its link alone, which
     /// proves nothing to others.
-    pub(crate) fn take_bad_share(&mut self) -> Option<ReplicaId> {
-        self.bad_share.take()
+    pub(crate) fn take_invalid_signer(&mut self) -> Option<ReplicaId> {
+        self.invalid_signer.take()
     }
 
     /// Whether a collector's proof could still matter.
@@ -403,7 +403,7 @@ impl Certifier {
     }
 
     /// The cosignature again, for peers that may have missed it.
-    pub(crate) fn repeat(&self) -> impl Iterator<Item = Cosign> + '_ {
+    pub(crate) fn own_cosignatures(&self) -> impl Iterator<Item = Cosign> + '_ {
         self.open.iter().filter_map(|(slot, open)| {
             let signature = *open.signed.get(&self.me)?;
             let (head, time) = (open.recorded.head, open.recorded.record.time);
@@ -448,8 +448,8 @@ impl Certifier {
         for cosign in open.different.values() {
             let mut same = Tally::new(self.committee);
             for (replica, other) in &open.different {
-                let alike = other.head == cosign.head && other.time == cosign.time;
-                if alike && self.signature_holds(verifier, *replica, other) {
+                let equal = other.head == cosign.head && other.time == cosign.time;
+                if equal && self.signature_holds(verifier, *replica, other) {
                     same.add(*replica);
                 }
             }

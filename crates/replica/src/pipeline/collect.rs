@@ -102,7 +102,7 @@ impl Collectors {
 
     /// Sends the cosignatures of all uncertified slots again.
     pub(crate) fn retransmit<P: Protocol>(&self, facts: Facts<'_>, out: &mut Effects<P>) {
-        for cosign in facts.log.certifier().repeat().filter(|_| facts.votes) {
+        for cosign in facts.log.certifier().own_cosignatures().filter(|_| facts.votes) {
             let to = self.receivers(cosign.slot, facts.unreachable);
             out.push(Effect::Send { to, message: Message::Cosign(cosign) });
         }

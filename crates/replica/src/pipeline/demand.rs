@@ -8,7 +8,7 @@
 use super::{
     Facts,
     admit::{Admission, Proposal},
-    batch::{Batcher, Source, Unplaced, Waiting},
+    batch::{Batcher, NotAdded, Source, Waiting},
     execute::Executed,
     fill::NoOps,
     log::Log,
@@ -242,14 +242,14 @@ impl Demand {
         }
         // Any entry that answers the request has at least this index.
         let since = Index(log.certifier().stable().map_or(0, |stable| stable.head.size));
-        match self.batcher.place(now, Source::Gateway(ticket), admitted, since) {
+        match self.batcher.add(now, Source::Gateway(ticket), admitted, since) {
             Ok(()) => Ok(Asked { request, since }),
-            Err(Unplaced::Known | Unplaced::KeyRuns) => Err(Reply::Refused(Refusal::new(
+            Err(NotAdded::Known | NotAdded::KeyRunning) => Err(Reply::Refused(Refusal::new(
                 409,
                 "request-running",
                 "a request under this Idempotency-Key is still running; ask again",
             ))),
-            Err(Unplaced::Full) => Err(Reply::Refused(
+            Err(NotAdded::Full) => Err(Reply::Refused(
                 Refusal::new(503, "overloaded", "too many requests wait to be ordered")
                     .retry_after(1),
             )),
@@ -276,7 +276,7 @@ impl Demand {
                 // The requests before this one already wait here, and must still be proposed.
                 break;
             };
-            if self.batcher.place(now, Source::Peer(from), admitted, since).is_ok() {
+            if self.batcher.add(now, Source::Peer(from), admitted, since).is_ok() {
                 added.push(salt);
             }
         }
@@ -310,7 +310,7 @@ impl Demand {
 
     /// Notes that a batch is ordered, so that its requests no longer time out.
     pub(crate) fn on_ordered(&mut self, batch: &Batch) {
-        self.batcher.ordered(batch);
+        self.batcher.on_ordered(batch);
     }
 
     /// Marks exactly the requests in decided slots as ordered, after some such slots were dropped.
@@ -335,7 +335,7 @@ impl Demand {
 
     fn release(&mut self, recorded: &Recorded) -> Vec<(Ticket, Index, bool)> {
         let mut tickets = Vec::new();
-        for result in &recorded.outcomes {
+        for result in &recorded.results {
             let Some(waiting) = self.batcher.remove(&result.request) else { continue };
             tickets.extend(waiting.ticket.map(|ticket| (ticket, result.index, result.fresh)));
         }
@@ -382,11 +382,11 @@ impl Demand {
     }
 
     pub(crate) fn on_own_batch_decided(&mut self, now: Time) {
-        self.batcher.decided(now);
+        self.batcher.on_decided(now);
     }
 
     pub(crate) fn on_answers(&mut self, answers: &[Response]) {
-        self.batcher.answered(answers);
+        self.batcher.on_answers(answers);
     }
 
     pub(crate) fn arm_batch_timer<P: Protocol>(&mut self, out: &mut Effects<P>) {
@@ -472,8 +472,8 @@ impl Demand {
             || !self.offers.is_empty();
         if is_expecting && !self.is_timer_armed {
             self.is_timer_armed = true;
-            let after = Some(self.config.limits.patience / 4);
-            out.push(Effect::Timer { timer: Timer::Patience, after });
+            let after = Some(self.config.limits.request_timeout / 4);
+            out.push(Effect::Timer { timer: Timer::Request, after });
         }
     }
 
@@ -489,7 +489,7 @@ impl Demand {
         let (Some(proposer), true) = (self.proposer, facts.votes) else {
             return Overdue::default();
         };
-        let timeout = self.config.limits.patience + self.batcher.carriage();
+        let timeout = self.config.limits.request_timeout + self.batcher.extra_timeout();
         let waited = |since: Time| now.since(since.max(self.proposer_since));
         let (mut to_all, mut to_proposer) = (Vec::new(), Vec::new());
         let mut is_ignored = false;
@@ -500,12 +500,12 @@ impl Demand {
                 waiting.since = now;
             }
             let waited = waited(waiting.since);
-            if waited >= timeout / 2 && !waiting.spread {
+            if waited >= timeout / 2 && !waiting.is_escalated {
                 // A request that a peer forwarded here may never have reached the proposer.
                 let requests =
                     if waiting.ticket.is_some() { &mut to_all } else { &mut to_proposer };
                 requests.push(waiting.asked());
-                waiting.spread = true;
+                waiting.is_escalated = true;
             }
             is_ignored |= waited >= timeout;
         }
@@ -550,7 +550,8 @@ impl Demand {
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) -> Overdue {
-        let timeout_ns = u64::try_from(self.config.limits.patience.as_nanos()).unwrap_or(u64::MAX);
+        let timeout_ns =
+            u64::try_from(self.config.limits.request_timeout.as_nanos()).unwrap_or(u64::MAX);
         let earlier = Time(now.0.saturating_sub(timeout_ns / 2));
         for waiting in self.batcher.waiting_mut() {
             waiting.since = waiting.since.min(earlier);
@@ -565,7 +566,7 @@ impl Demand {
     /// Gives a new proposer the whole timeout for everything that waits.
     fn restart_timeouts(&mut self, now: Time) {
         for waiting in self.batcher.waiting_mut() {
-            (waiting.spread, waiting.excused) = (false, None);
+            (waiting.is_escalated, waiting.excused) = (false, None);
             waiting.views = waiting.views.saturating_add(1);
         }
         for offer in self.offers.values_mut() {

@@ -8,7 +8,7 @@ use crate::{
     bodies::LARGE_BYTES,
     config::Config,
     outcomes::{
-        answers::{self, says},
+        answers::{self, equals_error},
         deploy,
     },
     pipeline::{
@@ -89,7 +89,7 @@ impl From<&Config> for Rules {
 
 impl Rules {
     /// Which fields requests and responses have.
-    pub(crate) fn fields(&self) -> FieldRules<'_> {
+    pub(crate) fn headers(&self) -> FieldRules<'_> {
         FieldRules { chain: self.version, coverage: &self.coverage }
     }
 
@@ -100,7 +100,7 @@ impl Rules {
         let Ok(entry) = Entry::parse(&item.entry) else { return false };
         match (entry.kind, &item.exchange) {
             (EntryKind::Exchange(digest), Some(Exchange { request, response })) => {
-                let base = self.fields().base(&self.authority, request, response);
+                let base = self.headers().base(&self.authority, request, response);
                 self.covers_all(request, response)
                     && base.is_ok_and(|base| exchange_digest(&request.salt, &base) == digest)
             }
@@ -114,10 +114,12 @@ impl Rules {
     fn covers_all(&self, request: &Request, response: &Response) -> bool {
         let covered = response_content(&request.method, response).len() == response.body.len();
         // By the first rules a `HEAD` is logged with the whole of what the order itself answered.
-        let is_own =
-            || answers::is_own(request, response) || says(request, response, &uncoverable());
-        self.fields().check_request(request).is_ok()
-            && self.fields().response(request, response.clone()) == *response
+        let is_own = || {
+            answers::is_reserved(request, response)
+                || equals_error(request, response, &uncoverable())
+        };
+        self.headers().check_request(request).is_ok()
+            && self.headers().response(request, response.clone()) == *response
             && (covered || self.version == ChainRules::V1 && request.method == "HEAD" && is_own())
     }
 }
@@ -125,7 +127,7 @@ impl Rules {
 /// A slot's results, before they stand in the log. Made by [`Execution`] alone.
 #[derive(Debug)]
 pub struct Executed {
-    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) results: Vec<RequestResult>,
     /// Requests that were ordered too late to be executed.
     pub(crate) expired: Vec<Asked>,
     pub(crate) fresh: Vec<Fresh>,
@@ -138,7 +140,7 @@ pub struct Executed {
 }
 
 /// A state to return to.
-pub(crate) struct Checkpoint {
+pub(crate) struct Savepoint {
     state: State,
     replay: ReplayTable,
     signatures: Signatures,
@@ -147,7 +149,7 @@ pub(crate) struct Checkpoint {
 
 /// What became of one item of a batch.
 #[derive(Clone, Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct RequestResult {
     pub(crate) request: Arc<Request>,
     pub(crate) index: Index,
     /// Whether this slot made the entry.
@@ -261,8 +263,8 @@ impl Execution {
     }
 
     /// The state now, to return to with [`Self::roll_back`].
-    pub(crate) fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
+    pub(crate) fn savepoint(&self) -> Savepoint {
+        Savepoint {
             state: self.state.clone(),
             replay: self.replay.clone(),
             signatures: self.signatures,
@@ -271,7 +273,7 @@ impl Execution {
     }
 
     /// Forgets everything since a checkpoint.
-    pub(crate) fn roll_back(&mut self, to: Checkpoint) {
+    pub(crate) fn roll_back(&mut self, to: Savepoint) {
         self.state = to.state;
         self.replay = to.replay;
         self.signatures = to.signatures;
@@ -286,7 +288,7 @@ impl Execution {
 
     /// The calls that the next slot makes to the instances of the service.
     pub(crate) fn calls(&mut self, ordered: &Ordered) -> Vec<Call> {
-        let before = self.checkpoint();
+        let before = self.savepoint();
         let mut calls = Vec::new();
         // Which requests are executed does not depend on any answer.
         self.run(ordered, &mut Answers::Listed(&mut calls));
@@ -317,13 +319,13 @@ impl Execution {
         if seeded(Bug::TimeStandsStill) {
             time = proposed.max(self.record.time);
         }
-        let (mut outcomes, mut expired) = (Vec::new(), Vec::new());
+        let (mut results, mut expired) = (Vec::new(), Vec::new());
         let mut fresh = Vec::new();
         for item in ordered.batch().map_or(&[][..], |batch| &batch.items) {
             match item {
                 Item::Request(asked) if self.is_expired(asked) => expired.push(asked.clone()),
                 Item::Request(asked) => {
-                    outcomes.push(self.apply(&asked.request, time, answers, &mut fresh));
+                    results.push(self.apply(&asked.request, time, answers, &mut fresh));
                 }
                 // It is about an earlier slot, which is recorded.
                 Item::Outcome(_) | Item::Reference(_) | Item::Strike(..) => {}
@@ -335,7 +337,7 @@ impl Execution {
         }
         self.record.engine = engine_digest(&self.rules.policy, ordered.state());
         let engine = Some(ordered.state().clone());
-        Executed { expired, engine, ..self.finish(time, outcomes, fresh) }
+        Executed { expired, engine, ..self.finish(time, results, fresh) }
     }
 
     /// Whether a request may have been executed and forgotten since its gateway took it in. It is
@@ -354,14 +356,14 @@ impl Execution {
     pub fn answered(&self, request: &Request) -> Option<Index> {
         let [asked, whole] = self.fingerprints(request);
         let mut seen = self.keys_of(request).into_iter().filter_map(|key| self.replay.lookup(&key));
-        seen.find(|seen| self.replay.is(seen, &asked, &whole)[1]).map(|seen| seen.index)
+        seen.find(|seen| self.replay.matches(seen, &asked, &whole)[1]).map(|seen| seen.index)
     }
 
     /// The entry of the request's key, if that request was the very same.
     pub(crate) fn first_of_key(&self, request: &Request) -> Option<Index> {
         let [asked, whole] = self.fingerprints(request);
         let seen = self.replay.lookup(&self.keys_of(request)[0])?;
-        self.replay.is(&seen, &asked, &whole)[1].then_some(seen.index)
+        self.replay.matches(&seen, &asked, &whole)[1].then_some(seen.index)
     }
 
     /// Whether this very try was answered.
@@ -377,8 +379,8 @@ impl Execution {
 
     /// What a request asks, without and with its credentials.
     fn fingerprints(&self, request: &Request) -> [Digest; 2] {
-        let fields = self.rules.fields();
-        [fields.fingerprint(request), fields.whole_fingerprint(request)]
+        let headers = self.rules.headers();
+        [headers.fingerprint(request), headers.whole_fingerprint(request)]
     }
 
     /// Executes one slot again from what the log holds of it: all its items, and no other's.
@@ -415,7 +417,7 @@ impl Execution {
         if time <= self.record.time {
             return Err(fail(start, "its time is not after that of the slot before"));
         }
-        let mut outcomes = Vec::new();
+        let mut results = Vec::new();
         let mut fresh = Vec::new();
         for (entry, item) in entries.iter().zip(items) {
             let at = self.record.next_index;
@@ -432,7 +434,7 @@ impl Execution {
                         false => Answers::Service,
                     };
                     let request = &exchange.request;
-                    outcomes.push(self.apply(request, time, &mut answers, &mut fresh));
+                    results.push(self.apply(request, time, &mut answers, &mut fresh));
                 }
                 (EntryKind::Rejoin(replica), None) => {
                     fresh.push(Fresh { kind: EntryKind::Rejoin(*replica), exchange: None });
@@ -448,7 +450,7 @@ impl Execution {
         let stateless = engine_digest(&self.rules.policy, "");
         self.record.engine = engine.unwrap_or(stateless);
         let engine = (self.record.engine == stateless).then(|| Arc::from(""));
-        let executed = Executed { engine, ..self.finish(time, outcomes, fresh) };
+        let executed = Executed { engine, ..self.finish(time, results, fresh) };
         self.agrees(start, &entries, &executed)?;
         Ok(executed)
     }
@@ -475,7 +477,7 @@ impl Execution {
     fn finish(
         &mut self,
         time: UnixMillis,
-        outcomes: Vec<Outcome>,
+        results: Vec<RequestResult>,
         mut fresh: Vec<Fresh>,
     ) -> Executed {
         if fresh.is_empty() {
@@ -489,7 +491,7 @@ impl Execution {
         let table = self.replay.root();
         self.record.replay = self.signatures.seal(&table);
         let (record, state) = (self.record, state_digest(&self.record));
-        Executed { outcomes, expired: Vec::new(), fresh, record, table, state, engine: None }
+        Executed { results, expired: Vec::new(), fresh, record, table, state, engine: None }
     }
 
     /// Executes one request, or finds the entry that answered it before.
@@ -499,15 +501,15 @@ impl Execution {
         time: UnixMillis,
         answers: &mut Answers<'_>,
         fresh: &mut Vec<Fresh>,
-    ) -> Outcome {
+    ) -> RequestResult {
         let [asked, whole] = self.fingerprints(request);
         let [mut key, salted] = self.keys_of(request);
         let first = self.replay.lookup(&key);
-        let [same, very_same] =
-            first.map_or([true; 2], |first| self.replay.is(&first, &asked, &whole));
+        let [same, same_credentials] =
+            first.map_or([true; 2], |first| self.replay.matches(&first, &asked, &whole));
         let reused = !same && !seeded(Bug::ReusedKeyExecutes);
         // The first answer's proof covers other credentials: this one gets an entry of its own.
-        let repeated = first.filter(|_| same && !very_same).map(|first| first.index);
+        let repeated = first.filter(|_| same && !same_credentials).map(|first| first.index);
         let late = first.is_none()
             && !created_in_window(request, time)
             && !seeded(Bug::OldSignatureAccepted);
@@ -519,10 +521,10 @@ impl Execution {
             first
         };
         let again = |seen: &Seen| {
-            self.replay.is(seen, &asked, &whole)[1] && !seeded(Bug::RetryExecutesAgain)
+            self.replay.matches(seen, &asked, &whole)[1] && !seeded(Bug::RetryExecutesAgain)
         };
         if let Some(seen) = seen.filter(again) {
-            return Outcome { request: request.clone(), index: seen.index, fresh: false };
+            return RequestResult { request: request.clone(), index: seen.index, fresh: false };
         }
         let index = self.record.next_index;
         let signed = request.signature.is_some();
@@ -558,7 +560,7 @@ impl Execution {
         }
         fresh.push(Fresh { kind: EntryKind::Exchange(digest), exchange: Some(exchange) });
         self.record.next_index = index.next();
-        Outcome { request: request.clone(), index, fresh: true }
+        RequestResult { request: request.clone(), index, fresh: true }
     }
 
     /// A short request may read a large body, and a slot is written and read again as a whole.
@@ -646,13 +648,13 @@ impl Execution {
     /// the same at all replicas: it never halts the chain.
     fn exchange(&self, request: &Arc<Request>, response: Response) -> (Exchange, Digest) {
         let fits = response.body.len() <= self.rules.body_max;
-        let fields = self.rules.fields();
-        let response = fields.response(request, response);
-        let base = |response: &Response| fields.base(&self.rules.authority, request, response);
+        let headers = self.rules.headers();
+        let response = headers.response(request, response);
+        let base = |response: &Response| headers.base(&self.rules.authority, request, response);
         let (response, text) = match base(&response) {
             Ok(text) if fits => (response, text),
             _ => {
-                let response = fields.response(request, uncoverable());
+                let response = headers.response(request, uncoverable());
                 // Admission has measured the request's part of the base, so this one fits; were it
                 // otherwise, the digest of an empty text would still be the same everywhere.
                 let text = base(&response).unwrap_or_default();

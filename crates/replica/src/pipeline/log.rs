@@ -230,7 +230,7 @@ impl Log {
         out: &mut Effects<P>,
     ) -> Certification {
         let result = self.certifier.add(&self.verifier, from, cosign);
-        if let Some(replica) = self.certifier.take_bad_share() {
+        if let Some(replica) = self.certifier.take_invalid_signer() {
             out.push(Effect::accuse_unproven(replica, "malformed"));
         }
         result
@@ -376,7 +376,7 @@ impl Log {
         slots: Vec<Vec<LogItem>>,
     ) -> Result<Vec<Executed>, Diverged> {
         let Some(execution) = &mut self.execution else { return Ok(Vec::new()) };
-        let before = execution.checkpoint();
+        let before = execution.savepoint();
         let mut results = Vec::new();
         for slot in slots {
             let first = slot.first().and_then(|item| Entry::parse(&item.entry).ok());

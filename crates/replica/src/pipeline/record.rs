@@ -1,7 +1,7 @@
 //! `Executed -> Recorded`: a slot's entries, their place in the Merkle log, and the head after
 //! them.
 
-use crate::pipeline::execute::{Executed, Outcome};
+use crate::pipeline::execute::{Executed, RequestResult};
 use quorate_proof::{Entry, Frontier};
 use quorate_types::{
     Asked, Digest, EntryFacts, Exchange, Head, Index, LogItem, Opening, Salt, Slot,
@@ -26,7 +26,7 @@ pub struct Recorded {
     pub(crate) state: Digest,
     /// The engine's own state, as soon as it is known.
     pub(crate) engine: Option<Arc<str>>,
-    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) results: Vec<RequestResult>,
     pub(crate) expired: Vec<Asked>,
 }
 
@@ -45,7 +45,7 @@ impl Recorder {
 
     /// Appends what a slot made.
     pub fn record(&mut self, executed: Executed) -> Recorded {
-        let Executed { outcomes, expired, fresh, record, table, state, engine } = executed;
+        let Executed { results, expired, fresh, record, table, state, engine } = executed;
         let from = Index(self.frontier.size());
         let mut items = Vec::with_capacity(fresh.len());
         let mut leaves = Vec::with_capacity(fresh.len());
@@ -63,7 +63,7 @@ impl Recorder {
         let paths = self.frontier.append(&leaves);
         let head = Head { size: self.frontier.size(), root: self.frontier.root() };
         let items = Arc::new(items);
-        Recorded { from, items, paths, head, record, state, engine, outcomes, expired }
+        Recorded { from, items, paths, head, record, state, engine, results, expired }
     }
 }
 
@@ -88,12 +88,12 @@ impl Recorded {
 
     /// What one of this slot's entries says, its exchange and its path.
     pub(crate) fn at(&self, index: Index) -> Option<(EntryFacts, &Exchange, &[Digest])> {
-        let place = usize::try_from(index.0.checked_sub(self.from.0)?).ok()?;
-        let exchange = self.items.get(place)?.exchange.as_ref()?;
+        let position = usize::try_from(index.0.checked_sub(self.from.0)?).ok()?;
+        let exchange = self.items.get(position)?.exchange.as_ref()?;
         let salt: Salt = exchange.request.salt;
         let (epoch, time) = (self.record.epoch, self.record.time);
         let facts = EntryFacts { index, epoch, time, state: self.state, salt };
-        Some((facts, exchange, self.paths.get(place)?))
+        Some((facts, exchange, self.paths.get(position)?))
     }
 
     /// The certificate that cosignatures of this head make, once the engine's state is known.

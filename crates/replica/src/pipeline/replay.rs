@@ -184,24 +184,24 @@ impl ReplayTable {
         let mut table = Self::new(chain, window, signed_max);
         let mut blocks = Vec::with_capacity(map.len());
         let mut answers = Vec::new();
-        for (key, content) in map.iter() {
+        for (key, bytes) in map.iter() {
             let (kind, number) = key.split_first().ok_or("a replay block has a kind")?;
             let number = number.try_into().map_err(|_| "a replay block has a number")?;
             let signed = match *kind {
                 0 => false,
                 1 => true,
                 answers::KIND if chain >= ChainRules::V2 => {
-                    answers.push((Index(u64::from_be_bytes(number)), content.len()));
+                    answers.push((Index(u64::from_be_bytes(number)), bytes.len()));
                     continue;
                 }
                 _ => return Err("a replay block is of signed requests or of others"),
             };
-            blocks.push((u64::from_be_bytes(number), signed, content));
+            blocks.push((u64::from_be_bytes(number), signed, bytes));
         }
         blocks.sort_unstable_by_key(|(number, ..)| *number);
-        for (number, signed, content) in blocks {
+        for (number, signed, bytes) in blocks {
             let queue = if signed { &mut table.signed } else { &mut table.plain };
-            for Remembered { key, seen } in queue.take_in(number, content)? {
+            for Remembered { key, seen } in queue.restore_block(number, bytes)? {
                 // The later one is known, where another one under the same key was forgotten.
                 let before = table.keys.get(&key).unwrap_or_default();
                 table.keys.insert(key, seen.index.max(before));
@@ -230,7 +230,7 @@ impl ReplayTable {
     }
 
     /// Whether a remembered request is that of these fingerprints, without and with credentials.
-    pub(crate) fn is(&self, seen: &Seen, asked: &Digest, whole: &Digest) -> [bool; 2] {
+    pub(crate) fn matches(&self, seen: &Seen, asked: &Digest, whole: &Digest) -> [bool; 2] {
         let same = seen.fingerprint == record::short(self.chain, asked);
         let whole = seen.whole == record::short_whole(self.chain, whole);
         [same, same && (whole || self.chain == ChainRules::V1)]
@@ -321,7 +321,7 @@ impl Queue {
     fn read<'a>(&'a self, number: u64, map: &'a State) -> impl Iterator<Item = Remembered> + 'a {
         let mut rest = match self.blocks.back() {
             Some(newest) if *newest == number => &self.newest[..],
-            _ => map.get(self.key(number)).map_or(&[][..], |content| content),
+            _ => map.get(self.key(number)).map_or(&[][..], |bytes| bytes),
         };
         let block = (number, self.signed);
         // Nothing else than records was put there, or taken in.
@@ -336,9 +336,13 @@ impl Queue {
     }
 
     /// Takes in the records of a block in the map, which is newer than all before.
-    fn take_in(&mut self, number: u64, content: &Bytes) -> Result<Vec<Remembered>, &'static str> {
+    fn restore_block(
+        &mut self,
+        number: u64,
+        bytes: &Bytes,
+    ) -> Result<Vec<Remembered>, &'static str> {
         let mut records: Vec<Remembered> = Vec::with_capacity(BLOCK as usize);
-        let mut rest = &content[..];
+        let mut rest = &bytes[..];
         while !rest.is_empty() {
             let it = Remembered::read(self.chain, (number, self.signed), &mut rest);
             let it = it.ok_or("a record is malformed")?;
@@ -356,7 +360,7 @@ impl Queue {
         }
         self.len += records.len();
         self.blocks.push_back(number);
-        self.newest = content.to_vec();
+        self.newest = bytes.to_vec();
         Ok(records)
     }
 
@@ -448,7 +452,7 @@ mod tests {
     /// Beside a table that never stops: what should be known, and a table that is restored anew
     /// every few entries. Keys come again as soon as they are forgotten.
     #[test]
-    fn rule_11_a_table_restored_at_any_time_knows_and_forgets_what_the_original_does() {
+    fn a_table_restored_at_any_time_knows_and_forgets_what_the_original_does() {
         BOTH.into_iter().for_each(compare_with_restored);
     }
 
@@ -493,37 +497,37 @@ mod tests {
     }
 
     #[test]
-    fn a_map_that_is_no_table_is_refused() {
+    fn a_map_that_is_not_a_valid_table_is_refused() {
         let at = (Index(5), UnixMillis(1));
         let mut table = ReplayTable::new(ChainRules::V1, WINDOW, 100);
         for index in 1..5 {
             table.insert(key(index), &seen(Index(index), UnixMillis(1), false));
         }
         table.root();
-        let (block, content) = table.map().iter().next().map(|(k, c)| (k.to_vec(), c)).unwrap();
-        let content = content.clone();
-        let restore = |key: &[u8], content: Bytes| {
+        let (block, bytes) = table.map().iter().next().map(|(k, c)| (k.to_vec(), c)).unwrap();
+        let bytes = bytes.clone();
+        let restore = |key: &[u8], bytes: Bytes| {
             let mut map = State::new();
-            map.put(key, content);
+            map.put(key, bytes);
             let restored = ReplayTable::restore(ChainRules::V1, map, at, WINDOW, 100);
             restored.map(|table| table.keys.len())
         };
-        assert_eq!(restore(&block, content.clone()), Ok(4));
-        let (short, half) = (content.slice(1..), content.slice(..content.len() / 2 + 1));
-        let twice = [&content[..], &content].concat();
+        assert_eq!(restore(&block, bytes.clone()), Ok(4));
+        let (short, half) = (bytes.slice(1..), bytes.slice(..bytes.len() / 2 + 1));
+        let twice = [&bytes[..], &bytes].concat();
         let (signed, other, unknown) = ([1; 9], [0, 0, 0, 0, 0, 0, 0, 0, 7], [2; 9]);
-        for (key, content) in [
+        for (key, bytes) in [
             (&block[..], short),
             (&block[..], half),
             (&block[..], twice.into()),
             (&block[..], Bytes::new()),
-            (&signed[..], content.clone()),
-            (&other[..], content.clone()),
-            (&unknown[..], content.clone()),
-            (&block[..5], content.clone()),
-            (&[], content),
+            (&signed[..], bytes.clone()),
+            (&other[..], bytes.clone()),
+            (&unknown[..], bytes.clone()),
+            (&block[..5], bytes.clone()),
+            (&[], bytes),
         ] {
-            assert!(restore(key, content).is_err(), "{key:?}");
+            assert!(restore(key, bytes).is_err(), "{key:?}");
         }
     }
 }

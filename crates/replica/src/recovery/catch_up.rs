@@ -115,8 +115,7 @@ pub(super) fn receive<P: Protocol>(
             TransferAction::Store { items, seal: opened.map(|it| it.signatures) }
         }
         Step::Install(snapshot) => TransferAction::Install(snapshot),
-        Step::Lied { peer, what } => {
-            let charge = if what == "page" { "wrong-page" } else { "wrong-state" };
+        Step::Invalid { peer, charge } => {
             out.push(Effect::accuse_unproven(peer, charge));
             TransferAction::Continue
         }

@@ -258,8 +258,8 @@ impl Recovery {
 
     /// Sends the transfer's next request and arms its timer. Without a transfer, disarms the timer.
     pub(crate) fn request_page<P: Protocol>(&self, out: &mut Effects<P>) {
-        let request = self.syncer.question();
-        let after = request.as_ref().map(|_| self.config.limits.sync_patience + self.extra_timeout);
+        let request = self.syncer.next_request();
+        let after = request.as_ref().map(|_| self.config.limits.sync_timeout + self.extra_timeout);
         out.push(Effect::Timer { timer: Timer::Sync, after });
         if let Some((peer, request)) = request {
             out.push(Effect::Send { to: To::One(peer), message: Message::Sync(request) });

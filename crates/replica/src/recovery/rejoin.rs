@@ -76,14 +76,14 @@ impl Rejoining {
         report: RejoinReport,
     ) {
         let known = self.reports.contains_key(&report.reporter);
-        let stranger = report.reporter == config.me || *nonce != self.nonce;
-        if known || stranger || self.offer.is_some() {
+        let is_foreign = report.reporter == config.me || *nonce != self.nonce;
+        if known || is_foreign || self.offer.is_some() {
             return;
         }
         let claims: Vec<_> = rejoin_claims(&config.domain, nonce, config.me, &report).collect();
         if verifier.check(&claims) {
             self.reports.insert(report.reporter, report);
-            self.offer = self.sound_offer(config);
+            self.offer = self.valid_offer(config);
         }
     }
 
@@ -108,14 +108,14 @@ impl Rejoining {
     }
 
     /// Whether to take part before the rejoin is ordered, after so many ticks at this stable slot.
-    pub(crate) fn is_needed(&self, committee: Committee, stable: Slot, unmoved: u32) -> bool {
+    pub(crate) fn is_needed(&self, committee: Committee, stable: Slot, stalled: u32) -> bool {
         committee.model() == FaultModel::Hybrid
-            && unmoved.min(self.ticks) >= STALLED_TICKS
+            && stalled.min(self.ticks) >= STALLED_TICKS
             && self.reports.values().all(|report| report.stable_slot() <= stable)
     }
 
     /// The reports of a quorum whose views lie together: a Byzantine replica may name any view.
-    fn sound_offer(&self, config: &Config) -> Option<Rejoin> {
+    fn valid_offer(&self, config: &Config) -> Option<Rejoin> {
         let mut reports: Vec<_> = self.reports.values().cloned().collect();
         reports.sort_by_key(|report| report.view);
         let quorums = reports.windows(config.committee.quorum());
@@ -124,7 +124,7 @@ impl Rejoining {
             nonce: self.nonce,
             reports: reports.to_vec(),
         };
-        quorums.map(offer).find(|offer| is_sound(offer, config.committee))
+        quorums.map(offer).find(|offer| is_valid(offer, config.committee))
     }
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn view(rejoin: &Rejoin, committee: Committee) -> View {
 
 /// Whether a rejoin carries believable reports of a quorum of others. Its signatures and
 /// certificates are among its claims.
-pub(crate) fn is_sound(rejoin: &Rejoin, committee: Committee) -> bool {
+pub(crate) fn is_valid(rejoin: &Rejoin, committee: Committee) -> bool {
     let mut reporters = Tally::new(committee);
     reporters.extend(rejoin.reports.iter().map(|report| report.reporter));
     let views = || rejoin.reports.iter().map(|report| report.view.0);

@@ -200,7 +200,7 @@ pub(crate) enum Step {
     /// All of the snapshot is here.
     Install(Box<Snapshot>),
     /// The peer answered wrongly; another one is asked.
-    Lied { peer: ReplicaId, what: &'static str },
+    Invalid { peer: ReplicaId, charge: &'static str },
     /// This replica's own log is corrupt.
     OwnLogWrong,
 }
@@ -261,7 +261,7 @@ impl Syncer {
             return false;
         }
         let phase = if lag > self.snapshot_lag { Phase::Manifest } else { Phase::Repeat };
-        let (peer, frontier, pending) = (self.turn(), own.clone(), Vec::new());
+        let (peer, frontier, pending) = (self.pick_peer(), own.clone(), Vec::new());
         self.session = Some(Session {
             target,
             phase,
@@ -310,7 +310,7 @@ impl Syncer {
     }
 
     /// What to ask now, and whom.
-    pub(crate) fn question(&self) -> Option<(ReplicaId, Sync)> {
+    pub(crate) fn next_request(&self) -> Option<(ReplicaId, Sync)> {
         let session = self.session.as_ref()?;
         let (from, size) = (session.next(), session.target.head.size);
         let question = match &session.phase {
@@ -332,11 +332,11 @@ impl Syncer {
     /// Whether nobody leads on from what was stored, or to the target, which all may have lost with
     /// their power: then the session must be given up.
     pub(crate) fn is_hopeless(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| session.unanswered >= self.everybody())
+        self.session.as_ref().is_some_and(|session| session.unanswered >= self.replica_count())
     }
 
     /// As many questions without an answer as there are replicas: none of them has one.
-    fn everybody(&self) -> u32 {
+    fn replica_count(&self) -> u32 {
         u32::try_from(self.committee.n()).unwrap_or(u32::MAX)
     }
 
@@ -344,14 +344,14 @@ impl Syncer {
     /// offers, or goes on offering, is given up for another one, and that for the log alone, which
     /// leads to the same state.
     pub(crate) fn retry(&mut self) {
-        let (peer, everybody) = (self.turn(), self.everybody());
+        let (peer, replica_count) = (self.pick_peer(), self.replica_count());
         let Some(session) = &mut self.session else { return };
         if !seeded(Bug::TransferNeverTurns) {
             session.peer = peer;
         }
         session.pending.clear();
         session.unanswered = session.unanswered.saturating_add(1);
-        if session.unanswered < everybody {
+        if session.unanswered < replica_count {
             return;
         }
         session.phase = match session.phase {
@@ -372,7 +372,7 @@ impl Syncer {
         // Of another size is the answer to an earlier question, perhaps of this one's last process.
         let expected = page.from == session.next() && page.size == session.target.head.size;
         if !expected && seeded(Bug::LateAnswerAccused) {
-            return self.lied(from, "page");
+            return self.reject(from, "wrong-page");
         }
         let is_unknown = matches!(session.stored, Some(Stored::Entries));
         if !expected || is_unknown || !matches!(session.phase, Phase::Repeat | Phase::Store) {
@@ -380,7 +380,7 @@ impl Syncer {
         }
         match check_page(&session.fetched(), &page, &session.target.head) {
             Ok(()) => {}
-            Err(PageFault::NotInLog) => return self.lied(from, "page"),
+            Err(PageFault::NotInLog) => return self.reject(from, "wrong-page"),
             Err(PageFault::OwnLogWrong) => return Step::OwnLogWrong,
         }
         session.unanswered = 0;
@@ -420,13 +420,13 @@ impl Syncer {
         }
         match check_page(&session.fetched(), &page, &session.target.head) {
             Ok(()) => {}
-            Err(PageFault::NotInLog) => return self.lied(from, "page"),
+            Err(PageFault::NotInLog) => return self.reject(from, "wrong-page"),
             Err(PageFault::OwnLogWrong) => return Step::OwnLogWrong,
         }
         let last = page.items.last();
         let opened = signatures.map(|signatures| last.and_then(|last| unseal(last, signatures)));
         if opened == Some(None) {
-            return self.lied(from, "page");
+            return self.reject(from, "wrong-page");
         }
         let opened = opened.flatten();
         let end = page.from.0.saturating_add(page.items.len() as u64);
@@ -439,9 +439,9 @@ impl Syncer {
         let mut items = std::mem::take(&mut session.pending);
         items.append(&mut page.items);
         let count = items.len();
-        for (place, item) in (1..).zip(&mut items) {
+        for (position, item) in (1..).zip(&mut items) {
             item.exchange = None;
-            item.opening = item.opening.filter(|_| place == count && opened.is_some());
+            item.opening = item.opening.filter(|_| position == count && opened.is_some());
         }
         if opened.is_none() {
             let mut slots = by_slot(items);
@@ -474,7 +474,7 @@ impl Syncer {
             return Step::Idle;
         }
         if verify_stable(verifier.policy(), verifier, &manifest.certificate).is_err() {
-            return self.lied(from, "manifest");
+            return self.reject(from, "wrong-state");
         }
         if session.stored.is_none() {
             // The engine committed while the question was out; from here on it is held up.
@@ -553,7 +553,7 @@ impl Syncer {
             return Step::Idle;
         }
         if !assembly.push(piece.from, piece.page, root) {
-            return self.lied(from, "state");
+            return self.reject(from, "wrong-state");
         }
         session.unanswered = 0;
         let Phase::State { service, replay, .. } = &mut session.phase else { return Step::Idle };
@@ -569,13 +569,13 @@ impl Syncer {
         }))
     }
 
-    fn lied(&mut self, peer: ReplicaId, what: &'static str) -> Step {
+    fn reject(&mut self, peer: ReplicaId, charge: &'static str) -> Step {
         self.retry();
-        Step::Lied { peer, what }
+        Step::Invalid { peer, charge }
     }
 
     /// The next peer, in turn.
-    fn turn(&mut self) -> ReplicaId {
+    fn pick_peer(&mut self) -> ReplicaId {
         let n = u16::try_from(self.committee.n()).unwrap_or(u16::MAX);
         self.next_peer = self.next_peer.wrapping_add(1) % n;
         if self.next_peer == self.me.0 {

@@ -20,7 +20,7 @@ fn a_body_above_the_limit_is_refused() {
 }
 
 #[test]
-fn what_no_exchange_can_cover_is_refused() {
+fn a_request_that_no_proof_can_cover_is_refused() {
     let mut outside = put(1, "a", "v");
     outside.path = "no-slash".to_owned();
     assert_eq!(refused(outside).0, 400);
@@ -33,7 +33,7 @@ fn what_no_exchange_can_cover_is_refused() {
 }
 
 #[test]
-fn rule_28b_a_fresh_proposal_far_from_the_clock_is_refused_and_a_re_proposal_is_exempt() {
+fn a_fresh_proposal_far_from_the_clock_is_refused_and_a_re_proposal_is_exempt() {
     let clock = UnixMillis(1_000_000);
     for (time, timely) in [(1_000_000, true), (1_002_000, true), (1_002_001, false)] {
         let batch = batch(time, vec![put(1, "a", "v")]);
@@ -48,7 +48,7 @@ fn rule_28b_a_fresh_proposal_far_from_the_clock_is_refused_and_a_re_proposal_is_
 }
 
 #[test]
-fn a_batch_is_neither_empty_nor_above_its_bound_nor_holds_what_would_not_be_admitted() {
+fn an_empty_or_oversized_batch_or_one_with_an_invalid_request_is_refused() {
     let refused = |batch| admission().judge(&batch, None) == Verdict::Refused;
     assert!(refused(batch(1, vec![])));
     let many = (0..=512).map(|n| put((n % 250) as u8, "a", "v")).collect();

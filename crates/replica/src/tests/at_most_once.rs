@@ -2,29 +2,29 @@ use super::*;
 use quorate_proof::ChainRules;
 use quorate_types::Index;
 
-fn status(executed: &Executed, place: usize) -> u16 {
-    executed.fresh[place].exchange.as_ref().unwrap().response.status
+fn status(executed: &Executed, position: usize) -> u16 {
+    executed.fresh[position].exchange.as_ref().unwrap().response.status
 }
 
 #[test]
-fn rule_15_a_retry_finds_the_first_entry_and_executes_nothing() {
+fn a_retry_finds_the_first_entry_and_executes_nothing() {
     let mut execution = execution();
     let first = slot(&mut execution, 1, &[put(1, "a", "v")]);
-    assert_eq!((first.outcomes[0].index, first.outcomes[0].fresh), (Index(1), true));
+    assert_eq!((first.results[0].index, first.results[0].fresh), (Index(1), true));
     // Another gateway draws another salt.
     let retry = Request { salt: Salt([9; 16]), ..put(1, "a", "v") };
     let second = slot(&mut execution, 2, &[retry]);
-    assert_eq!((second.outcomes[0].index, second.outcomes[0].fresh), (Index(1), false));
+    assert_eq!((second.results[0].index, second.results[0].fresh), (Index(1), false));
     assert_eq!(second.fresh.len(), 1, "a slot that answers nothing new is marked");
     assert_eq!(second.fresh[0].kind, quorate_proof::EntryKind::Mark);
 }
 
 #[test]
-fn rule_15_a_retry_in_the_same_slot_is_found_too() {
+fn a_retry_in_the_same_slot_is_found_too() {
     let mut execution = execution();
     let retry = Request { salt: Salt([9; 16]), ..put(1, "a", "v") };
     let executed = slot(&mut execution, 1, &[put(1, "a", "v"), retry]);
-    assert_eq!(executed.outcomes[1].index, executed.outcomes[0].index);
+    assert_eq!(executed.results[1].index, executed.results[0].index);
     assert_eq!(executed.fresh.len(), 1);
 }
 
@@ -37,9 +37,9 @@ fn another_request_under_a_used_key_is_an_ordered_422_and_leaves_the_first_answe
     assert_eq!(status(&second, 0), 422);
     // Proposed again, by the next primary: the same answer, not a second one.
     let third = slot(&mut execution, 3, &[other]);
-    assert_eq!((third.outcomes[0].index, third.outcomes[0].fresh), (Index(2), false));
+    assert_eq!((third.results[0].index, third.results[0].fresh), (Index(2), false));
     let retry = Request { salt: Salt([8; 16]), ..put(1, "a", "v") };
-    assert_eq!(slot(&mut execution, 4, &[retry]).outcomes[0].index, Index(1));
+    assert_eq!(slot(&mut execution, 4, &[retry]).results[0].index, Index(1));
 }
 
 #[test]
@@ -48,9 +48,9 @@ fn a_request_without_a_key_is_known_by_its_salt() {
     let mut request = put(1, "a", "v");
     request.fields.clear();
     slot(&mut execution, 1, std::slice::from_ref(&request));
-    assert!(!slot(&mut execution, 2, std::slice::from_ref(&request)).outcomes[0].fresh);
+    assert!(!slot(&mut execution, 2, std::slice::from_ref(&request)).results[0].fresh);
     request.salt = Salt([2; 16]);
-    assert!(slot(&mut execution, 3, &[request]).outcomes[0].fresh);
+    assert!(slot(&mut execution, 3, &[request]).results[0].fresh);
 }
 
 fn under(version: ChainRules) -> Execution {
@@ -64,7 +64,7 @@ fn by(credentials: &str, salt: u8, request: Request) -> Request {
 }
 
 #[test]
-fn a_key_says_which_request_it_is_also_once_credentials_were_refreshed() {
+fn a_key_identifies_a_request_after_its_credentials_were_refreshed() {
     let mut execution = under(ChainRules::V2);
     let (mut recorder, _) = recorder(&execution);
     let mut log = Vec::new();
@@ -94,7 +94,7 @@ fn a_key_says_which_request_it_is_also_once_credentials_were_refreshed() {
 }
 
 #[test]
-fn an_answer_to_head_can_be_executed_again_whatever_it_is() {
+fn every_response_to_head_can_be_replayed() {
     for version in [ChainRules::V1, ChainRules::V2] {
         let mut execution = under(version);
         let (mut recorder, _) = recorder(&execution);
@@ -113,7 +113,7 @@ fn an_answer_to_head_can_be_executed_again_whatever_it_is() {
 }
 
 #[test]
-fn by_the_first_rules_clients_do_not_share_keys() {
+fn under_rules_v1_clients_do_not_share_keys() {
     let mut execution = under(ChainRules::V1);
     let mut with = put(1, "a", "v");
     with.fields.insert(0, ("authorization".to_owned(), "Bearer one".to_owned()));
@@ -130,9 +130,9 @@ fn the_window_is_counted_in_entries() {
     let filler: Vec<_> = (10..17).map(|n| put(n, "b", "w")).collect();
     slot(&mut execution, 2, &filler);
     // Index 1 is the oldest of the last eight entries, 1 to 8.
-    assert!(!slot(&mut execution, 3, &[put(1, "a", "v")]).outcomes[0].fresh);
+    assert!(!slot(&mut execution, 3, &[put(1, "a", "v")]).results[0].fresh);
     // The mark of the slot before took index 9, and pushed it out.
-    assert!(slot(&mut execution, 4, &[put(1, "a", "v")]).outcomes[0].fresh);
+    assert!(slot(&mut execution, 4, &[put(1, "a", "v")]).results[0].fresh);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_signed_request_outlives_the_window_and_its_signature_expires_before_it_is_f
     slot(&mut execution, 1, &[signed(1, now_s)]);
     let filler: Vec<_> = (10..40).map(|n| put(n, "b", "w")).collect();
     slot(&mut execution, 2, &filler);
-    assert!(!slot(&mut execution, 3, &[signed(1, now_s)]).outcomes[0].fresh, "still known");
+    assert!(!slot(&mut execution, 3, &[signed(1, now_s)]).results[0].fresh, "still known");
     // After 600 s it is forgotten, and its signature is long outside the window.
     slot(&mut execution, 601_000, &[put(50, "b", "w")]);
     let replayed = slot(&mut execution, 602_000, &[signed(1, now_s)]);
@@ -192,12 +192,12 @@ fn a_late_signature_proposed_twice_is_answered_once() {
     let first = slot(&mut execution, 1, std::slice::from_ref(&late));
     assert_eq!(status(&first, 0), 401);
     let again = slot(&mut execution, 2, &[late]);
-    assert_eq!((again.outcomes[0].index, again.outcomes[0].fresh), (Index(1), false));
+    assert_eq!((again.results[0].index, again.results[0].fresh), (Index(1), false));
 }
 
 /// A table that overwrote a record would drop it at another time than one restored from its map.
 #[test]
-fn rule_11_a_restored_table_forgets_at_the_same_entries_as_one_that_never_stopped() {
+fn a_restored_table_forgets_at_the_same_entries_as_one_that_never_stopped() {
     let mut original = execution();
     let late = signed(1, GENESIS.seconds() - 1_000);
     let unkeyed = Request { fields: Vec::new(), salt: Salt([3; 16]), ..put(3, "u", "v") };
@@ -228,7 +228,7 @@ fn ordered(execution: &Execution, after_ms: u64, since: Index, request: &Request
 
 /// A gateway that is cut off forwards what it held as soon as it is back, answered long ago or not.
 #[test]
-fn rule_15_a_request_that_outlives_the_table_takes_effect_at_most_once() {
+fn a_request_that_outlives_the_table_takes_effect_at_most_once() {
     for between in 0..30_u8 {
         let mut execution = execution();
         slot(&mut execution, 1, &[put(90, "b", "w")]);
@@ -243,13 +243,13 @@ fn rule_15_a_request_that_outlives_the_table_takes_effect_at_most_once() {
         let executed = execution.execute(ordered);
         assert!(executed.fresh[0].exchange.is_none(), "again after {between} entries");
         // The other gateway's is known as long as the table reaches back, and then it is expired.
-        assert_eq!((executed.outcomes.len(), executed.expired.len()).0 == 1, between < 8);
-        assert_eq!(executed.outcomes.len() + executed.expired.len(), 1);
+        assert_eq!((executed.results.len(), executed.expired.len()).0 == 1, between < 8);
+        assert_eq!(executed.results.len() + executed.expired.len(), 1);
     }
 }
 
 #[test]
-fn rule_15_a_request_that_was_never_executed_expires_too_and_a_log_repeats_without_it() {
+fn a_request_that_was_never_executed_expires_too_and_a_log_repeats_without_it() {
     let mut execution = execution();
     let (mut recorder, _) = recorder(&execution);
     let mut log = Vec::new();
@@ -283,7 +283,7 @@ fn a_signed_request_does_not_expire_by_entries() {
 }
 
 #[test]
-fn a_slot_gives_no_more_large_answers_than_fit_and_small_ones_still() {
+fn a_full_slot_refuses_large_responses_and_still_gives_small_ones() {
     let rules = Rules { body_max: 32 << 20, ..Rules::from(&config()) };
     let mut execution = Execution::genesis(Box::new(Kv), rules);
     slot(&mut execution, 1, &[put(0, "large", &"x".repeat(32 << 20)), put(1, "small", "x")]);

@@ -2,7 +2,7 @@ use super::*;
 use crate::{
     pipeline::{
         admit::Proposal,
-        batch::{Backlog, Batcher, Source, Unplaced},
+        batch::{Backlog, Batcher, NotAdded, Source},
     },
     port::Ticket,
 };
@@ -46,7 +46,7 @@ fn enqueue(batcher: &mut Batcher, number: u8) {
     let request = put(number, "a", "v");
     let salt = request.salt;
     let ticket = Source::Gateway(Ticket(number.into()));
-    batcher.place(Time(number.into()), ticket, admitted(request), AT).unwrap();
+    batcher.add(Time(number.into()), ticket, admitted(request), AT).unwrap();
     batcher.enqueue(salt);
 }
 
@@ -62,7 +62,7 @@ fn a_lone_request_is_proposed_at_once_and_the_next_ones_wait_for_its_commit() {
     enqueue(&mut batcher, 2);
     enqueue(&mut batcher, 3);
     assert_eq!(next(&mut batcher), None);
-    batcher.decided(DECIDED);
+    batcher.on_decided(DECIDED);
     assert_eq!(next(&mut batcher), Some(2));
 }
 
@@ -72,7 +72,7 @@ fn gathering() -> Batcher {
     (1..=3).for_each(|n| enqueue(&mut batcher, n));
     assert_eq!(next(&mut batcher), Some(3));
     assert_eq!(batcher.pause_timer(), None, "nothing is in line");
-    batcher.decided(DECIDED);
+    batcher.on_decided(DECIDED);
     enqueue(&mut batcher, 4);
     assert_eq!(next(&mut batcher), None, "the last batch had three");
     assert_eq!(batcher.pause_timer(), Some(Some(2 * TOOK)));
@@ -80,13 +80,13 @@ fn gathering() -> Batcher {
 }
 
 #[test]
-fn those_who_were_answered_are_waited_for_but_not_for_long() {
+fn the_next_batch_waits_briefly_for_the_clients_that_were_just_answered() {
     let mut batcher = gathering();
     assert_eq!(batcher.pause_timer(), None, "it runs");
     enqueue(&mut batcher, 5);
     batcher.end_pause();
     assert_eq!(next(&mut batcher), Some(2));
-    batcher.decided(DECIDED);
+    batcher.on_decided(DECIDED);
     (6..=7).for_each(|n| enqueue(&mut batcher, n));
     assert_eq!(next(&mut batcher), Some(2), "as many as the last batch had need no timer");
 }
@@ -99,7 +99,7 @@ fn a_batch_that_took_long_is_gathered_for_longer_but_not_without_bound() {
         let mut batcher = batcher();
         (1..=2).for_each(|n| enqueue(&mut batcher, n));
         assert_eq!(next(&mut batcher), Some(2));
-        batcher.decided(START.now.plus(took));
+        batcher.on_decided(START.now.plus(took));
         enqueue(&mut batcher, 3);
         assert_eq!(next(&mut batcher), None, "the last batch had two");
         assert_eq!(batcher.pause_timer(), Some(Some(gathered)));
@@ -108,7 +108,7 @@ fn a_batch_that_took_long_is_gathered_for_longer_but_not_without_bound() {
 
 /// What one of several undecided batches took says more of the others than of itself.
 #[test]
-fn how_long_a_batch_takes_is_seen_in_the_last_undecided_one() {
+fn only_the_last_undecided_batch_measures_the_decision_time() {
     let mut batcher = batcher_of(Limits { pipeline: 2, ..limits() });
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));
@@ -118,14 +118,14 @@ fn how_long_a_batch_takes_is_seen_in_the_last_undecided_one() {
     batcher.end_pause();
     let later = Moment { now: DECIDED, ..START };
     assert_eq!(batcher.next(later, false).map(|batch| batch.items.len()), Some(2));
-    batcher.decided(DECIDED);
-    batcher.decided(DECIDED.plus(TOOK));
+    batcher.on_decided(DECIDED);
+    batcher.on_decided(DECIDED.plus(TOOK));
     enqueue(&mut batcher, 4);
     assert_eq!((next(&mut batcher), batcher.pause_timer()), (None, Some(Some(2 * TOOK))));
 }
 
 #[test]
-fn what_waits_for_an_undecided_batch_is_proposed_beside_it_after_a_while() {
+fn requests_behind_an_undecided_batch_are_proposed_after_lingering() {
     let limits = Limits { pipeline: 2, ..limits() };
     let linger = limits.linger;
     let mut batcher = batcher_of(limits);
@@ -143,13 +143,13 @@ fn what_waits_for_an_undecided_batch_is_proposed_beside_it_after_a_while() {
 /// Instances execute one slot after the other, so that a batch which is ordered early gains little,
 /// and each costs votes, reports and syncs.
 #[test]
-fn what_comes_while_instances_execute_is_proposed_together_afterwards() {
+fn requests_that_arrive_while_instances_execute_form_one_batch() {
     let limits = Limits { pipeline: 2, ..limits() };
     let linger = limits.linger;
     let mut batcher = batcher_of(limits);
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));
-    batcher.decided(DECIDED);
+    batcher.on_decided(DECIDED);
     batcher.set_backlog(backlog(1, 1));
     enqueue(&mut batcher, 2);
     assert_eq!(next(&mut batcher), None);
@@ -181,7 +181,7 @@ fn requests_gather_until_the_instances_begin_the_last_slot_that_was_decided_befo
     assert_eq!(behind(&mut batcher, 3, 9), Some(2), "others' slots do not put its turn off");
     enqueue(&mut batcher, 3);
     assert_eq!(behind(&mut batcher, 9, 9), None, "its own batch is to follow");
-    batcher.decided(DECIDED);
+    batcher.on_decided(DECIDED);
     assert_eq!(behind(&mut batcher, 9, 10), None);
     assert_eq!(behind(&mut batcher, 10, 10), Some(1));
 }
@@ -207,7 +207,7 @@ fn a_late_request_is_excused_by_one_backlog_only() {
 }
 
 #[test]
-fn a_pause_that_is_over_is_not_begun_again_while_there_is_no_room() {
+fn an_ended_pause_does_not_restart_while_there_is_no_room() {
     let mut batcher = gathering();
     batcher.end_pause();
     assert_eq!(batcher.next(START, true), None, "the window is crowded");
@@ -219,7 +219,7 @@ fn a_pause_that_is_over_is_not_begun_again_while_there_is_no_room() {
 }
 
 #[test]
-fn a_pause_ends_with_the_lead() {
+fn a_pause_ends_when_the_replica_stops_leading() {
     let mut batcher = gathering();
     batcher.stop_leading();
     assert_eq!(batcher.pause_timer(), Some(None), "the timer is disarmed");
@@ -227,7 +227,7 @@ fn a_pause_ends_with_the_lead() {
 
 /// A primary may learn by a state transfer what became of its own proposals.
 #[test]
-fn what_was_proposed_and_came_back_as_state_holds_nothing_up() {
+fn a_proposal_that_state_transfer_brought_does_not_delay_the_next() {
     let mut batcher = batcher();
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));
@@ -270,7 +270,7 @@ fn a_returned_batch_goes_back_to_the_front_in_its_order() {
 }
 
 #[test]
-fn what_was_executed_elsewhere_is_not_proposed_again() {
+fn an_executed_request_is_not_proposed_again() {
     let mut batcher = batcher();
     enqueue(&mut batcher, 1);
     batcher.remove(&put(1, "a", "v")).unwrap();
@@ -278,45 +278,45 @@ fn what_was_executed_elsewhere_is_not_proposed_again() {
 }
 
 #[test]
-fn the_waiting_room_is_bounded_in_all_and_for_each_peer() {
+fn waiting_requests_are_bounded_in_total_and_per_peer() {
     let mut batcher = batcher();
     for n in 1..=2 {
         let source = Source::Peer(ReplicaId(2));
-        batcher.place(Time(1), source, admitted(put(n, "a", "v")), AT).unwrap();
+        batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT).unwrap();
     }
-    let third = batcher.place(Time(1), Source::Peer(ReplicaId(2)), admitted(put(3, "a", "v")), AT);
-    assert_eq!(third, Err(Unplaced::Full));
+    let third = batcher.add(Time(1), Source::Peer(ReplicaId(2)), admitted(put(3, "a", "v")), AT);
+    assert_eq!(third, Err(NotAdded::Full));
     (4..=9).for_each(|n| enqueue(&mut batcher, n));
     let ticket = Source::Gateway(Ticket(99));
-    let last = batcher.place(Time(1), ticket, admitted(put(10, "a", "v")), AT);
-    assert_eq!(last, Err(Unplaced::Full));
+    let last = batcher.add(Time(1), ticket, admitted(put(10, "a", "v")), AT);
+    assert_eq!(last, Err(NotAdded::Full));
     // Room comes back as requests are executed.
     batcher.remove(&put(1, "a", "v")).unwrap();
-    batcher.place(Time(1), Source::Peer(ReplicaId(2)), admitted(put(3, "a", "v")), AT).unwrap();
+    batcher.add(Time(1), Source::Peer(ReplicaId(2)), admitted(put(3, "a", "v")), AT).unwrap();
 }
 
 #[test]
-fn what_waits_is_bounded_in_bytes_and_no_peer_takes_more_than_half() {
+fn waiting_bytes_are_bounded_and_no_peer_takes_more_than_half() {
     let weight = admitted(put(1, "a", "v")).weight();
     let limits = Limits { waiting_bytes_max: 4 * weight, ..Limits::default() };
     let mut batcher = Batcher::new(limits);
-    let mut place = |source, n| batcher.place(Time(1), source, admitted(put(n, "a", "v")), AT);
+    let mut place = |source, n| batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT);
     let peer = Source::Peer(ReplicaId(2));
     assert_eq!([place(peer, 1), place(peer, 2)], [Ok(()), Ok(())]);
-    assert_eq!(place(peer, 3), Err(Unplaced::Full));
+    assert_eq!(place(peer, 3), Err(NotAdded::Full));
     let ticket = |n| Source::Gateway(Ticket(n));
     assert_eq!([place(ticket(1), 4), place(ticket(2), 5)], [Ok(()), Ok(())]);
-    assert_eq!(place(ticket(3), 6), Err(Unplaced::Full));
+    assert_eq!(place(ticket(3), 6), Err(NotAdded::Full));
     batcher.remove(&put(1, "a", "v")).unwrap();
-    assert_eq!(batcher.place(Time(1), peer, admitted(put(3, "a", "v")), AT), Ok(()));
+    assert_eq!(batcher.add(Time(1), peer, admitted(put(3, "a", "v")), AT), Ok(()));
 }
 
 #[test]
-fn an_abandoned_request_is_ordered_all_the_same_and_nobody_waits_for_it() {
+fn an_abandoned_request_is_still_ordered_but_gets_no_reply() {
     let mut batcher = batcher();
     let place = |batcher: &mut Batcher, ticket, n| {
         let source = Source::Gateway(Ticket(ticket));
-        batcher.place(Time(1), source, admitted(put(n, "a", "v")), AT).unwrap();
+        batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT).unwrap();
         batcher.enqueue(put(n, "a", "v").salt);
     };
     place(&mut batcher, 1, 1);
@@ -333,12 +333,12 @@ fn one_key_runs_once_at_a_gateway() {
     let mut batcher = batcher();
     enqueue(&mut batcher, 1);
     let retry = Request { salt: Salt([7; 16]), ..put(1, "a", "v") };
-    let again = batcher.place(Time(1), Source::Gateway(Ticket(7)), admitted(retry), AT);
-    assert_eq!(again, Err(Unplaced::KeyRuns));
+    let again = batcher.add(Time(1), Source::Gateway(Ticket(7)), admitted(retry), AT);
+    assert_eq!(again, Err(NotAdded::KeyRunning));
 }
 
 #[test]
-fn the_line_of_a_primary_whose_requests_others_order_does_not_grow() {
+fn the_queue_stays_bounded_when_other_replicas_order_its_requests() {
     let mut batcher = batcher();
     batcher.set_room(0);
     for number in 0..200 {
@@ -355,15 +355,15 @@ fn the_line_of_a_primary_whose_requests_others_order_does_not_grow() {
 /// Else a Byzantine replica who is faster than a gateway could have its requests expire again and
 /// again.
 #[test]
-fn of_two_words_for_how_old_a_request_is_the_younger_counts() {
+fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
     let mut batcher = batcher();
     let request = || admitted(put(1, "a", "v"));
-    let (liar, peer) = (Source::Peer(ReplicaId(3)), Source::Peer(ReplicaId(2)));
-    batcher.place(Time(1), liar, request(), Index(0)).unwrap();
-    assert_eq!(batcher.place(Time(2), peer, request(), AT), Ok(()));
-    assert_eq!(batcher.place(Time(3), liar, request(), Index(0)), Err(Unplaced::Known));
+    let (byzantine, peer) = (Source::Peer(ReplicaId(3)), Source::Peer(ReplicaId(2)));
+    batcher.add(Time(1), byzantine, request(), Index(0)).unwrap();
+    assert_eq!(batcher.add(Time(2), peer, request(), AT), Ok(()));
+    assert_eq!(batcher.add(Time(3), byzantine, request(), Index(0)), Err(NotAdded::Known));
     let other = admitted(Request { body: Bytes::from_static(b"w"), ..put(1, "a", "v") });
-    assert_eq!(batcher.place(Time(3), liar, other, Index(9)), Err(Unplaced::Known));
+    assert_eq!(batcher.add(Time(3), byzantine, other, Index(9)), Err(NotAdded::Known));
     let asked = |since| Asked { request: Arc::new(put(1, "a", "v")), since };
     assert!(batcher.expire(&asked(Index(0))).is_none(), "it is younger than that");
     batcher.enqueue(put(1, "a", "v").salt);
@@ -374,7 +374,7 @@ fn of_two_words_for_how_old_a_request_is_the_younger_counts() {
 
 /// Slots that wait for the instances of a service leave room for the outcome that they need.
 #[test]
-fn where_the_window_is_crowded_an_outcome_is_proposed_alone_and_ahead_of_the_pipeline() {
+fn in_a_crowded_window_an_outcome_is_proposed_alone_and_at_once() {
     let mut batcher = batcher();
     enqueue(&mut batcher, 1);
     assert!(batcher.next(START, true).is_none());
@@ -385,7 +385,7 @@ fn where_the_window_is_crowded_an_outcome_is_proposed_alone_and_ahead_of_the_pip
     let proposed = batcher.next(START, true).unwrap();
     assert_eq!(proposed.items, [Item::Outcome(outcome())]);
     batcher.take_back(proposed);
-    batcher.decided(DECIDED);
+    batcher.on_decided(DECIDED);
     let together = batcher.next(START, false).unwrap();
     assert_eq!(together.items.len(), 2, "{:?}", together.items);
     assert_eq!(together.items[0], Item::Outcome(outcome()));
@@ -399,14 +399,14 @@ fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() 
     let large = Request { body: Bytes::from(vec![0; 8 << 20]), ..put(1, "a", "") };
     let mut batcher = batcher_of(limits);
     let admitted = admission.admit(Proposal::part_of_verified(Arc::new(large.clone()))).unwrap();
-    batcher.place(Time(0), Source::Gateway(Ticket(1)), admitted, AT).unwrap();
+    batcher.add(Time(0), Source::Gateway(Ticket(1)), admitted, AT).unwrap();
     let compared = |batcher: &Batcher, request: &Request, time| {
         let batch = Batch { time: UnixMillis(time), items: vec![item(request.clone())] };
         batcher.clock_for(&batch, UnixMillis(100_000)).0
     };
     for (views, allowed_ms) in [(0, 1_000), (1, 2_000), (3, 8_000), (u32::MAX, 8_000)] {
         batcher.waiting_mut().for_each(|waiting| waiting.views = views);
-        assert_eq!(batcher.carriage(), Duration::from_millis(allowed_ms));
+        assert_eq!(batcher.extra_timeout(), Duration::from_millis(allowed_ms));
         assert_eq!(compared(&batcher, &large, 1), 100_000 - allowed_ms);
         // Neither a time in the future nor a small request gains anything.
         assert_eq!(compared(&batcher, &large, 200_000), 100_000);

@@ -86,9 +86,9 @@ impl Rig {
 fn a_slot_is_executed_although_its_outcome_comes_behind_a_full_window() {
     let mut rig = Rig::with_full_window();
     let outcomes = std::mem::take(&mut rig.outcomes);
-    assert_eq!((outcomes.len(), rig.replica.sight().executed), (1, Slot(0)));
+    assert_eq!((outcomes.len(), rig.replica.status().executed), (1, Slot(0)));
     rig.decide(2, outcomes);
-    assert_eq!((rig.passed, rig.replica.sight().executed), (2, Slot(1)));
+    assert_eq!((rig.passed, rig.replica.status().executed), (2, Slot(1)));
 }
 
 #[test]

@@ -58,13 +58,13 @@ fn one_signer_counts_once_and_a_wrong_signature_never() {
     for _ in 0..3 {
         assert!(add(&mut certifier, 1, cosign_of(1, &own, own.head)).unwrap().is_none());
     }
-    assert_eq!(certifier.take_bad_share(), None);
+    assert_eq!(certifier.take_invalid_signer(), None);
     // r2's cosignature, sent by r3; then garbage by r3.
     let borrowed = cosign_of(2, &own, own.head);
     assert!(add(&mut certifier, 3, borrowed).unwrap().is_none());
     let garbage = Cosign { signature: Signature([1; 64]), ..own };
     assert!(add(&mut certifier, 3, garbage).unwrap().is_none());
-    assert_eq!(certifier.take_bad_share(), Some(ReplicaId(3)));
+    assert_eq!(certifier.take_invalid_signer(), Some(ReplicaId(3)));
     assert!(add(&mut certifier, 3, cosign_of(3, &own, own.head)).unwrap().is_some());
 }
 
@@ -114,7 +114,7 @@ fn a_wrong_result_is_evidence_that_convinces_offline_and_frames_nobody() {
 }
 
 #[test]
-fn a_replica_that_executed_something_else_than_the_others_stops() {
+fn a_replica_whose_result_differs_from_the_others_stops() {
     let (mut certifier, own) = opened();
     let other = forged(own.head);
     assert!(add(&mut certifier, 1, cosign_of(1, &own, other)).unwrap().is_none());
@@ -123,7 +123,7 @@ fn a_replica_that_executed_something_else_than_the_others_stops() {
 }
 
 #[test]
-fn one_liar_and_unsigned_claims_stop_nobody() {
+fn one_byzantine_replica_and_unsigned_claims_stop_no_replica() {
     let (mut certifier, own) = opened();
     let unsigned = Cosign { head: forged(own.head), signature: Signature([3; 64]), ..own };
     assert!(add(&mut certifier, 1, unsigned).unwrap().is_none());
@@ -131,8 +131,8 @@ fn one_liar_and_unsigned_claims_stop_nobody() {
 }
 
 #[test]
-fn a_strangers_key_checks_nothing() {
-    let check = SignatureCheck::check(&verifier(), &stranger(), b"x", &Signature([0; 64]));
+fn an_unknown_key_verifies_nothing() {
+    let check = SignatureCheck::check(&verifier(), &unknown_key(), b"x", &Signature([0; 64]));
     assert!(!check);
 }
 
@@ -161,7 +161,7 @@ fn proof_by(signers: &[u16], like: &Cosign, head: Head) -> Arc<ExecProof> {
 }
 
 #[test]
-fn a_collectors_proof_certifies_also_where_it_comes_before_the_slot() {
+fn a_collectors_proof_also_certifies_if_it_comes_before_the_slot() {
     let (mut early, (mut late, own)) = (certifier(), opened());
     let proof = proof_by(&[1, 2, 3], &own, own.head);
     assert!(early.keep_proof(&verifier(), proof.clone()));
@@ -176,7 +176,7 @@ fn a_collectors_proof_certifies_also_where_it_comes_before_the_slot() {
 }
 
 #[test]
-fn a_collector_proves_nothing_without_a_quorum_of_right_signatures() {
+fn a_collector_proves_nothing_without_a_quorum_of_valid_signatures() {
     let (mut certifier, own) = opened();
     assert!(!certifier.wants_proof(&proof_by(&[1, 2], &own, own.head)));
     assert!(!certifier.wants_proof(&proof_by(&[1, 2, 4], &own, own.head)));

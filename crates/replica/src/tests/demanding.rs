@@ -20,7 +20,7 @@ type Effects = Vec<Effect<Engine>>;
 /// Replica 1 of a cluster whose primary is replica 0, after its start.
 fn started() -> Replica<Engine> {
     let replica = started_on(&[]);
-    assert_eq!(replica.sight().primary, Some(ReplicaId(0)));
+    assert_eq!(replica.status().primary, Some(ReplicaId(0)));
     replica
 }
 
@@ -81,7 +81,7 @@ fn a_request_goes_to_the_primary_alone_while_it_can_be_reached() {
 }
 
 #[test]
-fn a_request_goes_to_all_at_once_where_the_primary_is_known_to_be_unreachable() {
+fn a_request_goes_to_all_at_once_if_the_primary_is_unreachable() {
     let mut replica = started();
     assert_eq!(link(&mut replica, 0, false), []);
     assert_eq!(submit(&mut replica, 1), [To::All]);
@@ -91,7 +91,7 @@ fn a_request_goes_to_all_at_once_where_the_primary_is_known_to_be_unreachable() 
 }
 
 #[test]
-fn what_waits_goes_to_all_when_the_link_to_the_primary_breaks() {
+fn waiting_requests_go_to_all_when_the_link_to_the_primary_breaks() {
     let mut replica = started();
     submit(&mut replica, 1);
     assert_eq!(link(&mut replica, 0, false), [To::All]);
@@ -109,7 +109,7 @@ fn a_primary_that_orders_no_no_ops_for_a_rejoining_replica_is_suspected() {
         let facts = Facts { log, unreachable: &BTreeSet::new(), votes: true };
         demand.check_timeouts(Time(1).plus(after), &outcomes, facts, &mut Effects::new()).primary
     };
-    let timeout = config.limits.patience;
+    let timeout = config.limits.request_timeout;
     assert!(!is_suspected(&mut demand, &log, 2 * timeout), "it owes nothing");
     let rejoin = Item::Rejoin(rejoining::rejoin(vec![rejoining::claim(0, 0, 0)]));
     demand.on_rejoins_ordered(Some(&Batch { time: GENESIS, items: vec![rejoin] }));

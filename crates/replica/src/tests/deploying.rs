@@ -12,15 +12,15 @@ use quorate_crypto::{Claim, Claims, VoteSigner, acceptance_statement};
 use quorate_proof::ChainRules;
 use quorate_types::{Acceptance, DEPLOY_PATH, Response};
 
-fn word(replica: u16, deployment: u64, version_byte: u8, serial: u64) -> Request {
+fn acceptance(replica: u16, deployment: u64, version_byte: u8, serial: u64) -> Request {
     let (replica, version) = (ReplicaId(replica), digest(version_byte));
     let signature = Signature([0; 64]);
-    let mut word = Acceptance { replica, deployment, version, serial, signature };
+    let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
     let signer = VoteSigner::Mac { keyring: keyring(), replica };
-    word.signature = signer.sign(&acceptance_statement(&config().domain, &word));
+    acceptance.signature = signer.sign(&acceptance_statement(&config().domain, &acceptance));
     let [number, version] = [replica.0, u16::from(version_byte)].map(u128::from);
     let salt = number << 96 | version << 64 | u128::from(deployment) << 32 | u128::from(serial);
-    word.into_request(Salt(salt.to_be_bytes()))
+    acceptance.into_request(Salt(salt.to_be_bytes()))
 }
 
 struct Scene(Execution);
@@ -49,55 +49,61 @@ impl Scene {
 }
 
 #[test]
-fn a_version_goes_on_once_a_quorum_accepts_it() {
+fn a_version_is_deployed_once_a_quorum_accepts_it() {
     let mut scene = Scene::new(ChainRules::V2);
-    assert_eq!(scene.order(&[word(0, 1, 7, 1)]), [(202, None)]);
-    assert_eq!(scene.order(&[word(1, 1, 8, 1), word(2, 1, 7, 1)]), [(202, None), (202, None)]);
+    assert_eq!(scene.order(&[acceptance(0, 1, 7, 1)]), [(202, None)]);
+    assert_eq!(
+        scene.order(&[acceptance(1, 1, 8, 1), acceptance(2, 1, 7, 1)]),
+        [(202, None), (202, None)]
+    );
     assert_eq!(scene.deployments().accepted.len(), 3);
     // The one who meant another version changes its mind.
-    assert_eq!(scene.order(&[word(1, 1, 7, 2)]), [(200, Some(digest(7)))]);
+    assert_eq!(scene.order(&[acceptance(1, 1, 7, 2)]), [(200, Some(digest(7)))]);
     let Deployments { count, version, decided, accepted } = scene.deployments();
     assert_eq!((count, version, decided, accepted.len()), (1, Some(digest(7)), Index(4), 0));
     // Late for this one, and too early for the next.
-    assert_eq!(scene.order(&[word(3, 1, 7, 1), word(3, 3, 9, 1)]), [(409, None), (409, None)]);
-    assert_eq!(scene.order(&[word(3, 2, 7, 2)]), [(409, None)], "the version that runs");
-    assert_eq!(scene.order(&[word(3, 2, 6, 3)]), [(202, None)]);
+    assert_eq!(
+        scene.order(&[acceptance(3, 1, 7, 1), acceptance(3, 3, 9, 1)]),
+        [(409, None), (409, None)]
+    );
+    assert_eq!(scene.order(&[acceptance(3, 2, 7, 2)]), [(409, None)], "the version that runs");
+    assert_eq!(scene.order(&[acceptance(3, 2, 6, 3)]), [(202, None)]);
 }
 
 #[test]
-fn an_old_word_never_takes_the_place_of_a_newer_one() {
+fn an_old_acceptance_never_replaces_a_newer_one() {
     let mut scene = Scene::new(ChainRules::V2);
-    let old = word(0, 1, 7, 1);
-    scene.order(&[old.clone(), word(0, 1, 8, 2)]);
+    let old = acceptance(0, 1, 7, 1);
+    scene.order(&[old.clone(), acceptance(0, 1, 8, 2)]);
     let again = Request { salt: Salt([9; 16]), ..old };
     assert_eq!(scene.order(&[again]), [(409, None)]);
     assert_eq!(scene.deployments().accepted[&ReplicaId(0)].version, digest(8));
 }
 
 #[test]
-fn only_a_replica_speaks_for_its_operator() {
+fn an_acceptance_needs_the_signature_of_its_replica() {
     let claims = |request: &Request| {
         let mut claims = Vec::new();
         request.claims(&config().domain, &mut claims);
         claims
     };
-    let [claim] = &claims(&word(2, 1, 7, 1))[..] else { panic!("one claim") };
+    let [claim] = &claims(&acceptance(2, 1, 7, 1))[..] else { panic!("one claim") };
     assert!(matches!(claim, Claim::Vote { signer: ReplicaId(2), .. }));
     let rules = Config { instances: true, ..config() };
     let admit = |request: Request| {
         let proposal = Proposal::part_of_verified(Arc::new(request));
         Admission::new(&rules).admit(proposal).map(drop)
     };
-    assert_eq!(admit(word(2, 1, 7, 1)), Ok(()));
-    let mut broken = word(2, 1, 7, 1);
+    assert_eq!(admit(acceptance(2, 1, 7, 1)), Ok(()));
+    let mut broken = acceptance(2, 1, 7, 1);
     broken.body = Bytes::from_static(b"hello");
     assert_eq!(admit(broken).unwrap_err().code, "deploy-malformed");
 }
 
 #[test]
-fn no_instance_sees_an_acceptance_but_on_chains_of_the_first_rules() {
+fn instances_see_acceptances_only_under_rules_v1() {
     let mut scene = Scene::new(ChainRules::V1);
-    let request = word(0, 1, 7, 1);
+    let request = acceptance(0, 1, 7, 1);
     assert_eq!(request.path, DEPLOY_PATH);
     assert_eq!(
         scene.order(std::slice::from_ref(&request)),

@@ -147,6 +147,6 @@ fn digest(byte: u8) -> Digest {
     Digest([byte; 32])
 }
 
-fn stranger() -> PublicKey {
+fn unknown_key() -> PublicKey {
     keyring().client_key(99)
 }

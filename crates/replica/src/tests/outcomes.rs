@@ -25,7 +25,7 @@ fn unsigned(reporter: u16, answers: &[Option<u8>]) -> Report {
 fn agreed(answers: &[(u16, Option<u8>)]) -> Agreed {
     let reports = answers.iter().map(|(reporter, answer)| unsigned(*reporter, &[*answer]));
     let outcome = Outcome { slot: Slot(3), reports: reports.collect() };
-    assert!(outcome::is_sound(&outcome, committee(), 8));
+    assert!(outcome::is_valid(&outcome, committee(), 8));
     outcome::results(&outcome, committee(), ChainRules::NEWEST)[0]
 }
 
@@ -38,12 +38,12 @@ fn holding(outcome: &Outcome) -> Batch {
     Batch { time: GENESIS, items: vec![Item::Outcome(outcome.clone())] }
 }
 
-fn sound(slot: u64, reports: Vec<Report>) -> bool {
-    outcome::is_sound(&Outcome { slot: Slot(slot), reports }, committee(), 2)
+fn is_accepted(slot: u64, reports: Vec<Report>) -> bool {
+    outcome::is_valid(&Outcome { slot: Slot(slot), reports }, committee(), 2)
 }
 
 #[test]
-fn what_one_correct_replica_must_have_reported_is_agreed_on() {
+fn an_answer_with_f_plus_one_reports_is_agreed_on() {
     assert_eq!(agreed(&[(0, Some(1)), (1, Some(1)), (2, Some(2))]), Agreed::Answer(digest(1)));
     assert_eq!(agreed(&[(0, None), (1, Some(2)), (3, Some(2))]), Agreed::Answer(digest(2)));
     // One report may be a Byzantine replica's.
@@ -55,7 +55,7 @@ fn what_one_correct_replica_must_have_reported_is_agreed_on() {
 }
 
 #[test]
-fn no_answer_is_agreed_on_that_rests_on_a_call_which_counts_as_not_executed() {
+fn an_answer_that_depends_on_an_unexecuted_call_does_not_count() {
     let results = |answers: &[[Option<u8>; 2]], committee, rules| {
         let reports = (0..).zip(answers).map(|(reporter, answers)| unsigned(reporter, answers));
         outcome::results(&Outcome { slot: Slot(3), reports: reports.collect() }, committee, rules)
@@ -72,13 +72,13 @@ fn no_answer_is_agreed_on_that_rests_on_a_call_which_counts_as_not_executed() {
 }
 
 #[test]
-fn of_two_answers_that_enough_reported_everybody_takes_the_same() {
+fn all_replicas_pick_the_same_of_two_answers_with_enough_reports() {
     let pairs = [(0, Some(2)), (1, Some(2)), (2, Some(1)), (3, Some(1))];
     assert_eq!(agreed(&pairs), Agreed::Answer(digest(1)));
 }
 
 #[test]
-fn what_all_report_alike_is_what_any_quorum_of_reports_comes_to() {
+fn any_quorum_of_unanimous_reports_gives_the_same_results() {
     let reports: Vec<_> = (0..4).map(|replica| unsigned(replica, &[Some(1), Some(2)])).collect();
     let unanimous = outcome::unanimous(reports.iter(), committee()).unwrap();
     for left_out in 0..4 {
@@ -105,7 +105,7 @@ fn fewer_than_all_unequal_or_silent_reports_are_not_unanimous() {
 }
 
 #[test]
-fn an_answer_is_there_for_who_asks_a_moment_after_its_slot_was_certified() {
+fn an_answer_is_kept_for_a_while_after_its_slot_is_certified() {
     let mut outcomes = outcomes(128);
     let (report, answers) = (unsigned(0, &[Some(1)]), vec![Some(Response::new(200))]);
     outcomes.restore(Record::<u8>::Report { report, answers }, Slot(0));
@@ -120,7 +120,7 @@ fn an_answer_is_there_for_who_asks_a_moment_after_its_slot_was_certified() {
 /// A replica that lags by more than a window hears of an outcome once, and of another one for the
 /// same slot later.
 #[test]
-fn of_several_outcomes_for_one_slot_the_first_counts_however_far_ahead_it_came() {
+fn the_first_outcome_for_a_slot_counts_however_far_ahead_it_came() {
     let outcome = |answers: [Option<u8>; 3]| {
         let reports = (0..).zip(answers).map(|(replica, answer)| unsigned(replica, &[answer]));
         Outcome { slot: Slot(3), reports: reports.collect() }
@@ -137,25 +137,25 @@ fn of_several_outcomes_for_one_slot_the_first_counts_however_far_ahead_it_came()
 }
 
 #[test]
-fn an_outcome_needs_a_quorum_of_reports_one_a_replica_on_its_slot_and_equally_many_calls() {
+fn an_outcome_needs_a_quorum_of_distinct_reports_on_the_same_slot_and_calls() {
     let report = |replica| unsigned(replica, &[Some(1)]);
-    assert!(sound(3, vec![report(0), report(1), report(3)]));
-    assert!(!sound(3, vec![report(0), report(1)]), "no quorum");
-    assert!(!sound(4, vec![report(0), report(1), report(3)]), "another slot");
-    assert!(!sound(3, vec![report(0), report(1), report(1)]), "twice the same");
-    assert!(!sound(3, vec![report(1), report(0), report(3)]), "another order of the same");
-    assert!(!sound(3, vec![report(0), report(1), report(9)]), "a stranger");
+    assert!(is_accepted(3, vec![report(0), report(1), report(3)]));
+    assert!(!is_accepted(3, vec![report(0), report(1)]), "no quorum");
+    assert!(!is_accepted(4, vec![report(0), report(1), report(3)]), "another slot");
+    assert!(!is_accepted(3, vec![report(0), report(1), report(1)]), "twice the same");
+    assert!(!is_accepted(3, vec![report(1), report(0), report(3)]), "another order of the same");
+    assert!(!is_accepted(3, vec![report(0), report(1), report(9)]), "a stranger");
     let longer = unsigned(3, &[Some(1), Some(1)]);
-    assert!(!sound(3, vec![report(0), report(1), longer]), "unequally many");
+    assert!(!is_accepted(3, vec![report(0), report(1), longer]), "unequally many");
     let empty = |replica| unsigned(replica, &[]);
-    assert!(!sound(3, vec![empty(0), empty(1), empty(3)]), "no calls");
+    assert!(!is_accepted(3, vec![empty(0), empty(1), empty(3)]), "no calls");
     let many = |replica| unsigned(replica, &[None; 3]);
-    assert!(!sound(3, vec![many(0), many(1), many(3)]), "more calls than a slot may have");
-    assert!(!sound(3, Vec::new()));
+    assert!(!is_accepted(3, vec![many(0), many(1), many(3)]), "more calls than a slot may have");
+    assert!(!is_accepted(3, Vec::new()));
 }
 
 #[test]
-fn outcomes_are_ordered_only_where_a_service_has_copies_and_one_in_a_batch() {
+fn a_batch_holds_at_most_one_outcome_and_only_with_service_instances() {
     let reports = || (0..3).map(|replica| unsigned(replica, &[Some(1)])).collect();
     let outcome = || Item::Outcome(Outcome { slot: Slot(3), reports: reports() });
     let batch = |items| Batch { time: GENESIS, items };
@@ -228,7 +228,7 @@ fn an_answer_is_agreed_on_as_the_exchange_covers_it() {
 }
 
 #[test]
-fn an_answer_that_no_proof_can_cover_is_agreed_on_as_a_problem_of_its_own() {
+fn an_error_replaces_an_answer_that_no_proof_can_cover() {
     let rules = Rules { body_max: 10, ..Rules::from(&config()) };
     let long = Response::new(200).with_body("text/plain", vec![b'a'; 11]);
     let odd = Response::new(200).with_field("etag", "\u{e4}");
@@ -254,9 +254,9 @@ fn answers_to_one_slot_are_bounded_together() {
 }
 
 #[test]
-fn no_copy_can_pretend_that_its_request_never_reached_it() {
+fn an_instance_cannot_pretend_that_a_request_never_reached_it() {
     let rules = Rules::from(&config());
-    let silent = answers::void(&rules, &call(1).request, Agreed::Silent).unwrap();
+    let silent = answers::no_agreement_error(&rules, &call(1).request, Agreed::Silent).unwrap();
     let admitted = answers::admitted(&rules, &[call(1)], vec![Some(silent.clone())]);
     let answer = admitted[0].as_ref().unwrap();
     assert_eq!(code_of(answer), "copy-uncoverable");
@@ -266,14 +266,18 @@ fn no_copy_can_pretend_that_its_request_never_reached_it() {
     assert!(!was_called(rules.version, &exchange(&silent)));
     assert!(was_called(
         rules.version,
-        &exchange(&answers::void(&rules, &call(1).request, Agreed::Disagree).unwrap())
+        &exchange(
+            &answers::no_agreement_error(&rules, &call(1).request, Agreed::Disagree).unwrap()
+        )
     ));
-    assert!(answers::void(&rules, &call(1).request, Agreed::Answer(digest(1))).is_none());
+    assert!(
+        answers::no_agreement_error(&rules, &call(1).request, Agreed::Answer(digest(1))).is_none()
+    );
 }
 
 // --- execution ---------------------------------------------------------------------------------
 
-fn copied() -> Execution {
+fn with_instances() -> Execution {
     let service = Box::new(quorate_service::Elsewhere::default());
     Execution::genesis(service, Rules { instances: true, ..Rules::from(&config()) })
 }
@@ -285,8 +289,8 @@ fn ordered(execution: &Execution, requests: &[Request]) -> Ordered {
 }
 
 #[test]
-fn a_slot_calls_the_copies_for_what_was_not_answered_before() {
-    let mut execution = copied();
+fn a_slot_calls_the_instances_only_for_new_requests() {
+    let mut execution = with_instances();
     let slot = ordered(&execution, &[put(1, "a", "1"), put(2, "b", "2"), put(1, "a", "1")]);
     let before = *execution.record();
     let calls = execution.calls(&slot);
@@ -303,18 +307,18 @@ fn a_slot_calls_the_copies_for_what_was_not_answered_before() {
 
 #[test]
 fn a_log_of_agreed_answers_leads_to_the_same_state_and_no_other_answers_do() {
-    let mut execution = copied();
+    let mut execution = with_instances();
     let (mut recorder, _) = recorder(&execution);
     let slot = ordered(&execution, &[put(1, "a", "1"), put(2, "b", "2")]);
     let answers = vec![Response::new(201), Response::new(204)];
     let recorded = recorder.record(execution.execute_answered(&slot, answers));
     let mut items = recorded.items().to_vec();
-    let mut replayed = copied();
+    let mut replayed = with_instances();
     replayed.repeat(&items).unwrap();
     assert_eq!(replayed.record(), execution.record());
-    assert_ne!(replayed.record().service, copied().record().service);
+    assert_ne!(replayed.record().service, with_instances().record().service);
     let exchange = items[1].exchange.as_mut().unwrap();
     exchange.response = exchange::with_defaults(Response::new(404), &Coverage::default());
     // All entries of a slot name the state after it.
-    assert_eq!(copied().repeat(&items).unwrap_err().index, Index(1));
+    assert_eq!(with_instances().repeat(&items).unwrap_err().index, Index(1));
 }

@@ -61,7 +61,7 @@ fn serve(log: &[LogItem], seals: &[(u64, Signatures)], question: &Sync) -> Optio
     };
     let item = |index: Index| log.get(usize::try_from(index.0).unwrap()).cloned();
     let path = |index: Index, size| Some(path(log, index.0, size));
-    let seal = |place| seals.iter().copied().find(|(size, _)| *size > place);
+    let seal = |position| seals.iter().copied().find(|(size, _)| *size > position);
     answer(Question { from, size, entries }, item, path, seal)
 }
 
@@ -76,14 +76,14 @@ impl Fetching {
         let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
         let own = frontier(&log[..1]);
         assert!(syncer.begin(certificate.clone(), &own));
-        let (peer, _) = syncer.question().unwrap();
+        let (peer, _) = syncer.next_request().unwrap();
         syncer.manifest(peer, Manifest { certificate: certificate.clone() }, &verifier(), &own);
         Self { syncer, stored: log[..1].to_vec() }
     }
 
     /// Has one question answered by a peer; `false` if it asks for no part of the log any more.
     fn step(&mut self, log: &[LogItem], seals: &[(u64, Signatures)]) -> bool {
-        let (peer, question) = self.syncer.question().unwrap();
+        let (peer, question) = self.syncer.next_request().unwrap();
         let step = match serve(log, seals, &question) {
             None => return false,
             Some(Sync::Page(page)) => self.syncer.page(peer, page),
@@ -111,7 +111,7 @@ impl Fetching {
 }
 
 #[test]
-fn who_fetches_a_pruned_log_gets_all_entries_and_the_exchanges_that_are_kept() {
+fn fetching_a_pruned_log_yields_all_entries_and_the_kept_exchanges() {
     let (log, certificate) = log();
     let seals = seals(&log);
     for (below, _) in &seals[..7] {
@@ -120,19 +120,19 @@ fn who_fetches_a_pruned_log_gets_all_entries_and_the_exchanges_that_are_kept() {
         let mut fetching = Fetching::new(&log, &certificate);
         while fetching.step(&held, &seals[below / 2 - 1..]) {}
         assert_eq!(fetching.stored, held, "{below}");
-        let (_, question) = fetching.syncer.question().unwrap();
+        let (_, question) = fetching.syncer.next_request().unwrap();
         assert!(matches!(question, Sync::AskState { .. }), "{below}: {question:?}");
     }
 }
 
 /// The next peer keeps exchanges of what came without, and cannot add up the signatures either.
 #[test]
-fn a_peer_that_pruned_less_goes_on_where_another_ended_from_its_next_seal_on() {
+fn a_peer_that_pruned_less_continues_with_exchanges_after_its_next_seal() {
     let (log, certificate) = log();
     let seals = seals(&log);
     let mut fetching = Fetching::new(&log, &certificate);
     // Of the first one's answer only a part comes: its seal is not reached.
-    let (peer, question) = fetching.syncer.question().unwrap();
+    let (peer, question) = fetching.syncer.next_request().unwrap();
     let Some(Sync::Entries(mut entries)) = serve(&pruned(&log, 13), &seals[5..], &question) else {
         panic!("exchanges were pruned");
     };
@@ -144,42 +144,42 @@ fn a_peer_that_pruned_less_goes_on_where_another_ended_from_its_next_seal_on() {
     fetching.stored.extend(items);
     fetching.syncer.stored(Stored::Entries);
     fetching.syncer.retry();
-    let (_, question) = fetching.syncer.question().unwrap();
+    let (_, question) = fetching.syncer.next_request().unwrap();
     assert_eq!(question, Sync::AskEntries { from: Index(5), size: log.len() as u64 });
     while fetching.step(&pruned(&log, 3), &seals[3..]) {}
     assert_eq!(fetching.stored, pruned(&log, 9));
 }
 
 #[test]
-fn false_signatures_and_an_end_without_any_are_not_believed() {
+fn a_false_seal_and_a_target_without_a_seal_are_refused() {
     let (log, certificate) = log();
     let (seals, held) = (seals(&log), pruned(&log, 9));
     let mut fetching = Fetching::new(&log, &certificate);
-    let (peer, question) = fetching.syncer.question().unwrap();
+    let (peer, question) = fetching.syncer.next_request().unwrap();
     let Some(Sync::Entries(entries)) = serve(&held, &seals[3..], &question) else { panic!() };
     assert!(entries.signatures.is_some());
     let signatures = Some(Signatures::from_digest(digest(1)));
     let forged = Entries { signatures, ..entries };
-    assert!(matches!(fetching.syncer.entries(peer, forged), Step::Lied { .. }));
+    assert!(matches!(fetching.syncer.entries(peer, forged), Step::Invalid { .. }));
 
-    let (_, question) = fetching.syncer.question().unwrap();
+    let (_, question) = fetching.syncer.next_request().unwrap();
     let Some(Sync::Entries(entries)) = serve(&held, &[], &question) else { panic!() };
     assert_eq!(entries.page.items.len(), log.len() - 1);
-    let (peer, _) = fetching.syncer.question().unwrap();
+    let (peer, _) = fetching.syncer.next_request().unwrap();
     assert!(matches!(fetching.syncer.entries(peer, entries), Step::Ask));
-    assert_ne!(fetching.syncer.question().unwrap().0, peer, "another one may know them");
+    assert_ne!(fetching.syncer.next_request().unwrap().0, peer, "another one may know them");
 }
 
 /// A short way back is by executing, for which entries alone are not enough.
 #[test]
-fn who_would_execute_what_was_pruned_takes_a_snapshot() {
+fn a_replica_that_needs_pruned_exchanges_takes_a_snapshot() {
     let (log, certificate) = log();
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 100);
     assert!(syncer.begin(certificate, &frontier(&log[..3])));
-    let (peer, question) = syncer.question().unwrap();
+    let (peer, question) = syncer.next_request().unwrap();
     let Some(Sync::Entries(entries)) = serve(&pruned(&log, 9), &[], &question) else { panic!() };
     assert!(matches!(syncer.entries(peer, entries), Step::Ask));
-    assert_eq!(syncer.question(), Some((peer, Sync::AskManifest)));
+    assert_eq!(syncer.next_request(), Some((peer, Sync::AskManifest)));
 }
 
 #[test]

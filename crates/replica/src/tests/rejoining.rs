@@ -1,7 +1,7 @@
 //! A lost disk, rule 28a.
 
 use super::{transfer::certified, *};
-use crate::recovery::rejoin::{Rejoining, VIEWS_APART_MAX, bound, is_sound, report, view};
+use crate::recovery::rejoin::{Rejoining, VIEWS_APART_MAX, bound, is_valid, report, view};
 use quorate_crypto::{VoteSigner, rejoin_claims};
 use quorate_protocol::Verdict;
 use quorate_types::{Rejoin, RejoinReport, Slot, StableCertificate, View};
@@ -28,16 +28,16 @@ fn certificate_of_slot(slots: u8) -> Arc<StableCertificate> {
 }
 
 #[test]
-fn rule_28a_a_rejoin_needs_reports_of_a_quorum_of_others() {
-    let sound = |reporters: &[u16]| {
+fn a_rejoin_needs_reports_of_a_quorum_of_others() {
+    let is_accepted = |reporters: &[u16]| {
         let reports = reporters.iter().map(|&reporter| claim(reporter, 16, 0)).collect();
-        is_sound(&rejoin(reports), committee())
+        is_valid(&rejoin(reports), committee())
     };
-    assert!(sound(&[0, 1, 2]));
-    assert!(!sound(&[0, 1]), "no quorum");
-    assert!(!sound(&[0, 1, 1]), "one reporter twice");
-    assert!(!sound(&[0, 1, 3]), "its own report");
-    assert!(!sound(&[0, 1, 9]), "a stranger");
+    assert!(is_accepted(&[0, 1, 2]));
+    assert!(!is_accepted(&[0, 1]), "no quorum");
+    assert!(!is_accepted(&[0, 1, 1]), "one reporter twice");
+    assert!(!is_accepted(&[0, 1, 3]), "its own report");
+    assert!(!is_accepted(&[0, 1, 9]), "a stranger");
 }
 
 #[test]
@@ -49,16 +49,20 @@ fn a_batch_lets_no_replica_rejoin_twice() {
 }
 
 #[test]
-fn rule_28a_nobody_names_the_last_view_there_is() {
+fn the_views_in_a_rejoin_must_be_close_together() {
     let views = |a, b, c| rejoin(vec![claim(0, 0, a), claim(1, 0, b), claim(2, 0, c)]);
-    assert!(is_sound(&views(5, 9, 5 + VIEWS_APART_MAX), committee()));
-    assert!(!is_sound(&views(5, 9, 6 + VIEWS_APART_MAX), committee()));
+    assert!(is_valid(&views(5, 9, 5 + VIEWS_APART_MAX), committee()));
+    assert!(!is_valid(&views(5, 9, 6 + VIEWS_APART_MAX), committee()));
 }
 
 #[test]
-fn rule_28a_a_reporter_cannot_inflate_the_bound_beyond_what_a_certificate_proves() {
-    let lie = rejoin(vec![claim(0, 40, 0), claim(1, 41, 0), claim(2, u64::MAX, 0)]);
-    assert_eq!(bound(&lie, WINDOW), Slot(6 * WINDOW), "genesis, three windows and three more");
+fn a_reporter_cannot_inflate_the_bound_beyond_what_a_certificate_proves() {
+    let exaggerated = rejoin(vec![claim(0, 40, 0), claim(1, 41, 0), claim(2, u64::MAX, 0)]);
+    assert_eq!(
+        bound(&exaggerated, WINDOW),
+        Slot(6 * WINDOW),
+        "genesis, three windows and three more"
+    );
     let certificate = certificate_of_slot(8);
     let slot = certificate.slot().0;
     let mut honest = claim(0, slot + 3, 0);
@@ -68,7 +72,7 @@ fn rule_28a_a_reporter_cannot_inflate_the_bound_beyond_what_a_certificate_proves
 }
 
 #[test]
-fn rule_28a_it_begins_above_every_view_that_it_may_have_left_for_and_does_not_lead_it() {
+fn a_replica_rejoins_as_a_backup_in_a_view_above_all_that_it_may_have_reached() {
     let begins = |views: [u64; 3]| {
         let reports = (0..3).zip(views).map(|(by, view)| claim(by, 0, view)).collect();
         view(&rejoin(reports), committee())
@@ -79,7 +83,7 @@ fn rule_28a_it_begins_above_every_view_that_it_may_have_left_for_and_does_not_le
 }
 
 #[test]
-fn rule_28a_one_liar_among_more_than_a_quorum_cannot_keep_a_replica_out() {
+fn one_byzantine_reporter_beyond_a_quorum_cannot_prevent_a_rejoin() {
     let committee = Committee::new(7, FaultModel::Bft).unwrap();
     let config = Config { me: ReplicaId(6), committee, ..config() };
     let nonce = digest(1);
@@ -123,7 +127,7 @@ fn a_report_is_taken_once_for_its_nonce_with_its_certificate_and_signature() {
     assert!(add(answer(0, &nonce, None)).is_none(), "the same reporter");
     assert!(add(answer(1, &nonce, None)).is_none(), "two are no quorum");
     let offer = add(answer(2, &nonce, Some(certificate))).expect("a quorum");
-    assert!(is_sound(&offer, committee()));
+    assert!(is_valid(&offer, committee()));
     let claims: Vec<_> = offer
         .reports
         .iter()

@@ -59,7 +59,7 @@ fn a_changed_request_or_state_or_order_is_found_and_named() {
 
 /// Neither the state nor an answer need depend on it: it would be served to others as it came.
 #[test]
-fn what_no_entry_covers_is_refused_though_it_changes_nothing() {
+fn an_uncovered_header_is_refused_although_it_changes_nothing() {
     let (log, _, _) = written(4);
     fn field() -> (String, String) {
         ("x-forged".to_owned(), "1".to_owned())
@@ -74,7 +74,7 @@ fn what_no_entry_covers_is_refused_though_it_changes_nothing() {
 }
 
 #[test]
-fn a_snapshot_comes_back_from_its_bytes_and_goes_on_alike() {
+fn a_restored_snapshot_continues_like_the_original() {
     let (_, recorded, mut original) = written(6);
     let certificate = Arc::new(recorded.certificate(Vec::new()).unwrap());
     let (_, frontier) = (recorded.head(), Frontier::new());
@@ -102,7 +102,7 @@ fn a_snapshot_comes_back_from_its_bytes_and_goes_on_alike() {
 }
 
 #[test]
-fn a_snapshot_with_another_content_than_its_certificate_names_is_refused() {
+fn a_snapshot_that_differs_from_its_certificate_is_refused() {
     let (_, recorded, original) = written(2);
     let mut state = original.state().clone();
     state.put(b"a", Bytes::from_static(b"forged"));
@@ -120,12 +120,12 @@ fn a_snapshot_with_another_content_than_its_certificate_names_is_refused() {
 }
 
 #[test]
-fn rule_12_a_state_that_a_forged_slot_changed_goes_back_to_where_it_was() {
+fn a_state_that_a_forged_slot_changed_goes_back_to_where_it_was() {
     let (log, _, written) = written(3);
     let mut slots = by_slot(log[1..].to_vec());
     let mut execution = execution();
     execution.repeat(&slots[0]).unwrap();
-    let before = execution.checkpoint();
+    let before = execution.savepoint();
     let record = *execution.record();
     let mut forged = slots[1].clone();
     let entry = quorate_proof::Entry::parse(&forged[0].entry).unwrap();

@@ -41,7 +41,7 @@ fn open_all(slots: &[Vec<LogItem>]) -> Option<Opened> {
 }
 
 #[test]
-fn rule_11_a_log_that_is_not_executed_leads_to_the_same_signatures_as_one_that_is() {
+fn a_log_that_is_not_executed_leads_to_the_same_signatures_as_one_that_is() {
     let (slots, executed) = written_by_some_who_sign();
     let opened = open_all(&slots).unwrap();
     assert_eq!(opened.signatures, executed.signatures());
@@ -50,7 +50,7 @@ fn rule_11_a_log_that_is_not_executed_leads_to_the_same_signatures_as_one_that_i
 }
 
 #[test]
-fn rule_12_a_slot_with_any_signature_taken_off_added_or_swapped_does_not_open() {
+fn a_slot_with_any_signature_taken_off_added_or_swapped_does_not_open() {
     let (slots, _) = written_by_some_who_sign();
     let refuse = |change: &dyn Fn(&mut Vec<Vec<LogItem>>), why: &str| {
         let mut changed = slots.clone();
@@ -85,7 +85,7 @@ fn rule_12_a_slot_with_any_signature_taken_off_added_or_swapped_does_not_open() 
 }
 
 #[test]
-fn rule_12_an_opening_stands_with_the_last_item_of_its_slot_and_fits_it() {
+fn only_the_last_item_of_a_slot_has_an_opening_and_it_must_match() {
     let (slots, _) = written_by_some_who_sign();
     let slot = &slots[0];
     assert!(open(slot, Signatures::NONE).is_some());
@@ -117,7 +117,7 @@ fn rule_12_an_opening_stands_with_the_last_item_of_its_slot_and_fits_it() {
 
 /// The replay table alone does not tell two signatures of one client apart.
 #[test]
-fn rule_12_a_slot_that_is_executed_with_another_signature_of_its_client_is_found() {
+fn a_slot_that_is_executed_with_another_signature_of_its_client_is_found() {
     let (slots, _) = written_by_some_who_sign();
     let mut execution = execution();
     execution.repeat(&slots[0]).unwrap();

@@ -42,7 +42,7 @@ fn page_of(log: &[LogItem], from: u64, to: u64) -> crate::message::Page {
 }
 
 #[test]
-fn rule_12_every_run_of_a_log_proves_itself_to_whoever_holds_what_is_before_it() {
+fn a_replica_can_verify_any_page_that_continues_its_log() {
     let (log, _, _) = written(8);
     for from in 1..log.len() as u64 {
         for to in from + 1..=log.len() as u64 {
@@ -54,27 +54,27 @@ fn rule_12_every_run_of_a_log_proves_itself_to_whoever_holds_what_is_before_it()
 }
 
 #[test]
-fn rule_12_a_page_with_anything_changed_missing_or_moved_is_refused() {
+fn a_page_with_anything_changed_missing_or_moved_is_refused() {
     let (log, _, _) = written(6);
     let own = frontier(&log[..3]);
     let good = page_of(&log, 3, 9);
     let refuse = |page: &crate::message::Page, why: &str| {
         assert_eq!(check_page(&own, page, &head(&log)), Err(PageFault::NotInLog), "{why}");
     };
-    for place in 0..good.items.len() {
+    for position in 0..good.items.len() {
         let mut page = good.clone();
-        page.items[place].entry.push(' ');
+        page.items[position].entry.push(' ');
         refuse(&page, "a changed item");
         let mut page = good.clone();
-        page.items.remove(place);
+        page.items.remove(position);
         refuse(&page, "a missing item");
     }
     let mut page = good.clone();
     page.items.swap(0, 1);
     refuse(&page, "swapped items");
-    for place in 0..good.path.len() {
+    for position in 0..good.path.len() {
         let mut page = good.clone();
-        page.path[place] = digest(1);
+        page.path[position] = digest(1);
         refuse(&page, "a changed hash");
     }
     refuse(&crate::message::Page { items: Vec::new(), ..good.clone() }, "no items");
@@ -105,7 +105,7 @@ fn a_page_is_bounded_and_ends_with_the_log() {
 }
 
 #[test]
-fn entries_of_one_slot_stand_together() {
+fn entries_are_grouped_by_slot() {
     let (log, _, _) = written(3);
     let sizes: Vec<_> = by_slot(log).iter().map(Vec::len).collect();
     assert_eq!(sizes, [1, 2, 2, 2]);
@@ -125,35 +125,35 @@ pub(super) fn certified(recorded: &Recorded) -> Arc<StableCertificate> {
 /// The engine may commit until a snapshot is on offer: what is stored then must continue the log as
 /// it is by now, not as it was when the transfer began.
 #[test]
-fn what_is_stored_continues_the_log_as_it_is_when_the_snapshot_is_offered() {
+fn stored_items_continue_the_log_as_it_is_when_the_snapshot_is_offered() {
     let (log, last, _) = written(8);
     let certificate = certified(&last);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     assert!(syncer.begin(certificate.clone(), &frontier(&log[..3])));
     assert!(!syncer.begin(certificate.clone(), &frontier(&log[..3])), "it runs already");
-    let (peer, question) = syncer.question().unwrap();
+    let (peer, question) = syncer.next_request().unwrap();
     assert_eq!(question, Sync::AskManifest);
     let grown = frontier(&log[..7]);
     let step = syncer.manifest(peer, Manifest { certificate }, &verifier(), &grown);
     assert!(matches!(step, Step::Ask));
     let size = log.len() as u64;
-    assert_eq!(syncer.question(), Some((peer, Sync::AskPage { from: Index(7), size })));
+    assert_eq!(syncer.next_request(), Some((peer, Sync::AskPage { from: Index(7), size })));
     assert!(syncer.replaces_state(), "from now on nothing is committed");
 }
 
 /// Who sends the end of a slot answers for all of it.
 #[test]
-fn rule_12_whoever_takes_over_in_a_transfer_begins_with_a_whole_slot() {
+fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     let (log, last, _) = written(8);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 100);
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
-    let (first, _) = syncer.question().unwrap();
+    let (first, _) = syncer.next_request().unwrap();
     let Step::Repeat(slots) = syncer.page(first, page_of(&log, 3, 6)) else { panic!() };
     assert_eq!(slots.concat(), log[3..5], "one slot is whole");
     let size = log.len() as u64;
-    assert_eq!(syncer.question(), Some((first, Sync::AskPage { from: Index(6), size })));
+    assert_eq!(syncer.next_request(), Some((first, Sync::AskPage { from: Index(6), size })));
     syncer.retry();
-    let (second, question) = syncer.question().unwrap();
+    let (second, question) = syncer.next_request().unwrap();
     assert_ne!(first, second);
     assert_eq!(question, Sync::AskPage { from: Index(5), size });
     let Step::Repeat(slots) = syncer.page(second, page_of(&log, 5, size)) else { panic!() };
@@ -168,7 +168,7 @@ fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
     let certificate = certified(&last);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     assert!(syncer.begin(certificate.clone(), &frontier(&log[..1])));
-    let (peer, _) = syncer.question().unwrap();
+    let (peer, _) = syncer.next_request().unwrap();
     syncer.manifest(peer, Manifest { certificate }, &verifier(), &frontier(&log[..1]));
     let all = page_of(&log, 1, log.len() as u64);
     let Step::Store(slots) = syncer.page(peer, all) else { panic!() };
@@ -179,7 +179,7 @@ fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
     }
     syncer.stored(Stored::Opened(known.unwrap()));
     let installed = loop {
-        let Some((_, Sync::AskState { slot, map, from })) = syncer.question() else { panic!() };
+        let Some((_, Sync::AskState { slot, map, from })) = syncer.next_request() else { panic!() };
         let state = if map == StateMap::Service { written.state() } else { written.replay().map() };
         let page = state.page(from, 1 << 20).unwrap();
         match syncer.state(peer, Piece { slot, map, from, page }) {
@@ -197,7 +197,7 @@ fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
 
 /// Nobody stores what is not proven: of f + 1 peers one sends what was executed.
 #[test]
-fn rule_12_a_replica_that_cannot_execute_what_f_plus_one_peers_send_is_itself_at_fault() {
+fn a_replica_that_cannot_execute_what_f_plus_one_peers_send_is_itself_at_fault() {
     let (log, last, _) = written(8);
     let own = frontier(&log[..3]);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 100);
@@ -217,26 +217,26 @@ fn a_transfer_whose_target_was_reached_without_it_ends() {
     let grown = frontier(&log);
     let mut repeating = Syncer::new(ReplicaId(0), committee(), 100);
     repeating.begin(certificate.clone(), &frontier(&log[..3]));
-    assert!(matches!(repeating.question(), Some((_, Sync::AskPage { .. }))));
+    assert!(matches!(repeating.next_request(), Some((_, Sync::AskPage { .. }))));
     repeating.rewind(&grown);
-    assert!(!repeating.is_running(), "{:?}", repeating.question());
+    assert!(!repeating.is_running(), "{:?}", repeating.next_request());
     let mut waiting = Syncer::new(ReplicaId(0), committee(), 4);
     waiting.begin(certificate.clone(), &frontier(&log[..3]));
-    let (peer, question) = waiting.question().unwrap();
+    let (peer, question) = waiting.next_request().unwrap();
     assert_eq!(question, Sync::AskManifest);
     waiting.manifest(peer, Manifest { certificate }, &verifier(), &grown);
-    assert!(!waiting.is_running(), "{:?}", waiting.question());
+    assert!(!waiting.is_running(), "{:?}", waiting.next_request());
 }
 
 /// A peer that was stopped for a while answers what this replica asked before its last restart.
 #[test]
-fn the_answer_to_an_earlier_question_is_no_lie() {
+fn the_answer_to_an_earlier_request_causes_no_accusation() {
     let (log, last, _) = written(8);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 100);
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
-    let (peer, question) = syncer.question().unwrap();
+    let (peer, question) = syncer.next_request().unwrap();
     assert!(matches!(syncer.page(peer, page_of(&log[..13], 3, 13)), Step::Idle));
-    assert_eq!(syncer.question(), Some((peer, question)), "it is waited for");
+    assert_eq!(syncer.next_request(), Some((peer, question)), "it is waited for");
     let page = page_of(&log, 3, log.len() as u64);
     assert!(matches!(syncer.page(peer, page), Step::Repeat(..)));
 }
@@ -247,13 +247,13 @@ fn a_peer_without_a_snapshot_is_passed_over_at_once() {
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
     for _ in 0..4 {
-        let (peer, question) = syncer.question().unwrap();
+        let (peer, question) = syncer.next_request().unwrap();
         assert_eq!(question, Sync::AskManifest);
         let other = (1..4).map(ReplicaId).find(|it| *it != peer).unwrap();
         assert!(matches!(syncer.no_snapshot(other), Step::Idle), "it was not asked");
         assert!(matches!(syncer.no_snapshot(peer), Step::Ask));
     }
-    let (_, question) = syncer.question().unwrap();
+    let (_, question) = syncer.next_request().unwrap();
     assert!(matches!(question, Sync::AskPage { .. }), "the log leads to the same state");
 }
 
@@ -272,14 +272,14 @@ fn a_target_that_nobody_holds_is_given_up_after_one_round() {
 
 /// Who offered a snapshot may have lost it, and all others offer less than was stored on its word.
 #[test]
-fn a_transfer_that_nobody_leads_on_is_given_up_whatever_they_offer() {
+fn a_transfer_that_no_peer_can_continue_is_aborted() {
     let (log, last, _) = written(8);
     let (_, older, _) = written(4);
     let (newer, older) = (certified(&last), certified(&older));
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     let own = frontier(&log[..1]);
     assert!(syncer.begin(newer.clone(), &own));
-    let (peer, _) = syncer.question().unwrap();
+    let (peer, _) = syncer.next_request().unwrap();
     syncer.manifest(peer, Manifest { certificate: newer }, &verifier(), &own);
     let Step::Store(slots) = syncer.page(peer, page_of(&log, 1, 13)) else { panic!() };
     let known = slots.iter().fold(None, |known: Option<Opened>, slot| {
@@ -290,7 +290,7 @@ fn a_transfer_that_nobody_leads_on_is_given_up_whatever_they_offer() {
     (0..4).for_each(|_| syncer.retry());
     for _ in 0..4 {
         assert!(!syncer.is_hopeless());
-        let (peer, question) = syncer.question().unwrap();
+        let (peer, question) = syncer.next_request().unwrap();
         assert_eq!(question, Sync::AskManifest);
         syncer.manifest(peer, Manifest { certificate: older.clone() }, &verifier(), &own);
     }
@@ -321,10 +321,10 @@ fn an_exchange_with_anything_that_its_entry_does_not_cover_is_refused() {
 
 /// What a crash leaves of a long transfer is executed, and is not all cosigned once more.
 #[test]
-fn rule_12_a_restart_on_stored_slots_executes_them_and_keeps_no_more_than_it_may() {
+fn a_restart_on_stored_slots_executes_them_and_keeps_no_more_than_it_may() {
     let (log, _, _) = written(100);
     let replica = demanding::started_on(&log);
-    assert_eq!(replica.sight().executed, Slot(99), "the last one might be torn");
+    assert_eq!(replica.status().executed, Slot(99), "the last one might be torn");
     assert!(replica.held().iter().all(|held| !held.is_over()), "{:?}", replica.held());
 }
 
@@ -353,10 +353,10 @@ fn from_peer(
 /// After a loss of all power perhaps nobody holds the state that a transfer is for. The engine goes
 /// on from less, as soon as it knows that this is certified.
 #[test]
-fn a_certificate_of_what_is_held_is_asked_for_while_a_transfer_runs() {
+fn a_replica_requests_certificates_for_executed_slots_during_a_transfer() {
     let (log, last, _) = written(8);
     let mut replica = demanding::started_on(&log[..9]);
-    assert_eq!(replica.sight().executed, Slot(3));
+    assert_eq!(replica.status().executed, Slot(3));
     let tick = || Input::Timer(Timer::Progress);
     let progress = |stable| Message::Progress(Progress { executed: stable, stable });
     asked(&mut replica, tick());

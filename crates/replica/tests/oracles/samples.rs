@@ -201,7 +201,7 @@ pub fn messages() -> Vec<Vec<u8>> {
         Peer::RejoinReport { nonce: DIGEST, report: Box::new(report()) },
         Peer::RejoinOffer(rejoin()),
         Peer::Report(instances_report(1)),
-        Peer::Told(vec![instances_report(0), instances_report(3)]),
+        Peer::OutcomeReports(vec![instances_report(0), instances_report(3)]),
         Peer::AskAnswer { slot: Slot(3), digest: DIGEST },
         Peer::Answer { slot: Slot(3), response: Box::new(Response::new(201)) },
         Peer::Greeting(Greeting { disk: DIGEST, remembers: Some(DIGEST), votes: false }),

@@ -170,14 +170,14 @@ fn check(setting: Setting) -> (Option<World>, usize) {
 }
 
 #[test]
-fn no_replica_begins_twice_and_all_begin_whatever_disk_is_lost_when() {
+fn every_replica_begins_at_most_once_and_all_vote_after_any_lost_disk() {
     let (wrong, states) = check(Setting { restarts: 0, losses: 1, careless: false });
     assert!(wrong.is_none(), "{wrong:#?}");
     assert!(states > 1_000, "{states} states");
 }
 
 #[test]
-fn all_begin_whoever_restarts_when() {
+fn all_replicas_begin_after_any_restart() {
     let (wrong, _) = check(Setting { restarts: 1, losses: 0, careless: false });
     assert!(wrong.is_none(), "{wrong:#?}");
 }
