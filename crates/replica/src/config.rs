@@ -1,4 +1,4 @@
-//! What a pipeline is told once, when it is made.
+//! The configuration of a replica, which does not change while it runs.
 
 use crate::bodies::BODY_BYTES_MAX;
 use quorate_crypto::Domain;
@@ -6,16 +6,16 @@ use quorate_proof::{ChainRules, Coverage};
 use quorate_types::{Chain, Committee, Digest, ReplicaId, UnixMillis};
 use std::time::Duration;
 
-/// One replica's place in its cluster, and its bounds. All but `me` is equal at all replicas.
+/// A replica's identity, cluster and limits. Everything but `me` is equal at all replicas.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Which replica this is.
+    /// This replica's id.
     pub me: ReplicaId,
     /// All replicas.
     pub committee: Committee,
-    /// The chain.
+    /// The domain that ties signatures to this chain.
     pub domain: Domain,
-    /// Its name's sixteen digits, which enter every seed.
+    /// The chain's id, which is an input to every request's seed.
     pub chain: Chain,
     /// The SHA-256 of the policy text, which entry 0 states.
     pub policy: Digest,
@@ -23,20 +23,20 @@ pub struct Config {
     pub genesis: UnixMillis,
     /// The rules that the chain follows.
     pub rules: ChainRules,
-    /// The service's extra fields.
+    /// The additional headers that proofs cover for this service.
     pub coverage: Coverage,
-    /// Whether the service runs outside, one instance beside each replica, whose answers are agreed
-    /// on.
+    /// Whether the service runs as one instance beside each replica. The replicas then agree on the
+    /// instances' answers.
     pub instances: bool,
-    /// Whether every replica proposes. The order's primary alone proposes what is no client's
-    /// request.
+    /// Whether every replica proposes requests in its own lane. Only the primary proposes outcomes
+    /// and no-ops.
     pub lanes: bool,
     /// Whether cosignatures go to collectors instead of to all.
     pub collects: bool,
-    /// Whether the members made their files by themselves, so that a replica without a vote log may
-    /// be at its first start.
+    /// Whether the members created their files separately. A replica without a vote log may then be
+    /// at its first start.
     pub bootstrap: bool,
-    /// The engine's window, in slots: how far above the stable slot anybody may vote.
+    /// The engine's window: how many slots above the stable slot a replica may vote on.
     pub window: u64,
     /// Bounds and delays.
     pub limits: Limits,
@@ -45,53 +45,54 @@ pub struct Config {
 /// Bounds and delays of the pipeline.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The largest content of a request or a response, in bytes.
+    /// The largest body of a request or a response, in bytes.
     pub body_max: usize,
     /// The most requests in one batch.
     pub batch_items_max: usize,
-    /// The most bytes of requests in one batch; one request larger than this goes alone.
+    /// The most bytes of requests in one batch. A larger request goes alone.
     pub batch_bytes_max: usize,
-    /// How many own batches may be undecided before only a full one is proposed.
+    /// With this many of its batches undecided, a replica proposes only full batches.
     pub pipeline: usize,
-    /// About how many bytes the undecided batches may take on all links together before no further
-    /// one follows. One that waits there for longer than [`Self::clock_skew_max`] gets no votes.
+    /// About the most bytes that undecided batches may occupy on all links together. A batch that
+    /// waits on a link for longer than [`Self::clock_skew_max`] gets no votes.
     pub undecided_bytes_max: usize,
-    /// How long requests wait for others while no own batch is undecided, at most: twice the time
-    /// that the last batch took. Not at all where they are as many as that one had.
+    /// The longest time that requests wait for others while no batch of this replica is undecided.
+    /// They wait for at most twice the time that the last batch took, and only until they are as
+    /// many as it held.
     pub gather_max: Duration,
-    /// How long requests wait for own batches that are undecided.
+    /// How long requests wait while a batch of this replica is undecided.
     pub linger: Duration,
-    /// The most requests that wait to be ordered, of all gateways together.
+    /// The most requests that wait to be ordered, from all gateways together.
     pub waiting_max: usize,
-    /// The most bytes that they take; those of one peer take half of it at most.
+    /// The most bytes of waiting requests. One peer's requests may take half of this.
     pub waiting_bytes_max: usize,
-    /// The most of them that one peer may have forwarded.
+    /// The most waiting requests that one peer may have forwarded.
     pub waiting_per_peer_max: usize,
-    /// How long a request may stay unordered before the primary is suspected; after half of it,
-    /// the request goes to all.
+    /// How long a request may stay unordered before the replica suspects the proposer. After half
+    /// of this time, the replica sends the request to all.
     pub request_timeout: Duration,
-    /// How often a replica tells the others how far it is.
+    /// How often a replica sends its progress to the others.
     pub progress: Duration,
-    /// How long a question of state transfer may stay unanswered.
+    /// How long a replica waits for an answer in state transfer.
     pub sync_timeout: Duration,
-    /// How long after one rejoin of a replica it is helped to another.
+    /// The shortest time between two rejoins of one peer that this replica supports.
     pub rejoin_pause: Duration,
-    /// How far an agreed time may lie from a backup's clock.
+    /// How far a proposal's time may differ from a backup's clock.
     pub clock_skew_max: Duration,
-    /// How many entries the replay table reaches back.
+    /// For how many entries the replay table remembers a request.
     pub replay_window: u64,
-    /// How many signed requests the table holds at most; they stay for
-    /// [`crate::pipeline::replay::SIGNED_KEPT`]. That is 1,747 a second for ever, or a burst of a million,
-    /// at about 200 bytes each.
+    /// The most signed requests in the replay table. Each stays for [`crate::replay::SIGNED_KEPT`]
+    /// and takes about 200 bytes. The default allows a steady 1,747 per second, or a burst of a
+    /// million.
     pub replay_signed_max: usize,
-    /// Bytes of requests executed between two snapshots, at least.
+    /// The fewest bytes of exchanges that a replica executes between two snapshots.
     pub snapshot_bytes: u64,
-    /// Entries from which on a lagging replica takes a snapshot instead of executing them.
+    /// A replica that lags by more entries than this installs a snapshot instead of executing them.
     pub snapshot_lag: u64,
 }
 
 impl Limits {
-    /// The bounds of a chain: those that decide answers follow from its rules.
+    /// The limits for a chain. Its rules determine the limits that affect responses.
     #[must_use]
     pub fn of(rules: ChainRules) -> Self {
         match rules {

@@ -1,4 +1,4 @@
-//! What replicas send each other: the engine's messages, and the pipeline's own.
+//! The messages that replicas send each other.
 
 use crate::{pipeline::signatures::Signatures, recovery::bootstrap::Greeting};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -10,16 +10,17 @@ use quorate_types::{
 };
 use std::sync::Arc;
 
-/// A message between two replicas; `M` is the engine's.
+/// A message between two replicas. `M` is the engine's message type.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Message<M> {
-    /// Of the ordering engine.
+    /// A message of the ordering engine.
     Engine(M),
-    /// Requests for the primary to order; sent to all when it seems to ignore them.
+    /// Requests for the proposer to order. A replica sends them to all if the proposer ignores
+    /// them.
     Forward(Vec<Asked>),
     /// A replica's signature over its log after a slot.
     Cosign(Cosign),
-    /// How far the sender is; sent now and then, so that one who lags notices.
+    /// The sender's progress. It is sent periodically, so that a lagging replica notices.
     Progress(Progress),
     /// State transfer.
     Sync(Sync),
@@ -37,39 +38,39 @@ pub enum Message<M> {
     },
     /// A rejoin with its quorum of reports, to be ordered.
     RejoinOffer(Rejoin),
-    /// What the sender's instance of the service answered in a slot.
+    /// The outcome report of the sender's service instance on one slot.
     Report(Report),
-    /// The reports about a slot, for who still waits for them. Never answered.
+    /// The known outcome reports on a slot, for a peer that still waits for them. It gets no reply.
     OutcomeReports(Vec<Report>),
-    /// Send the agreed answer of this digest.
+    /// A request for the agreed answer with this digest.
     AskAnswer {
-        /// The slot in which it was given.
+        /// The slot of the call.
         slot: Slot,
-        /// Its name.
+        /// The answer's digest.
         digest: Digest,
     },
-    /// An answer of an instance, which its digest proves.
+    /// An instance's answer. The receiver checks it against the agreed digest.
     Answer {
-        /// The slot in which it was given.
+        /// The slot of the call.
         slot: Slot,
         /// The answer.
         response: Box<Response>,
     },
-    /// At the first start of a cluster whose members made their files by themselves. Unsigned: it
-    /// is about the two ends of a link.
+    /// A step of [`crate::bootstrap`]. It is unsigned, because it concerns only the two ends of an
+    /// authenticated link.
     Greeting(Greeting),
-    /// A quorum's cosignatures, from who collected them.
+    /// A quorum's cosignatures, from a collector.
     ExecProof(Arc<ExecProof>),
 }
 
 /// A quorum's cosignatures of one head, whose last entry names the state after its slot.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct ExecProof {
-    /// The log after the slot. Its size tells which slot that is, and is signed.
+    /// The log's head after the slot. Its signed size identifies the slot.
     pub head: Head,
     /// The slot's agreed time.
     pub time: UnixMillis,
-    /// Over the C2SP cosignature message.
+    /// The signatures over the C2SP cosignature message.
     pub signatures: Multisignature,
 }
 
@@ -78,15 +79,15 @@ pub struct ExecProof {
 pub struct Cosign {
     /// The slot.
     pub slot: Slot,
-    /// The log after it.
+    /// The log's head after the slot.
     pub head: Head,
     /// The slot's agreed time.
     pub time: UnixMillis,
-    /// By the sender's cosigner key, over the C2SP cosignature message.
+    /// The sender's signature over the C2SP cosignature message.
     pub signature: Signature,
 }
 
-/// How far a replica is. Unproven: a reason to ask for a certificate, never to act.
+/// A replica's claim about its progress. It is unproven, so it only leads to a request for proof.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Progress {
     /// The last slot it executed.
@@ -95,21 +96,21 @@ pub struct Progress {
     pub stable: Slot,
 }
 
-/// State transfer: questions, and answers that prove themselves.
+/// The messages of state transfer. The receiver can verify every answer.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Sync {
     /// Send your newest stable certificate.
     AskCertificate,
     /// The newest stable certificate of the sender.
     Certificate(Arc<StableCertificate>),
-    /// Send entries and exchanges from a place on, proven to stand in a log of `size`.
+    /// Send entries and exchanges from an index on, with a path to the head of size `size`.
     AskPage {
-        /// The first place asked for.
+        /// The first requested index.
         from: Index,
-        /// The size of the certified log that the asker goes to.
+        /// The size of the certified log that the sender is fetching.
         size: u64,
     },
-    /// A run of the log.
+    /// A range of the log.
     Page(Page),
     /// Send the description of your newest snapshot.
     AskManifest,
@@ -119,7 +120,7 @@ pub enum Sync {
     AskState {
         /// The snapshot's slot.
         slot: Slot,
-        /// Of which of its two maps.
+        /// The map that holds the piece.
         map: StateMap,
         /// Where the piece begins.
         from: Cursor,
@@ -128,40 +129,41 @@ pub enum Sync {
     State {
         /// The snapshot's slot.
         slot: Slot,
-        /// Of which of its two maps.
+        /// The map that holds the piece.
         map: StateMap,
-        /// Where it begins.
+        /// Where the piece begins.
         from: Cursor,
-        /// The items, with what proves them against the map's root.
+        /// The items, with their proof against the map's root.
         page: Box<quorate_service::Page>,
     },
     /// The sender has no snapshot to offer.
     NoSnapshot,
-    /// Send entries alone from a place on: the asker does not know the signatures before it.
+    /// Send only entries from an index on. The sender lacks the hash of the signatures before it.
     AskEntries {
-        /// The first place asked for.
+        /// The first requested index.
         from: Index,
-        /// The size of the certified log that the asker goes to.
+        /// The size of the certified log that the sender is fetching.
         size: u64,
     },
-    /// A run of the log without exchanges, which were pruned or not asked for.
+    /// A range of the log without its exchanges, which were pruned or not requested.
     Entries(Entries),
 }
 
-/// Entries alone. See [`crate::recovery::entries`].
+/// A range of entries without their exchanges; see [`crate::entries`].
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Entries {
     /// The entries, without exchanges.
     pub page: Page,
-    /// The signatures up to the last entry, which then ends its slot and has its opening.
+    /// The hash of the signatures up to the last entry. If it is set, that entry ends its slot and
+    /// has its opening.
     pub signatures: Option<Signatures>,
 }
 
-/// A run of the log with one inclusion path, which proves every entry in it to a receiver that
-/// holds everything before it.
+/// A range of the log with one inclusion path. The path proves every entry in the range to a
+/// receiver that holds all earlier ones.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Page {
-    /// The place of the first item.
+    /// The index of the first item.
     pub from: Index,
     /// The size of the certified log.
     pub size: u64,
@@ -171,10 +173,10 @@ pub struct Page {
     pub path: Vec<Digest>,
 }
 
-/// A snapshot's description: its certificate proves the two roots.
+/// The description of a snapshot. Its certificate proves the roots of both maps.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Manifest {
-    /// Proves the state's short record.
+    /// The certificate of the snapshot's state record.
     pub certificate: Arc<StableCertificate>,
 }
 
@@ -189,10 +191,10 @@ pub enum StateMap {
 }
 
 impl<M> Message<M> {
-    /// The engine's part, or the message itself where it is the pipeline's own.
+    /// Extracts the engine's message.
     ///
     /// # Errors
-    /// The message, unchanged.
+    /// The unchanged message, if it is not the engine's.
     pub fn into_engine(self) -> Result<M, Self> {
         match self {
             Self::Engine(message) => Ok(message),
@@ -206,7 +208,7 @@ impl<M: Claims> Claims for Message<M> {
         match self {
             Self::Engine(message) => message.signer(),
             Self::Report(report) => Some(report.reporter),
-            // A rejoin report names its maker, but nobody checks that before it is counted.
+            // A rejoin report names its signer, but `Rejoining` verifies it only when it counts it.
             Self::Forward(_)
             | Self::Cosign(_)
             | Self::Progress(_)
@@ -222,8 +224,8 @@ impl<M: Claims> Claims for Message<M> {
         }
     }
 
-    /// Cosignatures, certificates and pages are not among the claims: each is checked by the stage
-    /// that needs it, once it knows that it still does.
+    /// Cosignatures, certificates and pages make no claims here. The stage that needs one verifies
+    /// it, and only if it is still useful.
     fn claims(&self, domain: &Domain, out: &mut Vec<Claim>) {
         match self {
             Self::Engine(message) => message.claims(domain, out),

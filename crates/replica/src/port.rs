@@ -1,7 +1,7 @@
-//! What the pipeline takes from its driver, and what it asks of it.
+//! The inputs that a replica takes from its driver, and the effects that it returns.
 //!
-//! The contract is that of `quorate_protocol::protocol`, one level up: inputs in, effects out, in
-//! order, and nothing after a [`Effect::Persist`] leaves before the record is durable.
+//! The contract is the same as in `quorate_protocol::protocol`: the driver carries out effects in
+//! order, and nothing after an [`Effect::Persist`] leaves before that record is durable.
 
 use crate::{
     message::Message,
@@ -27,10 +27,10 @@ use std::{sync::Arc, time::Duration};
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Ticket(pub u64);
 
-/// A request handed in by this replica's own gateway, its client signature checked.
+/// A request from this replica's gateway, with a verified client signature.
 #[derive(Clone, Debug)]
 pub struct Submission {
-    /// Under which the answer comes back.
+    /// The ticket under which the reply comes back.
     pub ticket: Ticket,
     /// The request.
     pub request: Verified<Arc<Request>>,
@@ -39,39 +39,38 @@ pub struct Submission {
 /// Everything that can happen to a replica.
 #[derive(Debug)]
 pub enum Input<P: Protocol> {
-    /// The process started. The first input, and the only one of its kind.
+    /// The process has started. This is the first input, and it comes only once.
     Start(Box<Recovered<P::Record>>),
     /// A verified message arrived.
     Deliver(Delivery<Message<P::Message>>),
-    /// The gateway hands in requests: all that wait, at once.
+    /// The gateway submits all of its waiting requests.
     Submit(Vec<Submission>),
-    /// The gateway no longer waits for this answer. The request is ordered all the same.
+    /// The gateway no longer waits for this reply. The request is still ordered.
     Abandon(Ticket),
-    /// What this replica's instance of the service answered to an [`Effect::Call`], a response or
-    /// nothing for each call.
+    /// This replica's service instance has answered an [`Effect::Call`].
     Answered {
-        /// The slot whose calls they were.
+        /// The slot of the calls.
         slot: Slot,
-        /// In the order of the calls, as many.
+        /// One element per call, in order. `None` means that the instance gave no answer.
         answers: Vec<Option<Response>>,
     },
     /// The answer to [`Effect::Attest`].
     Attested {
-        /// What was asked for.
+        /// The request to the trusted counter.
         request: AttestRequest,
-        /// What the counter says.
+        /// The counter's answer.
         answer: Result<Attestation, CounterError>,
     },
     /// A timer fired.
     Timer(Timer<P::Timer>),
     /// The link to a peer broke or came back.
     Link {
-        /// Which peer.
+        /// The peer.
         peer: ReplicaId,
-        /// Whether it works now.
+        /// Whether the link works now.
         up: bool,
     },
-    /// The program that orders in the engine's place said something.
+    /// A message from the external orderer, such as CometBFT.
     FromOrderer(FromOrderer<Batch>),
 }
 
@@ -80,37 +79,37 @@ pub enum Input<P: Protocol> {
 pub struct Recovered<R> {
     /// The write-ahead log's records, oldest first.
     pub records: Vec<Record<R>>,
-    /// Whether there was no write-ahead log at all: the disk was lost (rule 28a).
+    /// Whether the write-ahead log is missing, as it is after a lost disk.
     pub lost: bool,
-    /// Whether something beside the disk tells that this replica has voted before, so that this
-    /// cannot be its first start.
+    /// Whether a note outside the data folder shows that this replica has voted before. If so, this
+    /// is not its first start.
     pub has_voted: bool,
     /// How many entries the log holds.
     pub log_size: u64,
-    /// The newest snapshot that could be read and that the log reaches.
+    /// The newest readable snapshot that the log reaches.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// The log after the snapshot (after genesis, where there is none), as far as it is whole.
+    /// The intact items of the log after the snapshot, or after genesis if there is none.
     pub items: Vec<LogItem>,
     /// The newest certificate whose head lies within the log.
     pub certificate: Option<Arc<StableCertificate>>,
-    /// A random value for this start, which a rejoin signs for.
+    /// A random value that identifies this start in a rejoin.
     pub nonce: Digest,
 }
 
 /// The names of the timers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Timer<T> {
-    /// The engine's.
+    /// A timer of the engine.
     Engine(T),
-    /// Look whether the primary ignores requests.
+    /// Check whether requests have waited too long to be ordered.
     Request,
-    /// Tell the others how far we are, and see whether we lag.
+    /// Send this replica's progress to all, and check whether it lags.
     Progress,
-    /// Propose what waits, though a fuller batch would be cheaper.
+    /// Propose the waiting requests, although a fuller batch would be cheaper.
     Batch,
-    /// Ask again in state transfer, elsewhere.
+    /// Send the state transfer's request to another peer.
     Sync,
-    /// Order what the instances answered, whether all have reported or not.
+    /// Propose an outcome without waiting for the remaining reports.
     Reports,
 }
 
@@ -121,123 +120,122 @@ pub enum Effect<P: Protocol> {
     Persist {
         /// The slot that the record is about, if any.
         slot: Option<Slot>,
-        /// What to keep.
+        /// The record.
         record: Record<P::Record>,
     },
-    /// Write the record in its place, but hold nothing up for it.
+    /// Write the record in order, but do not wait until it is durable.
     Note {
         /// The slot that the record is about, if any.
         slot: Option<Slot>,
-        /// What to keep.
+        /// The record.
         record: Record<P::Record>,
     },
-    /// The replica votes from here on, after a lost disk or at the first start: sync the log, then
-    /// remember it, durably, before any later effect (`Wal::rejoined`).
+    /// The replica starts to vote, after a lost disk or at the first start. Sync the log, then
+    /// record this durably before any later effect (`Wal::rejoined`).
     Rejoined,
-    /// This is not the first start, as it might have been, but a lost disk: nobody here knows what
-    /// the instance of the service holds.
+    /// Bootstrap has found that the disk was lost. The state of the service instance is unknown.
     DiskLost,
     /// Sync the log, then drop records of the write-ahead log as `Wal::rotate` does.
     Forget {
         /// The lowest slot still needed.
         below: Slot,
     },
-    /// Append to the log of entries and exchanges. No barrier: the write-ahead log can repeat it.
+    /// Append to the log of entries and exchanges. This needs no sync, because the replica can
+    /// recreate the items from the write-ahead log.
     Append {
-        /// The place of the first item.
+        /// The index of the first item.
         from: Index,
         /// The items.
         items: Arc<Vec<LogItem>>,
     },
-    /// Cut the log: its last slot may be incomplete, and will be appended again.
+    /// Cut the log. The replica appends the removed slots again later.
     Truncate {
         /// How many entries stay.
         size: u64,
     },
     /// Keep the certificate: its head proves every entry below its size.
     Certify(Arc<StableCertificate>),
-    /// Keep what the clients' signatures come to at a size of the log: others go on from there once
-    /// what lies before was pruned. Never waited for.
+    /// Keep the hash of the clients' signatures up to a size of the log. Peers continue from this
+    /// seal after earlier exchanges are pruned. No later effect waits for it.
     Seal {
-        /// How many entries: the end of a slot.
+        /// The number of entries. It is the end of a slot.
         size: u64,
-        /// The signatures up to there.
+        /// The hash of the signatures in those entries.
         signatures: Signatures,
     },
     /// Sync the log, then save a snapshot, off the request path.
     Snapshot(Arc<Snapshot>),
-    /// Send to others, never to oneself.
+    /// Send a message to peers.
     Send {
-        /// To whom.
+        /// The receivers.
         to: To,
-        /// What.
+        /// The message.
         message: Message<P::Message>,
     },
-    /// Have the trusted counter of this replica certify something: see
+    /// Ask this replica's trusted counter for a certificate; see
     /// [`quorate_protocol::Effect::Attest`].
     Attest(AttestRequest),
-    /// Read a run of the log with [`crate::recovery::entries::answer`], and send it.
+    /// Read a range of the log with [`crate::entries::answer`], and send it.
     SendPage {
-        /// To whom.
+        /// The receiver.
         to: ReplicaId,
-        /// What it asked.
+        /// The range that it requested.
         question: Question,
     },
-    /// Arm a timer anew, or disarm it.
+    /// Arm a timer, which replaces its earlier deadline, or disarm it.
     Timer {
-        /// Which.
+        /// The timer.
         timer: Timer<P::Timer>,
-        /// When it fires, from now; `None` disarms.
+        /// The delay from now. `None` disarms the timer.
         after: Option<Duration>,
     },
-    /// Have this replica's instance of the service execute these, one after the other, and come
-    /// back with [`Input::Answered`]. The log holds all slots before. What entries of this slot
-    /// stand before a call, and between two, no instance executes. Slots come in order, and each at
-    /// most once after a start.
+    /// Pass these calls to the service instance, one after the other, and return
+    /// [`Input::Answered`]. The log already holds all earlier slots. The instance does not execute
+    /// the slot's other entries. Slots come in order, each at most once after a start.
     Call {
         /// The slot.
         slot: Slot,
-        /// At least one.
+        /// The calls. There is at least one.
         calls: Arc<Vec<Call>>,
     },
-    /// What was agreed about a slot's calls, which were this replica's too. Where its instance did
-    /// not keep up, the instance no longer holds the service's state.
+    /// The replicas have agreed on the answers to a slot's calls. An instance that did not do what
+    /// was agreed no longer holds the service's state.
     Agreed {
         /// The slot.
         slot: Slot,
-        /// For each call whether the own instance did what was agreed on.
+        /// For each call, whether this replica's instance did what was agreed.
         kept_up: Vec<bool>,
     },
-    /// How a replica's instance stands to what was agreed about a slot. Convicts nobody.
+    /// How a replica's instance compares with the agreed answers. This is not an accusation.
     Heard {
         /// The slot.
         slot: Slot,
-        /// Whose instance.
+        /// The replica that runs the instance.
         replica: ReplicaId,
-        /// How it stands.
+        /// The result of the comparison.
         heard: Heard,
     },
-    /// Answer a gateway.
+    /// Reply to a gateway.
     Reply {
-        /// Whom.
+        /// The request's ticket.
         ticket: Ticket,
-        /// With what.
+        /// The reply.
         reply: Reply,
     },
     /// The replica works in a view, or waits for one.
     View {
         /// The view.
         view: View,
-        /// Its leader; `None` while the view change runs.
+        /// The view's primary, or `None` during the view change.
         primary: Option<ReplicaId>,
     },
     /// A peer provably broke a protocol, or signed a wrong result.
     Accuse(Accusation),
-    /// The replica was caught up, or fell behind.
+    /// The replica has become ready (`true`), or has stopped being ready.
     Ready(bool),
-    /// Tell the program that orders in the engine's place.
+    /// Send a message to the external orderer.
     ToOrderer(ToOrderer<Batch>),
-    /// What cannot be masked (P8): end the process with this reason.
+    /// End the process with this reason, because the replica cannot mask the fault.
     Halt(String),
 }
 
@@ -252,54 +250,53 @@ impl<P: Protocol> Effect<P> {
 /// The effects of one input, in order.
 pub(crate) type Effects<P> = Vec<Effect<P>>;
 
-/// How one replica's instance stands to what was agreed about a slot.
+/// How one replica's instance compares with the agreed answers to a slot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Heard {
-    /// It gave every answer that was agreed on.
+    /// It gave an answer to every call, and none differs from an agreed one.
     Agrees,
-    /// It gave no answer where one was agreed on.
+    /// It gave no answer to some call.
     Silent,
-    /// It gave another answer than the agreed one.
+    /// It gave an answer that differs from the agreed one.
     Differs,
 }
 
-/// What the write-ahead log keeps.
+/// A record of the write-ahead log.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Record<R> {
-    /// The engine's.
+    /// A record of the engine.
     Engine(R),
-    /// This replica's report about its instance, with the answers themselves: others may need them.
+    /// This replica's outcome report, with the answers themselves, which peers may need.
     Report {
-        /// As it is sent.
+        /// The report as it is sent.
         report: Report,
         /// A response for each digest.
         answers: Vec<Option<Response>>,
     },
-    /// What a slot's answers are. A log that lost its end with the machine's power is executed
-    /// again from these: what all n replicas reported alike, fewer of them cannot agree on anew
-    /// without an ordered outcome, for which so many slots have no room.
+    /// The agreed answers to a slot. After a power loss, the replica executes the end of its log
+    /// again from these records. Otherwise it could need an ordered outcome for each slot that n
+    /// equal reports had settled, and the window has no room for so many.
     Settled {
-        /// Which slot.
+        /// The slot.
         slot: Slot,
-        /// For each call; `None` where the own instance's answer is the agreed one.
+        /// The answer to each call, or `None` if this replica's instance gave the agreed one.
         answers: Vec<Option<Response>>,
-        /// Those of all n replicas, where they were alike: whoever lacks one of them, and meets a
-        /// window that is full by now, learns from them what was agreed on. Empty where an outcome
-        /// was ordered, which holds its own.
+        /// The n equal reports that settled the slot. They prove the answers to a peer that lacks
+        /// one of them when the window is full. This is empty if an ordered outcome holds the
+        /// reports.
         reports: Vec<Report>,
     },
-    /// The disks that this replica knows since the first start.
+    /// The disks that this replica has known since the first start.
     Disks(Disks),
 }
 
-/// An answer to a gateway.
+/// A reply to a gateway.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// A new entry, certified.
+    /// The request has a new, certified entry.
     Certified(Box<Certified>),
-    /// The request had been answered before, at this place, which is certified: read the exchange
-    /// from the log.
+    /// The certified entry at this index answered the request. Read the exchange from the log.
     Earlier(Index),
-    /// Not ordered.
+    /// The request was not executed now.
     Refused(Refusal),
 }

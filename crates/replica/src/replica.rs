@@ -206,7 +206,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         }
     }
 
-    /// Checks the invariants of all parts, in constant time. No message and no content of the disk
+    /// Checks the invariants of all parts, in constant time. No message and no damaged disk
     /// can break one. With debug assertions, [`Self::handle`] calls this after every input.
     ///
     /// # Panics

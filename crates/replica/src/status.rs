@@ -1,4 +1,4 @@
-//! Where a replica stands, for those who ask.
+//! The status of a replica.
 
 use crate::{
     config::Config,
@@ -8,32 +8,31 @@ use crate::{
 };
 use quorate_types::{ReplicaId, Slot, View};
 
-/// What a replica knows of its own standing, for `status` and for tests.
+/// A replica's view of its own progress, for `quorate status` and for tests.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReplicaStatus {
-    /// The view it is in, or going to.
+    /// The view that it is in or is changing to.
     pub view: View,
-    /// Who leads it; `None` while the view change runs.
+    /// The view's primary, or `None` during the view change.
     pub primary: Option<ReplicaId>,
     /// The last slot it executed.
     pub executed: Slot,
     /// The newest stable slot.
     pub stable: Slot,
-    /// The highest stable slot that any peer spoke of.
+    /// The highest stable slot that it has or that any peer claims.
     pub highest: Slot,
-    /// How many slots it is behind what f + 1 peers call stable, so that one correct one does;
-    /// `None` before enough peers said how far they are.
+    /// By how many slots it lags behind the stable slot that f + 1 peers claim. This is `None`
+    /// until enough peers have sent their progress.
     pub behind: Option<u64>,
     /// How many requests wait to be ordered.
     pub waiting: usize,
-    /// Whether it may vote: a lost disk keeps it from that until it rejoined.
+    /// Whether it may vote. After a lost disk it may not until it has rejoined.
     pub votes: bool,
-    /// Whether state transfer runs.
+    /// Whether a state transfer is running.
     pub syncing: bool,
-    /// At the first start of a cluster for which all replicas must be up: those who are missing.
-    /// `None` at any other time.
+    /// The replicas that the cluster's first start still waits for, or `None` at any other time.
     pub first_start: Option<Vec<ReplicaId>>,
-    /// Which version of its program the service runs, and who accepted the next one.
+    /// The version of the service's program, and the operators who have accepted a new one.
     pub deployments: Deployments,
 }
 

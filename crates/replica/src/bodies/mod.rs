@@ -1,31 +1,32 @@
-//! Large bodies travel beside the messages that hold them: by digest, in pieces, once.
+//! Transfers large bodies separately from their messages: by digest, in pieces, and only once.
 //!
-//! This stands between a replica and its links, below every engine. A message leaves as an
-//! [`Outline`], which has a [`Name`] in the place of each large body. The receiver takes from its
-//! store what it has, fetches the rest from the sender, and passes the whole message on. So no
-//! engine ever votes for what it does not hold, and all that can go wrong here is a lost message.
+//! This layer sits between a replica and its links, below every engine. A message leaves as an
+//! [`Outline`], in which a [`Name`] replaces each large body. The receiver takes the bodies that it
+//! has from its store, fetches the rest from the sender, and delivers the whole message. So an
+//! engine never votes for a body that it lacks, and the only possible failure is a lost message.
 //!
-//! A gateway offers a body to all before its request is ordered. By the time of the proposal a
-//! quorum has it, and the order waits for no transfer.
+//! A gateway offers a body to all replicas before its request is ordered. A quorum then has it when
+//! the proposal comes, so ordering waits for no transfer.
 //!
 //! | message | when | answer |
 //! |---|---|---|
-//! | `Outline` | a message has a large body | `Ask`, for what is missing |
-//! | `Offer` | a request with a large body came | `Ask`; `Have` once it is here |
-//! | `Ask` | a few pieces ahead of what has come; again after a silence | `Piece`, or `Gone` |
+//! | `Outline` | a message has a large body | `Ask`, for each missing body |
+//! | `Offer` | a request with a large body came | `Ask`; `Have` once the body is complete |
+//! | `Ask` | a few pieces ahead of the received ones; again after a silence | `Piece`, or `Gone` |
 //!
 //! # Rules
 //!
-//! 1. Only bytes with the named digest are stored or passed on.
-//! 2. A body is fetched from who named it, one at a time. A peer that stalls or lies holds up its
-//!    own messages; those of others wait [`GRACE`] at most for a body that it has begun to send.
-//! 3. Each peer has its own share of the store, of the queue and of the work in a tick.
+//! 1. A replica stores and delivers only bytes that have the named digest.
+//! 2. It fetches a body from the peer that named it, one body per peer at a time. A slow or
+//!    Byzantine peer delays only its own messages. Other peers' messages wait at most [`GRACE`] for
+//!    a body that this peer has begun to send.
+//! 3. Each peer has its own share of the store, of the queue and of the work per tick.
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | the transfers |
-//! | `outline` | a message without its large bodies, and with them again |
-//! | `store` | the bodies that were seen lately |
+//! | this one | the transfers |
+//! | `outline` | how large bodies are removed from a message and put back |
+//! | `store` | the recently seen bodies |
 
 mod outline;
 mod store;
@@ -47,26 +48,26 @@ pub const BODY_BYTES_MAX: usize = 32 << 20;
 pub const MESSAGE_BYTES_MAX: usize = 2 * BODY_BYTES_MAX + (8 << 20);
 /// How often [`Input::Tick`] is due.
 pub const TICK: Duration = Duration::from_millis(250);
-/// How long a body that comes from one peer is not fetched from another, too.
+/// While one peer sends a body, the replica waits this long before it also asks another peer.
 pub const GRACE: Duration = Duration::from_secs(1);
 
-/// How many pieces are asked for at a time. Votes on the same link wait behind no more.
+/// The most pieces that are requested at once. Votes on the same link wait behind at most these.
 const PIECES_AHEAD: usize = 16;
-/// After so long without a piece they are asked for again, so often.
+/// After this long without a piece, the replica repeats its requests, at most `SILENCES_MAX` times.
 const SILENCE: Duration = Duration::from_secs(2);
 const SILENCES_MAX: u32 = 3;
-/// How many outlines and offers of one peer may wait, and how many bytes may stand in them.
+/// The most outlines and offers of one peer that may wait, and the most bytes in them.
 const WAITING_MAX: usize = 64;
 const WAITING_BYTES_MAX: usize = 24 << 20;
 
-/// What replicas say about bodies; see the module.
+/// A message of the body transfer.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Message {
     /// A message without its large bodies.
     Outline(Outline),
-    /// This body will be needed.
+    /// The receiver will need this body.
     Offer(Name),
-    /// The offered body is here.
+    /// The sender has the offered body.
     Have(Name),
     /// Send the piece that begins at this offset.
     Ask(Name, u64),
@@ -76,23 +77,23 @@ pub enum Message {
     Gone(Name),
 }
 
-/// What can happen.
+/// An input to [`Bodies`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// This replica names a body to others, who may ask for it.
+    /// This replica has named a body to peers, which may request it.
     Keep(Body),
-    /// A peer says something.
+    /// A message from a peer.
     Message(ReplicaId, Message),
     /// Another [`TICK`] has passed.
     Tick,
 }
 
-/// What is to be done.
+/// An effect of [`Bodies`].
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Tell a peer.
+    /// Send a message to a peer.
     Send(ReplicaId, Message),
-    /// A peer's message is whole.
+    /// Deliver a peer's message, which now has all its bodies.
     Deliver(ReplicaId, Whole),
     /// A peer says that it has a body.
     Held(ReplicaId, Name),
@@ -112,10 +113,11 @@ pub struct Bodies {
 #[derive(Clone, Debug, Default)]
 struct Peer {
     waiting: VecDeque<Waiting>,
-    /// The bodies of the first that waits, as far as they are here.
+    /// The bodies found so far for the first waiting message.
     found: Vec<Body>,
     transfer: Option<Transfer>,
-    /// Bytes since the last tick: a few of the peer's make this replica copy many.
+    /// The bytes since the last tick. They are limited because a short message can cause a large
+    /// copy.
     delivered: usize,
     served: usize,
 }
@@ -139,24 +141,24 @@ struct Transfer {
 }
 
 impl Bodies {
-    /// Nothing is stored or under way at one of `n` replicas.
+    /// Creates the empty state for one of `n` replicas.
     #[must_use]
     pub fn new(me: ReplicaId, n: usize) -> Self {
         Self { me, piece_bytes: 256 << 10, store: Store::new(me), peers: vec![Peer::default(); n] }
     }
 
-    /// The stored bodies of a length: to compare with them is cheaper than to hash.
+    /// The stored bodies of a given length. Comparing with them is cheaper than hashing.
     #[must_use]
     pub fn of_length(&self, length: usize) -> Vec<Body> {
         self.store.bodies().filter(|body| body.bytes().len() == length).cloned().collect()
     }
 
-    /// A stored body, which then counts as used.
+    /// Finds a stored body, and marks it as used.
     pub fn find(&mut self, now: Time, name: &Name) -> Option<Body> {
         self.store.find(now, name)
     }
 
-    /// Advances by one input.
+    /// Handles one input.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Keep(body) => self.store.keep(now, self.me, body),
@@ -212,7 +214,8 @@ impl Bodies {
         }
     }
 
-    /// Passes on at once what lacks nothing; queues the rest, where there is room.
+    /// Delivers a message at once if all its bodies are stored. Otherwise queues it, if there is
+    /// room.
     fn admit(&mut self, from: ReplicaId, new: Waiting, out: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(from.position()) else { return };
         let found: Option<_> = new.names.iter().map(|it| self.store.find(new.since, it)).collect();
@@ -227,7 +230,7 @@ impl Bodies {
         }
     }
 
-    /// One step for the first that waits of a peer; `None` when there is nothing to do but wait.
+    /// Advances a peer's first waiting message by one step. Returns `None` if it can only wait.
     fn advance(&mut self, now: Time, from: ReplicaId, out: &mut Vec<Effect>) -> Option<()> {
         let peer = self.peers.get(from.position())?;
         let first = peer.waiting.front()?;
@@ -273,7 +276,7 @@ impl Peer {
         }
     }
 
-    /// The first that waits is lost; its sender repeats what is still needed.
+    /// Drops the first waiting message. Its sender retransmits it if it is still needed.
     fn give_up(&mut self) {
         self.waiting.pop_front();
         self.found.clear();
@@ -299,7 +302,7 @@ impl Transfer {
         self.bytes.len() == self.name.length()
     }
 
-    /// Takes the next piece; `false` if it shows that these are not the named bytes (rule 1).
+    /// Adds the next piece. Returns `false` if the bytes cannot be the named body.
     fn add(&mut self, now: Time, piece: &[u8], piece_bytes: usize) -> bool {
         let missing = self.name.length() - self.bytes.len();
         if piece.len() != missing.min(piece_bytes) {

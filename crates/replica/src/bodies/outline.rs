@@ -1,7 +1,7 @@
-//! A message without its large bodies, and with them again.
+//! Removes the large bodies from a message, and puts them back.
 //!
-//! A byte string is written to the wire in one go, so a writer finds the large ones in a message of
-//! any type: in forwards, proposals of the order and of lanes, answers, and pages of log and state.
+//! The encoder writes each byte string in one call. So a writer can find the large ones in a
+//! message of any type: forwards, proposals, answers, and pages of the log or the state.
 
 use super::MESSAGE_BYTES_MAX;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -10,27 +10,27 @@ use quorate_proof::sha256;
 use quorate_types::Digest;
 use std::{collections::VecDeque, io};
 
-/// A body with more bytes is large.
+/// A body is large if it has more bytes than this.
 pub const LARGE_BYTES: usize = 1 << 20;
 
-/// What stands for a body.
+/// The digest and the length that identify a body.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Name {
     pub(super) digest: Digest,
     pub(super) length: u64,
 }
 
-/// Bytes with their true name.
+/// Bytes with their verified name.
 #[derive(Clone, Debug)]
 pub struct Body {
     name: Name,
     bytes: Bytes,
 }
 
-/// A message's wire form, with names in the place of large bodies.
+/// A message's wire form, in which names replace the large bodies.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Outline {
-    /// Each body, behind the bytes before it.
+    /// Each body's name, with the bytes that precede the body.
     pub(super) parts: Vec<(Bytes, Name)>,
     pub(super) rest: Bytes,
 }
@@ -42,16 +42,16 @@ pub struct Whole {
     bodies: Vec<Body>,
 }
 
-/// A message as it leaves.
+/// A message that is ready to be sent.
 #[derive(Debug)]
 pub enum Encoded {
-    /// It has no large body: its wire form.
+    /// The wire form of a message without a large body.
     Plain(Vec<u8>),
-    /// It has one, or more.
+    /// The outline of a message with large bodies.
     Outline(Outline),
 }
 
-/// Writes a message; `name` is given each large body, to keep and to name it.
+/// Encodes a message. `name` must keep each large body and return its name.
 pub fn encode(message: &impl BorshSerialize, name: impl FnMut(&[u8]) -> Name) -> Encoded {
     let mut writer = Writer { parts: Vec::new(), rest: Vec::with_capacity(256), name };
     // This writer never fails; see `Wire::to_wire`.
@@ -82,7 +82,7 @@ impl Body {
         Self { name: Name { digest: sha256(&bytes), length: bytes.len() as u64 }, bytes }
     }
 
-    /// Bytes that were hashed as they came.
+    /// Wraps bytes that were hashed while they arrived.
     pub(super) fn checked(name: Name, bytes: Bytes) -> Self {
         debug_assert_eq!(name.length(), bytes.len());
         Self { name, bytes }
@@ -116,13 +116,13 @@ impl Outline {
         self.parts.iter().map(|(before, _)| before.len()).sum::<usize>() + self.rest.len()
     }
 
-    /// How long the whole message's wire form is.
+    /// The length of the whole message's wire form.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.names().map(|name| name.length()).fold(self.inline_bytes(), usize::saturating_add)
     }
 
-    /// Whether it stands for a message of a size that there can be.
+    /// Whether the whole message is within the size limits.
     #[must_use]
     pub fn is_bounded(&self) -> bool {
         (1..=MESSAGE_BYTES_MAX / LARGE_BYTES).contains(&self.parts.len())
@@ -132,14 +132,14 @@ impl Outline {
 }
 
 impl Whole {
-    /// Of the bodies that the outline names, in its order.
+    /// Joins an outline with the bodies that it names, in its order.
     #[must_use]
     pub fn new(outline: Outline, bodies: Vec<Body>) -> Self {
         debug_assert!(outline.names().eq(bodies.iter().map(Body::name)));
         Self { outline, bodies }
     }
 
-    /// How long the message's wire form is.
+    /// The length of the message's wire form.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.outline.bytes()

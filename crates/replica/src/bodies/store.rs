@@ -1,13 +1,13 @@
-//! The bodies that were seen lately. Nothing rests on them: what is gone is fetched again.
+//! A cache of recently seen bodies. A replica fetches a dropped body again if it needs it.
 
 use super::{Body, LARGE_BYTES, MESSAGE_BYTES_MAX, Name};
 use quorate_types::{ReplicaId, Time};
 use std::{collections::BTreeMap, time::Duration};
 
-/// A body that nobody named for so long is dropped.
+/// A body is dropped if no message has named it for this long.
 const UNUSED: Duration = Duration::from_secs(20);
 
-/// Each body counts for who brought it, so that no peer pushes out those of another.
+/// Charges each body to the replica that supplied it, so that no peer evicts another peer's bodies.
 #[derive(Clone, Debug)]
 pub(super) struct Store {
     me: ReplicaId,
@@ -36,11 +36,11 @@ impl Store {
         Some(kept.body.clone())
     }
 
-    /// Keeps a body in somebody's share, and drops the oldest there that no longer fit.
+    /// Keeps a body in a replica's share, and drops that share's oldest bodies that no longer fit.
     pub(super) fn keep(&mut self, now: Time, of: ReplicaId, body: Body) {
         let name = body.name();
         self.kept.insert(name, Kept { body, of, used: now });
-        // What this replica names, several peers may be fetching.
+        // Several peers may be fetching the bodies that this replica named.
         let share = MESSAGE_BYTES_MAX * if of == self.me { 2 } else { 1 };
         let weight = |name: Name| name.length().max(LARGE_BYTES);
         let others = self.kept.iter().filter(|(other, kept)| kept.of == of && **other != name);

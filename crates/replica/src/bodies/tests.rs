@@ -7,12 +7,12 @@ const RECEIVER: ReplicaId = ReplicaId(0);
 const SENDER: ReplicaId = ReplicaId(1);
 const BYZANTINE: ReplicaId = ReplicaId(2);
 
-/// Two correct replicas, and what is under way to them.
+/// Two correct replicas, and the messages in transit to them.
 #[derive(Clone, Debug)]
 struct Scene {
     now: Time,
     replicas: [Bodies; 2],
-    /// From whom, to whom.
+    /// Each message with its sender and its receiver.
     flying: BTreeSet<(ReplicaId, ReplicaId, Message)>,
     delivered: Vec<(ReplicaId, Whole)>,
     blamed: BTreeSet<ReplicaId>,
@@ -49,7 +49,7 @@ impl Scene {
         [RECEIVER, SENDER].into_iter().for_each(|at| self.tell(at, Input::Tick));
     }
 
-    /// Delivers until nothing is under way; tells how many bytes that took.
+    /// Delivers all messages in transit. Returns their size in bytes.
     fn settle(&mut self) -> usize {
         let mut bytes = 0;
         while let Some((from, to, message)) = self.flying.pop_first() {
@@ -98,7 +98,7 @@ fn a_body_crosses_a_link_once_in_however_many_messages() {
     }
 }
 
-/// The model: a body of two pieces; any order, any loss, silences, and three lies at any time.
+/// The model has a body of two pieces, any order, any loss, silences, and three false messages.
 #[test]
 fn in_every_state_only_the_named_bytes_arrive_and_they_still_can() {
     let body = Body::new(Bytes::from_static(b"ab"));

@@ -1,7 +1,6 @@
-//! What an answer of an instance may be, and the answers that stand in for one.
+//! Decides which answers of a service instance are acceptable, and which errors replace others.
 //!
-//! Everything here follows from the request and the answer alone, so that equal answers stay equal
-//! at all replicas.
+//! The rules read only the request and the answer, so equal answers stay equal at all replicas.
 
 use crate::{
     outcomes::{acceptance, deploy, outcome::Agreed},
@@ -13,8 +12,8 @@ use quorate_types::{Call, Digest, Exchange, Request, Response};
 use sha2::{Digest as _, Sha256};
 use std::sync::LazyLock;
 
-/// Bytes of answers to the calls of one slot, at most. They are kept durably with the report, in
-/// one record of the write-ahead log, which has 64 MiB at most.
+/// The most bytes of answers in one slot. They are persisted with the outcome report in one record
+/// of the write-ahead log, which holds at most 64 MiB.
 #[must_use]
 pub fn slot_bytes_max(chain: ChainRules) -> usize {
     match chain {
@@ -23,7 +22,7 @@ pub fn slot_bytes_max(chain: ChainRules) -> usize {
     }
 }
 
-/// The name of an answer, under which it is agreed on and fetched.
+/// The digest by which replicas agree on an answer and fetch it.
 pub(crate) fn digest(answer: &Response) -> Digest {
     let mut hash = Sha256::new().chain_update(b"quorate-copy-answer/1");
     // Writing into a hash never fails.
@@ -31,8 +30,7 @@ pub(crate) fn digest(answer: &Response) -> Digest {
     Digest(hash.finalize().into())
 }
 
-/// What one answer of an instance comes to: its covered part, or a 502 of its own where no proof
-/// could cover it.
+/// Reduces an instance's answer to what a proof covers. Returns a 502 if no proof can cover it.
 #[must_use]
 pub fn admit(rules: &Rules, request: &Request, answer: Response) -> Response {
     let mut answer = answer;
@@ -44,7 +42,7 @@ pub fn admit(rules: &Rules, request: &Request, answer: Response) -> Response {
     if answer.body.len() > rules.body_max {
         return TOO_LARGE.covered(rules, request);
     }
-    // Whatever the content is, its digest has one length; to hash a long one takes a while.
+    // The body's digest has a fixed length, so this check need not hash a long body.
     let body = std::mem::take(&mut answer.body);
     let base = rules.headers().base(&rules.authority, request, &answer);
     answer.body = body;
@@ -54,7 +52,7 @@ pub fn admit(rules: &Rules, request: &Request, answer: Response) -> Response {
     answer
 }
 
-/// What an instance's answers to a slot's calls come to, which are bounded together.
+/// Admits an instance's answers to a slot's calls, and applies their common size limit.
 pub(crate) fn admitted(
     rules: &Rules,
     calls: &[Call],
@@ -79,7 +77,7 @@ pub(crate) fn admitted(
     calls.iter().map(one).collect()
 }
 
-/// The answer to a call that is void.
+/// The error for a call without an agreed answer.
 pub(crate) fn no_agreement_error(
     rules: &Rules,
     request: &Request,
@@ -92,9 +90,8 @@ pub(crate) fn no_agreement_error(
     }
 }
 
-/// What an instance's answer comes to where the log says something else of the request; `None`
-/// where the instance did as is recorded. Nothing can be told of an answer of several of which none
-/// was agreed on, nor of one that was too long together with those beside it in its slot.
+/// Returns an instance's admitted answer if it differs from the logged one. A logged error for
+/// disagreement or for too many bytes says nothing about the instance, so it never differs.
 #[must_use]
 pub fn departure(rules: &Rules, answer: Response, recorded: &Exchange) -> Option<Response> {
     let uninformative = [DISAGREE, TOO_LARGE].map(|it| it.covered(rules, &recorded.request));
@@ -102,8 +99,8 @@ pub fn departure(rules: &Rules, answer: Response, recorded: &Exchange) -> Option
     (answer != recorded.response && !uninformative.contains(&recorded.response)).then_some(answer)
 }
 
-/// Whether the instances of a service executed a request to come to this answer. Who feeds an
-/// instance from the log gives it these requests and no others.
+/// Whether the service instances executed this exchange's request. A replay must pass exactly these
+/// requests to an instance.
 #[must_use]
 pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     if deploy::is_deployment(chain, &exchange.request) || acceptance::is_recorded(exchange) {
@@ -117,7 +114,7 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     !(problem && RESERVED.not_executed().any(|own| equals_error(&exchange.request, answer, own)))
 }
 
-/// Whether an answer of the log says that too few instances answered.
+/// Whether a logged answer says that too few instances answered.
 #[must_use]
 pub fn is_unanswered(answer: &Response) -> bool {
     // The answer to a `HEAD` keeps only the length of its body.
@@ -128,13 +125,13 @@ pub fn is_unanswered(answer: &Response) -> bool {
             || answer.body.is_empty() && length() == Some(silent.body.len()))
 }
 
-/// Whether an answer pretends to be one that no instance gives.
+/// Whether an answer equals one of the errors that only the replicas may give.
 pub(crate) fn is_reserved(request: &Request, answer: &Response) -> bool {
     RESERVED.0.iter().any(|own| equals_error(request, answer, own))
 }
 
-/// The answers that no instance gives, made once: every answer is held against them. Instances are
-/// not called for the first ones.
+/// The errors that only the replicas may give. They are built once, because every answer is
+/// compared with them. The first four mean that no instance executed the request.
 struct Reserved([Response; 7]);
 
 static RESERVED: LazyLock<Reserved> = LazyLock::new(|| {
@@ -154,8 +151,7 @@ impl Reserved {
     }
 }
 
-/// Whether an answer to a request says what one of the order's own says. To a `HEAD` only the
-/// length of it is left.
+/// Whether an answer equals one of the replicas' errors. For `HEAD`, only its length is left.
 pub(crate) fn equals_error(request: &Request, answer: &Response, own: &Response) -> bool {
     let length = || answer.field("content-length").and_then(|length| length.parse().ok());
     let equal = answer.body == own.body
@@ -163,7 +159,7 @@ pub(crate) fn equals_error(request: &Request, answer: &Response, own: &Response)
     answer.status == own.status && equal
 }
 
-/// A 502 that is recorded where no instance's answer can be.
+/// A 502 that is recorded instead of an instance's answer.
 #[derive(Clone, Copy)]
 struct Substitute {
     code: &'static str,
@@ -175,7 +171,7 @@ impl Substitute {
         Response::problem(502, self.code, self.detail)
     }
 
-    /// As it stands in the log.
+    /// The error as the log holds it.
     fn covered(self, rules: &Rules, request: &Request) -> Response {
         rules.headers().response(request, self.problem())
     }

@@ -1,22 +1,21 @@
-//! New versions of the program that a service's instances run: who accepted which, and when it goes
-//! on.
+//! Decides when the service instances switch to a new version of their program.
 //!
-//! All instances must run the same version after the same entry, so a deployment is ordered like
-//! everything else. Each operator has the own replica sign an [`Acceptance`]; it is a request of
-//! the log, which the replicas answer by themselves and no instance sees.
+//! All instances must run the same version after the same entry, so deployments are ordered. Each
+//! operator has its replica sign an [`Acceptance`]. That is a request in the log, which the
+//! replicas answer themselves and no instance sees.
 //!
-//! 1. An acceptance names a version by its digest, and the deployment that it is for. Deployments
-//!    are counted from 1, and only the next one is open: no word counts for a later one.
-//! 2. Of one replica counts the acceptance with the highest serial.
-//! 3. Once a quorum accepts one version, it is decided. The last acceptance is answered 200, all
-//!    before it 202, so whoever reads the log knows without counting.
-//! 4. The version goes on after the last entry of that slot. Requests of later slots are executed
-//!    by it, and none before.
-//! 5. A quorum, not all: one operator who is away, or a Byzantine one, must not be able to keep a
-//!    repair from all others. Of a quorum, f + 1 replicas are correct and have the version, which
-//!    is enough for every answer. The instance of a replica without it gives none until it has it.
-//!    With trusted counters a quorum has none to spare: answers need all who have the version.
-//! 6. On chains of the first rules, such a request is the service's like any other.
+//! 1. An acceptance names a version by its digest, and a deployment by its number. Deployments
+//!    count from 1, and acceptances count only for the next one.
+//! 2. For each replica, the acceptance with the highest serial counts.
+//! 3. A version is decided once a quorum accepts it. The deciding acceptance gets a 200 and earlier
+//!    ones a 202, so a reader of the log need not count.
+//! 4. The version takes over after the last entry of that slot. It executes the requests of later
+//!    slots only.
+//! 5. A quorum is enough, so that an absent or Byzantine operator cannot block a fix. A quorum
+//!    includes f + 1 correct replicas with the version, which is enough for every answer. An
+//!    instance without the version gives no answers until it has it. With trusted counters a quorum
+//!    has no replica to spare, so answers need all replicas that have the version.
+//! 6. Under rules V1, such a request goes to the service like any other.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::ChainRules;
@@ -26,29 +25,29 @@ use quorate_types::{
 };
 use std::collections::BTreeMap;
 
-/// Where the service's map has them.
+/// The key of the deployments in the service's map.
 const KEY: &[u8] = b"deployments";
 
-/// The answer to an acceptance that more are needed beside.
+/// The status for an acceptance that does not complete a quorum.
 const COUNTED: u16 = 202;
 
-/// The answer to the acceptance that decides.
+/// The status for the acceptance that completes a quorum.
 const DECIDED: u16 = 200;
 
 /// The deployments of a service, as the replicated state holds them.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Default, Eq, PartialEq)]
 pub struct Deployments {
-    /// How many there were.
+    /// The number of decided deployments.
     pub count: u64,
-    /// The version that the last one brought; `None` before the first.
+    /// The version of the last deployment, or `None` before the first.
     pub version: Option<Digest>,
     /// The entry that decided it.
     pub decided: Index,
-    /// Who accepts which version as the next one.
+    /// The version that each operator accepts as the next one.
     pub accepted: BTreeMap<ReplicaId, Accepted>,
 }
 
-/// What a replica's operator said last.
+/// An operator's latest acceptance.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Accepted {
     /// The version.
@@ -58,7 +57,7 @@ pub struct Accepted {
 }
 
 impl Deployments {
-    /// What a service's map says.
+    /// Reads the deployments from a service's map.
     #[must_use]
     pub fn of(state: &State) -> Self {
         let stored = state.get(KEY).map(|bytes| Self::from_wire(bytes, usize::MAX));
@@ -94,19 +93,19 @@ impl Deployments {
     }
 }
 
-/// Whether a chain's rules know deployments.
+/// Whether a chain's rules support deployments.
 #[must_use]
 pub fn is_possible(chain: ChainRules) -> bool {
     chain >= ChainRules::V2
 }
 
-/// Whether the replicas answer a request by themselves, where the service runs outside.
+/// Whether a request is an acceptance, which the replicas answer instead of the instances.
 #[must_use]
 pub fn is_deployment(chain: ChainRules, request: &Request) -> bool {
     is_possible(chain) && request.path == DEPLOY_PATH
 }
 
-/// The version that an entry of the log decided on.
+/// The version that an exchange decided, if any.
 #[must_use]
 pub fn decided(chain: ChainRules, exchange: &Exchange) -> Option<Digest> {
     let Exchange { request, response } = exchange;
@@ -122,7 +121,7 @@ pub(crate) fn answer(
     quorum: usize,
 ) -> Response {
     let Some(acceptance) = Acceptance::in_request(request) else {
-        // None is admitted.
+        // Admission refuses such a request.
         return Response::problem(400, "deploy-malformed", "this is no acceptance");
     };
     let mut deployments = Deployments::of(state);

@@ -1,12 +1,13 @@
-//! What a slot's answers are, computed from reports.
+//! Computes a slot's answers from outcome reports.
 //!
-//! Everybody computes it from the reports themselves (rule 17), and everybody comes to the same:
-//! of the reports of a quorum, at least f + 1 are of correct replicas. So where all n replicas
-//! reported one answer, any quorum's reports hold f + 1 equal ones, and no outcome needs to be
-//! ordered. What f + 1 replicas report, one correct replica's instance gave.
+//! Every replica computes them itself, and all get the same result. A quorum's reports include at
+//! least f + 1 from correct replicas. So if all n replicas reported one answer, every quorum has
+//! f + 1 equal reports, and no outcome needs to be ordered. If f + 1 replicas report an answer, a
+//! correct replica's instance gave it.
 //!
-//! With trusted counters a quorum may hold one correct replica alone. A Byzantine one could then
-//! make the reports unanimous for some, and spoil the outcome for others. So each is ordered.
+//! With trusted counters, a quorum may include only one correct replica. A Byzantine replica could
+//! then make the reports unanimous for some replicas and spoil the outcome for others. So every
+//! outcome is ordered.
 
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner, report_statement};
 use quorate_proof::ChainRules;
@@ -17,17 +18,17 @@ use quorate_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The stable word for two reports of one replica about one slot.
+/// The charge for two different reports of one replica on one slot.
 pub(crate) const DOUBLE_REPORT: &str = "double-report";
 
-/// What became of one call.
+/// The result of one call.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Agreed {
     /// f + 1 replicas reported this answer.
     Answer(Digest),
-    /// Instances answered, and no f + 1 of them alike.
+    /// Instances answered, but no f + 1 of them gave the same answer.
     Disagree,
-    /// Too few instances answered for one of the answers to count as executed.
+    /// Too few instances answered, so the call counts as not executed.
     Silent,
 }
 
@@ -49,7 +50,7 @@ pub(crate) fn in_batch(batch: &Batch) -> impl Iterator<Item = &Outcome> {
     })
 }
 
-/// This replica's report.
+/// Creates and signs this replica's report.
 pub(crate) fn report(
     domain: &Domain,
     signer: &VoteSigner,
@@ -61,9 +62,9 @@ pub(crate) fn report(
     Report { reporter, slot, answers, signature }
 }
 
-/// Whether an outcome carries a quorum's reports on one slot and equally many calls. That their
-/// number is right follows: f + 1 of the reporters are correct. Its signatures are among its
-/// claims.
+/// Whether an outcome holds a quorum's reports on one slot, each with the same number of calls.
+/// That number is right, because the quorum includes a correct replica. The signatures are verified
+/// as the outcome's claims.
 #[must_use]
 pub fn is_valid(outcome: &Outcome, committee: Committee, calls_max: usize) -> bool {
     let Some(first) = outcome.reports.first() else { return false };
@@ -79,10 +80,10 @@ pub fn is_valid(outcome: &Outcome, committee: Committee, calls_max: usize) -> bo
         && (reporters.is_quorum() || seeded(Bug::OutcomeUnchecked))
 }
 
-/// What the reports of a sound outcome say of each call.
+/// The result of each call, from a valid outcome.
 ///
-/// An instance that answered a call which counts as not executed gave its later answers from a
-/// state that the log does not lead to. They count as none, except under the first rules.
+/// If an instance answered a call that counts as not executed, its later answers come from a state
+/// that the log does not lead to. They do not count, except under rules V1.
 pub(crate) fn results(outcome: &Outcome, committee: Committee, rules: ChainRules) -> Vec<Agreed> {
     let calls = outcome.reports.first().map_or(0, |report| report.answers.len());
     let mut reports: Vec<&Report> = outcome.reports.iter().collect();
@@ -96,8 +97,8 @@ pub(crate) fn results(outcome: &Outcome, committee: Committee, rules: ChainRules
     (0..calls).map(result_of).collect()
 }
 
-/// Whether f replicas alone cannot have kept an answer from being agreed on: for each call f + 1
-/// reports are alike, or f + 1 speak against any one answer. That holds of any 2f + 1 reports.
+/// Whether f replicas alone cannot have prevented agreement: for each call, f + 1 reports are
+/// equal, or f + 1 contradict any one answer. This holds for any 2f + 1 reports.
 pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
     let (reports, f) = (&outcome.reports, committee.f());
     let is_settled = |call: usize| {
@@ -120,7 +121,7 @@ fn result(reports: &[&Report], call: usize, committee: Committee) -> Agreed {
         }
     }
     let enough = |tally: &Tally| tally.has_one_correct() || seeded(Bug::OneReportIsEnough);
-    // Of two that f + 1 reported each, the more frequent; the lower digest where that is equal.
+    // If two answers have f + 1 reports each, take the more frequent, then the lower digest.
     let best = equal.iter().filter(|(_, tally)| enough(tally));
     let best = best.min_by_key(|(digest, tally)| (std::cmp::Reverse(tally.count()), **digest));
     match best {
@@ -130,8 +131,8 @@ fn result(reports: &[&Report], call: usize, committee: Committee) -> Agreed {
     }
 }
 
-/// What all n replicas reported alike, if they did: it needs no ordering. "No answer" agrees with
-/// nothing.
+/// The results, if all n replicas reported the same answers. They need no ordering. A missing
+/// answer never counts as equal.
 pub(crate) fn unanimous<'a>(
     mut reports: impl Iterator<Item = &'a Report>,
     committee: Committee,
@@ -149,17 +150,16 @@ pub(crate) fn unanimous<'a>(
     all.then(|| agreed.into_iter().map(Agreed::Answer).collect())
 }
 
-/// The charge that two reports of one replica about one slot make.
+/// Accuses a replica of two different reports on one slot.
 pub(crate) fn charge(first: &Report, second: &Report) -> Accusation {
     let evidence = vec![first.to_wire(), second.to_wire()];
     Accusation { replica: second.reporter, charge: DOUBLE_REPORT, evidence }
 }
 
-/// Whether evidence for `double-report` holds: the accused signed two different reports about one
-/// slot. Both pieces are in wire form, as an accusation carries them; `check` finds whether claims
-/// hold.
+/// Whether evidence for `double-report` holds: the accused signed two different reports on one
+/// slot. Both pieces are in wire form, as in an accusation. `check` verifies claims.
 ///
-/// Offline: needs the committee's vote keys alone.
+/// The check works offline, and needs only the committee's vote keys.
 #[must_use]
 pub fn double_report_holds(
     domain: &Domain,
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use quorate_types::{FaultModel, Signature};
 
-    /// One call, and what each replica reports of it; 0 is no answer.
+    /// An outcome for one call, with each replica's answer. 0 means no answer.
     fn outcome(answers: &[u8]) -> Outcome {
         let report = |(reporter, answer): (u16, &u8)| Report {
             reporter: ReplicaId(reporter),

@@ -1,7 +1,7 @@
-//! `Proposal -> Admitted`: what may be ordered at all.
+//! `Proposal -> Admitted`: decides which requests may be ordered.
 //!
-//! The rules here read nothing but the request and the configuration, which is equal at all
-//! replicas: what one correct replica admits, every correct replica accepts in a proposal.
+//! The rules read only the request and the configuration, which is equal at all replicas. So if one
+//! correct replica admits a request, every correct replica accepts it in a proposal.
 
 use crate::{
     config::Config,
@@ -14,7 +14,7 @@ use quorate_protocol::Verdict;
 use quorate_types::{Acceptance, Batch, Committee, Item, Refusal, Rejoin, Request, UnixMillis};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// A request that somebody wants to have ordered. Its claims are checked, its content is not.
+/// A request whose signatures are verified, but which is not admitted yet.
 #[derive(Clone, Debug)]
 pub struct Proposal(Arc<Request>);
 
@@ -25,13 +25,13 @@ impl From<Verified<Arc<Request>>> for Proposal {
 }
 
 impl Proposal {
-    /// A request out of a verified message.
+    /// Wraps a request from a verified message.
     pub(crate) fn part_of_verified(request: Arc<Request>) -> Self {
         Self(request)
     }
 }
 
-/// A request that every correct replica will accept in a batch. Made by [`Admission`] alone.
+/// A request that every correct replica accepts in a batch. Only [`Admission`] creates one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Admitted(Arc<Request>);
 
@@ -49,8 +49,8 @@ impl Admitted {
     }
 }
 
-/// Whether no replica rejoins twice, and one outcome is settled at most. Rejoins have no weight,
-/// so this bounds them.
+/// Whether a batch has at most one rejoin per replica, and at most one outcome. Rejoins do not
+/// count towards a batch's bytes, so only this rule bounds them.
 fn once_each(batch: &Batch) -> bool {
     let (mut replicas, mut outcomes) = (BTreeSet::new(), 0);
     batch.items.iter().all(|item| match item {
@@ -78,7 +78,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// The rules that a configuration states.
+    /// Takes the rules from a configuration.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         Self {
@@ -112,7 +112,7 @@ impl Admission {
             let detail = "only an operator's word for a version of the program is taken here";
             return Err(Refusal::new(400, "deploy-malformed", detail));
         }
-        // Replicas of earlier releases, which may share a chain of the first rules, cannot read it.
+        // A chain with rules V1 may include replicas of older releases, which cannot read this.
         let newer = |signature| rules_of_signature(signature) > self.rules;
         if request.signature.as_ref().is_some_and(newer) {
             let detail = "this chain's rules need the signature's parameter `alg`, and know no \
@@ -122,10 +122,10 @@ impl Admission {
         Ok(Admitted(proposal.0))
     }
 
-    /// Whether this replica may vote for a proposed batch, whose claims were verified.
+    /// Judges a proposed batch whose signatures are verified.
     ///
-    /// `clock` is this replica's own, for a fresh proposal; a re-proposal keeps its time and is
-    /// exempt (rule 28b).
+    /// `clock` is this replica's clock if the proposal is new. A proposal that a view change
+    /// repeats keeps its time, so its time is not checked.
     #[must_use]
     pub fn judge(&self, batch: &Batch, clock: Option<UnixMillis>) -> Verdict {
         let timely = clock.is_none_or(|clock| batch.time.distance(clock) <= self.clock_skew_max);
@@ -138,7 +138,7 @@ impl Admission {
         }
     }
 
-    /// Whether a rejoin carries believable reports of a quorum of others.
+    /// Whether a rejoin holds plausible reports from a quorum of other replicas.
     #[must_use]
     pub fn may_rejoin(&self, rejoin: &Rejoin) -> bool {
         rejoin::is_valid(rejoin, self.committee)
@@ -148,7 +148,7 @@ impl Admission {
         match item {
             Item::Request(asked) => self.admit(Proposal(asked.request.clone())).is_ok(),
             Item::Rejoin(rejoin) => self.may_rejoin(rejoin),
-            // The engine makes and reads them, and no lane orders any.
+            // Only the engine creates and reads these items. A lane never orders them.
             Item::Reference(_) | Item::Strike(..) => false,
             Item::Outcome(it) => {
                 self.instances && outcome::is_valid(it, self.committee, self.items_max)

@@ -1,25 +1,23 @@
-//! `Admitted -> Batch`: requests wait here until they are executed.
+//! `Admitted -> Batch`: holds requests until they are executed, and forms batches of them.
 //!
-//! Batching is adaptive. A batch costs votes and syncs whatever is in it, so a fuller one is
-//! cheaper:
+//! Every batch costs the same votes and syncs, so the batcher prefers fuller ones:
 //!
-//! | own batches that are undecided | what waits is proposed |
+//! | this replica's undecided batches | the batcher proposes the queue |
 //! |---|---|
-//! | none | once it is as much as the last batch had, or after twice the time that one took |
-//! | none, but the service's instances execute one | after [`Limits::linger`] |
-//! | fewer than the pipeline holds | after [`Limits::linger`] |
+//! | none | when it is as long as the last batch, or after twice the time that batch took |
+//! | none, but the service instances execute a slot | after [`Limits::linger`] |
+//! | fewer than [`Limits::pipeline`] | after [`Limits::linger`] |
 //! | more | when it fills a batch, up to [`Limits::undecided_bytes_max`] |
 //!
-//! So a lone request after a lone one never waits. Under load a batch fills while the one before it
-//! is decided, and then for the moment in which those come back who were just answered: the slower
-//! a batch is decided, the more it costs, and the longer others are worth waiting for. That moment
-//! is bounded by [`Limits::gather_max`]. Where votes travel for long, batches follow each other
-//! without waiting for them.
+//! So a single request after a single request never waits. Under load, a batch fills while the
+//! previous one is decided. It then waits a little for the clients that were just answered, for at
+//! most [`Limits::gather_max`]. A slower decision makes a batch more expensive, and so justifies a
+//! longer wait. On slow links, batches follow each other without waiting for votes.
 //!
-//! Instances of a service take one slot at a time, and a round of reports for each, however small.
-//! So while they execute a slot and another is to follow, only a full batch is proposed. The rest
-//! has its turn when they begin the last slot that was decided before it: it could not be executed
-//! sooner. Slots that are decided later do not put its turn off.
+//! Service instances execute one slot at a time, and each slot costs a round of outcome reports. So
+//! while they execute a slot and another one waits, the batcher proposes only full batches. Other
+//! requests get their turn when the instances begin the last slot that was decided before them;
+//! they could not be executed sooner. Slots that are decided later do not delay that turn.
 
 use crate::{
     config::Limits,
@@ -36,11 +34,11 @@ use std::{
     time::Duration,
 };
 
-/// How many times as long as a batch took to be decided the next one is gathered, at most: who was
-/// answered comes back after an execution, a certificate, and a way through gateways and clients.
+/// The next batch gathers requests for at most this many times the last batch's decision time. An
+/// answered client returns only after execution, certification and a round trip.
 const GATHERED: u32 = 2;
 
-/// Who brought a request here.
+/// Where a request came from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Source {
     Gateway(Ticket),
@@ -52,56 +50,56 @@ pub(crate) enum Source {
 pub(crate) struct Waiting {
     pub(crate) admitted: Admitted,
     pub(crate) ticket: Option<Ticket>,
-    /// What its gateway says of how old it may be.
+    /// The size of the certified log when the request's gateway took it.
     pub(crate) asked: Index,
     /// When this replica began to expect it to be ordered.
     pub(crate) since: Time,
-    /// Whether it was sent to all.
+    /// Whether this replica has forwarded it again, after half the timeout.
     pub(crate) is_escalated: bool,
-    /// Whether it was ordered, and waits for the instances of the service.
+    /// Whether it is ordered, and waits only for the service instances or an external orderer.
     pub(crate) ordered: bool,
-    /// Until the instances have executed this slot, nobody is blamed that it is not ordered.
+    /// The request does not time out until the instances have executed this slot.
     pub(crate) excused: Option<Slot>,
     /// How many views began while it waited.
     pub(crate) views: u32,
     peer: Option<ReplicaId>,
 }
 
-/// The decided slots with requests that the instances of the service have not answered yet.
+/// The decided slots with requests that the service instances have not answered yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Backlog {
-    /// The one that they execute.
+    /// The slot that they are executing.
     pub(crate) first: Slot,
     pub(crate) last: Slot,
 }
 
-/// How many bytes of answers a batch should lead to, at most: some less than a slot takes.
+/// The most bytes of answers that a batch should cause. It is a little below a slot's limit.
 const ANSWERS_BYTES: usize = 40 << 20;
 
-/// Why a request does not wait here.
+/// Why the batcher did not add a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum NotAdded {
-    /// It waits here already.
+    /// The request waits here already.
     Known,
-    /// Another one with its client and key waits here.
+    /// Another request with the same client and key waits here.
     KeyRunning,
     /// There is no room.
     Full,
 }
 
-/// For what the requests in line wait, before they are proposed.
+/// Why the queued requests are not proposed yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Pause {
-    /// For others to come: nothing is undecided.
+    /// No batch is undecided, but more requests may come.
     Gather,
-    /// For a batch that is undecided.
+    /// An earlier batch is undecided.
     Linger,
 }
 
-/// Where the requests in line stand among the slots that the instances have before them.
+/// When the queued requests get their turn, relative to the service instances' backlog.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Turn {
-    /// No decided slot has waited before them yet.
+    /// No decided slot has been ahead of them yet.
     Open,
     /// They are proposed when the instances begin this slot.
     After(Slot),
@@ -109,15 +107,16 @@ enum Turn {
     Had,
 }
 
-/// How much waits.
+/// The number and the size of waiting requests.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     count: usize,
     bytes: usize,
 }
 
-/// How long so many bytes may take: 125 ms per whole MiB, for 64 at most. That doubles with each of
-/// the first three views that did not order them, or a slow cluster would change views forever.
+/// The time allowed for sending these bytes: 125 ms per whole MiB, for at most 64 MiB. It doubles
+/// with each of the first three views that did not order them. Otherwise a slow cluster would
+/// change views forever.
 fn transfer_time(bytes: usize, views: u32) -> Duration {
     let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).min(64);
     Duration::from_millis(125 << views.min(3)) * mebibytes
@@ -129,8 +128,8 @@ impl Waiting {
         Asked { request: self.admitted.request().clone(), since: self.asked }
     }
 
-    /// Whether it may be waiting for its turn. Once it is `late`, the backlog of that moment
-    /// excuses it, and no later one: else a primary could ignore it behind slots of its own.
+    /// Whether the backlog explains why the request is not ordered. Only the backlog at the moment
+    /// when it became `late` counts. Otherwise a primary could delay it forever with other slots.
     pub(crate) fn is_excused(&mut self, backlog: Option<Backlog>, late: bool) -> bool {
         let Some(Backlog { first, last }) = backlog else { return false };
         self.excused = self.excused.or(late.then_some(last));
@@ -154,18 +153,18 @@ impl Load {
     }
 }
 
-/// The requests that wait, and the order in which this replica would propose them.
+/// The waiting requests, and the order in which this replica would propose them.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     waiting: BTreeMap<Salt, Waiting>,
     running: BTreeMap<ReplayKey, Salt>,
-    /// The requests that a gateway of this replica waits for.
+    /// The requests that this replica's gateway waits for.
     tickets: BTreeMap<Ticket, Salt>,
     load: Load,
     per_peer: BTreeMap<ReplicaId, Load>,
     queue: VecDeque<Salt>,
     rejoins: VecDeque<Rejoin>,
-    /// What the instances answered, to be ordered; of one slot at a time.
+    /// The outcome to propose next. There is at most one.
     outcome: Option<Outcome>,
     room: u32,
     in_flight: usize,
@@ -174,21 +173,21 @@ pub(crate) struct Batcher {
     /// How many items and bytes the last batch had.
     last: usize,
     last_bytes: usize,
-    /// When it was proposed.
+    /// When the last batch was proposed.
     proposed: Time,
-    /// How long a batch took to be decided, the last time that no other followed it meanwhile.
+    /// How long the last batch took to be decided, counting only one that no other batch followed.
     took: Duration,
-    /// The longest of the last answers that the instances of the service gave, in bytes.
+    /// About the size of the longest recent answer of the service instances, in bytes.
     answer_bytes: usize,
-    /// The pause whose timer runs.
+    /// The pause whose timer is running.
     paused: Option<Pause>,
-    /// The pause that is over.
+    /// The pause that has ended.
     over: Option<Pause>,
     limits: Limits,
 }
 
 impl Batcher {
-    /// A batcher that holds nothing.
+    /// Creates an empty batcher.
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             waiting: BTreeMap::new(),
@@ -225,7 +224,7 @@ impl Batcher {
         let salt = admitted.request().salt;
         let key = ReplayKey::of(admitted.request());
         if let Some(known) = self.waiting.get_mut(&salt) {
-            // A Byzantine replica's word for how old it is must not outlast its gateway's.
+            // A Byzantine replica must not make a request look older than its gateway says.
             let is_newer = known.admitted == admitted && asked > known.asked;
             if !is_newer || matches!(source, Source::Gateway(_)) {
                 return Err(NotAdded::Known);
@@ -247,7 +246,7 @@ impl Batcher {
         }
         if let Some(peer) = peer {
             let load = self.per_peer.entry(peer).or_default();
-            // What one may fill leaves room for the others.
+            // One peer's requests must leave room for the other peers'.
             if !load.has_room(weight, waiting_per_peer_max, waiting_bytes_max / 2) {
                 return Err(NotAdded::Full);
             }
@@ -272,15 +271,15 @@ impl Batcher {
         Ok(())
     }
 
-    /// Whether a request of this client and key waits.
+    /// Whether a request with the same client and key waits here.
     pub(crate) fn is_running(&self, request: &Request) -> bool {
         self.running.contains_key(&ReplayKey::of(request))
     }
 
-    /// Puts a waiting request in line for this replica's own proposals.
+    /// Queues a waiting request for this replica's own proposals.
     pub(crate) fn enqueue(&mut self, salt: Salt) {
         if self.queue.len() >= self.queue_max() {
-            // What was executed by others' proposals, and what stands there twice.
+            // Drop duplicates, and requests that other replicas' proposals have executed.
             let mut seen = BTreeSet::new();
             let waits = |salt: &Salt| self.waiting.contains_key(salt) && seen.insert(*salt);
             self.queue.retain(waits);
@@ -288,12 +287,12 @@ impl Batcher {
         self.queue.push_back(salt);
     }
 
-    /// How long the line may become: everything that waits, and as many that were executed since.
+    /// The queue may hold every waiting request, and as many that were executed since.
     fn queue_max(&self) -> usize {
         self.limits.waiting_max.saturating_mul(2)
     }
 
-    /// What is kept here, with its bounds; `n` is the committee's size.
+    /// The size and the bound of each collection. `n` is the number of replicas.
     pub(crate) fn held(&self, n: u64) -> [QueueUsage; 7] {
         let Limits { waiting_max, waiting_bytes_max, .. } = self.limits;
         let (most, bytes) = (waiting_max as u64, waiting_bytes_max as u64);
@@ -318,18 +317,18 @@ impl Batcher {
         assert!(self.tickets.len() <= count, "every ticket belongs to a waiting request");
     }
 
-    /// Puts a rejoin in line; one a replica at a time.
+    /// Queues a rejoin. It replaces an earlier rejoin of the same replica.
     pub(crate) fn enqueue_rejoin(&mut self, rejoin: Rejoin) {
         self.rejoins.retain(|waiting| waiting.replica != rejoin.replica);
         self.rejoins.push_back(rejoin);
     }
 
-    /// Puts an outcome first in line, in place of an earlier one.
+    /// Puts an outcome at the front of the queue. It replaces an earlier outcome.
     pub(crate) fn enqueue_outcome(&mut self, outcome: Outcome) {
         self.outcome = Some(outcome);
     }
 
-    /// Requests of this batch wait for nothing but the instances.
+    /// Marks the requests of a batch as ordered.
     pub(crate) fn on_ordered(&mut self, batch: &Batch) {
         for item in &batch.items {
             if let Item::Request(asked) = item
@@ -340,19 +339,19 @@ impl Batcher {
         }
     }
 
-    /// Requests of these batches, and no others, wait for nothing but the instances. What state
-    /// transfer brought may have passed over one that was ordered too late.
+    /// Marks exactly the requests of these batches as ordered. State transfer may have skipped a
+    /// slot with a request that was ordered too late.
     pub(crate) fn mark_ordered<'a>(&mut self, batches: impl Iterator<Item = &'a Batch>) {
         self.waiting.values_mut().for_each(|waiting| waiting.ordered = false);
         batches.for_each(|batch| self.on_ordered(batch));
     }
 
-    /// Drops an outcome in line unless it is of the slot that is awaited.
+    /// Drops the queued outcome unless it is for the awaited slot.
     pub(crate) fn keep_outcome(&mut self, awaited: Option<Slot>) {
         self.outcome.take_if(|outcome| Some(outcome.slot) != awaited);
     }
 
-    /// Puts everything that waits in line again, oldest first: this replica leads now.
+    /// Queues all unordered requests, oldest first, because this replica is now the proposer.
     pub(crate) fn enqueue_all(&mut self) {
         let unordered = self.waiting.iter().filter(|(_, waiting)| !waiting.ordered);
         let mut salts: Vec<_> = unordered.map(|(salt, w)| (w.since, *salt)).collect();
@@ -380,9 +379,9 @@ impl Batcher {
         }
     }
 
-    /// The request was executed, or answered before; it no longer waits.
+    /// Removes a request that was executed, now or earlier.
     pub(crate) fn remove(&mut self, request: &Request) -> Option<Waiting> {
-        // Another content under the same salt is a primary's junk: the real one goes on waiting.
+        // A Byzantine primary can order another request with the same salt. The real one stays.
         let other = self.waiting.get(&request.salt)?.admitted.request().as_ref() != request;
         if other && !seeded(Bug::AnswersBySalt) {
             return None;
@@ -403,13 +402,13 @@ impl Batcher {
         Some(waiting)
     }
 
-    /// What was ordered too late no longer waits, unless this replica knows it to be younger.
+    /// Removes a request that was ordered too late, unless this replica knows it to be newer.
     pub(crate) fn expire(&mut self, asked: &Asked) -> Option<Waiting> {
         let waiting = self.waiting.get(&asked.request.salt)?;
         if waiting.asked > asked.since { None } else { self.remove(&asked.request) }
     }
 
-    /// Removes what was answered elsewhere, and gives the gateways that wait for it.
+    /// Removes the requests that have an entry already. Returns the gateways that wait for them.
     pub(crate) fn take_answered(
         &mut self,
         answered: impl Fn(&Request) -> Option<Index>,
@@ -425,7 +424,7 @@ impl Batcher {
             .collect()
     }
 
-    /// A gateway no longer waits for a ticket.
+    /// Notes that a gateway no longer waits for a ticket.
     pub(crate) fn abandon(&mut self, ticket: Ticket) {
         let salt = self.tickets.remove(&ticket);
         if let Some(waiting) = salt.and_then(|salt| self.waiting.get_mut(&salt)) {
@@ -433,7 +432,7 @@ impl Batcher {
         }
     }
 
-    /// What the instances of the service have before them; `None` where they execute nothing.
+    /// Sets the service instances' backlog. It is `None` if they are idle.
     pub(crate) fn set_backlog(&mut self, backlog: Option<Backlog>) {
         self.backlog = backlog;
         self.turn = match (self.turn, backlog) {
@@ -443,7 +442,7 @@ impl Batcher {
         };
     }
 
-    /// Whether the instances have another slot to execute before what is in line.
+    /// Whether the instances must execute another slot before the queued requests.
     fn waits_for_turn(&self) -> bool {
         let is_behind = |backlog: Backlog| match self.turn {
             Turn::Open => self.in_flight > 0,
@@ -453,12 +452,12 @@ impl Batcher {
         self.rejoins.is_empty() && self.backlog.is_some_and(is_behind)
     }
 
-    /// How many more batches the engine takes.
+    /// Sets how many more batches the engine takes.
     pub(crate) fn set_room(&mut self, room: u32) {
         self.room = room;
     }
 
-    /// One of the undecided batches was decided.
+    /// Notes that one of this replica's batches was decided.
     pub(crate) fn on_decided(&mut self, now: Time) {
         if self.in_flight == 1 {
             self.took = now.since(self.proposed);
@@ -466,12 +465,12 @@ impl Batcher {
         self.in_flight = self.in_flight.saturating_sub(1);
     }
 
-    /// Nobody will say of the undecided batches that they were decided.
+    /// Stops waiting for the undecided batches, because the engine will not report them.
     pub(crate) fn forget_proposed(&mut self) {
         self.in_flight = 0;
     }
 
-    /// This replica leads no longer: nothing is in line, everything goes on waiting.
+    /// Empties the queue, because this replica is no longer the proposer. The requests still wait.
     pub(crate) fn stop_leading(&mut self) {
         self.queue.clear();
         self.rejoins.clear();
@@ -480,8 +479,8 @@ impl Batcher {
         self.in_flight = 0;
     }
 
-    /// For what there is still to wait. `None` where nothing is in line, and where only a full
-    /// batch would be proposed.
+    /// The pause that applies now. There is none if the queue is empty, or if only a full batch may
+    /// be proposed.
     fn pause(&self) -> Option<Pause> {
         match self.in_flight {
             _ if self.queue.is_empty() && self.rejoins.is_empty() => None,
@@ -491,10 +490,9 @@ impl Batcher {
         }
     }
 
-    /// The timer of the pause, where it is to be armed anew or disarmed. Asked for when all that
-    /// should be proposed was.
+    /// The new setting of the pause's timer, if it must change. Call this after proposing.
     pub(crate) fn pause_timer(&mut self) -> Option<Option<Duration>> {
-        // One that is over is not begun again: there is no room for what waits, or no window.
+        // An ended pause does not restart while the engine or the window has no room.
         let pause = self.pause().filter(|pause| self.room > 0 && self.over != Some(*pause));
         if pause == self.paused {
             return None;
@@ -506,8 +504,8 @@ impl Batcher {
         }))
     }
 
-    /// The instances gave these answers to a slot. Those of one slot are bounded together, so that
-    /// where they are long the next slots ask for fewer.
+    /// Notes the instances' answers to a slot. A slot's answers have a common size limit, so long
+    /// answers make the next batches smaller.
     pub(crate) fn on_answers(&mut self, answers: &[Response]) {
         let longest = answers.iter().map(|answer| answer.body.len()).max().unwrap_or(0);
         self.answer_bytes = longest.max(self.answer_bytes / 2);
@@ -519,12 +517,12 @@ impl Batcher {
         fitting.clamp(1, self.limits.batch_items_max)
     }
 
-    /// The timer of the pause fired.
+    /// Ends the pause, because its timer fired.
     pub(crate) fn end_pause(&mut self) {
         self.over = self.paused.take();
     }
 
-    /// Whether what is in line should not wait for more.
+    /// Whether the queued requests should be proposed without waiting for more.
     fn is_due(&self) -> bool {
         let waiting = self.queue.len() + self.rejoins.len();
         let enough = self.in_flight == 0 && self.backlog.is_none() && waiting >= self.last;
@@ -537,8 +535,7 @@ impl Batcher {
         enough || has_room && (waited || waiting >= self.items_max())
     }
 
-    /// The next batch, if it should be proposed now. Where the window is `crowded`, there is room
-    /// for an outcome alone.
+    /// The next batch, if one is due. If the window is `crowded`, it holds only an outcome.
     pub(crate) fn next(&mut self, at: Moment, crowded: bool) -> Option<Batch> {
         let may_fill = !crowded && self.is_due();
         if self.room == 0 {
@@ -557,7 +554,7 @@ impl Batcher {
             }
             let Some(salt) = self.queue.front() else { break };
             let Some(waiting) = self.waiting.get(salt) else {
-                // Executed meanwhile, by another's proposal.
+                // Another replica's proposal has executed this request.
                 self.queue.pop_front();
                 continue;
             };
@@ -584,25 +581,25 @@ impl Batcher {
         Some(Batch { time: at.clock, items })
     }
 
-    /// Everything that waits.
+    /// All waiting requests.
     pub(crate) fn waiting(&self) -> impl ExactSizeIterator<Item = &Waiting> {
         self.waiting.values()
     }
 
-    /// Everything that waits, to be marked.
+    /// All waiting requests, for updating their timeouts.
     pub(crate) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut Waiting> {
         self.waiting.values_mut()
     }
 
-    /// How long links may take for what waits, where that is much: a primary that is busy sending
-    /// long contents is not to be suspected. At 8 MiB a second, and for a few of the longest.
+    /// The extra time that links need for large waiting requests, at 8 MiB per second. Replicas
+    /// must not suspect a primary that is busy sending large bodies.
     pub(crate) fn extra_timeout(&self) -> Duration {
         let longest = self.waiting.values().map(|it| transfer_time(it.admitted.weight(), it.views));
         longest.fold(transfer_time(self.load.bytes, 0), Duration::max)
     }
 
-    /// The clock that a fresh proposal's time is compared with. One with a large body has aged on
-    /// its way here, for as long as its primary is given for it.
+    /// The clock to compare a new proposal's time with. A proposal with a large body ages in
+    /// transit, so it may be older by that body's transfer time.
     pub(crate) fn clock_for(&self, batch: &Batch, clock: UnixMillis) -> UnixMillis {
         let in_transit = |item: &Item| match item {
             Item::Request(Asked { request, .. }) => {
@@ -616,12 +613,12 @@ impl Batcher {
         batch.time.clamp(UnixMillis(clock.0.saturating_sub(longest)), clock)
     }
 
-    /// Whether nothing waits.
+    /// Whether no request waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// All waiting requests, oldest first, at most `most`.
+    /// At most `most` waiting requests, oldest first.
     pub(crate) fn oldest(&self, most: usize) -> Vec<Asked> {
         let mut waiting: Vec<_> = self.waiting.values().collect();
         waiting.sort_by_key(|waiting| waiting.since);

@@ -1,8 +1,8 @@
-//! `Recorded -> Certified`: a quorum of cosignatures over the head after a slot.
+//! `Recorded -> Certified`: collects a quorum of cosignatures over the head after each slot.
 //!
-//! One head a slot. A cosignature is checked only when its slot was executed here and still lacks a
-//! quorum, strictly and singly, because it goes into a proof. A certified head is the stable
-//! checkpoint: there is no other.
+//! The certifier verifies a cosignature only if it has executed the slot and still lacks a quorum.
+//! It verifies each one strictly and separately, because the signature goes into a proof. A
+//! certified head is also the engine's stable checkpoint.
 
 use crate::{
     message::{Cosign, ExecProof},
@@ -22,19 +22,19 @@ use std::{
     sync::Arc,
 };
 
-/// How many windows of slots above the certified one are executed at most, and kept until they are
-/// certified. A report to one who lost its disk is believed for three (see [`crate::recovery::rejoin`]).
+/// A replica executes at most this many windows of slots above the certified one. A rejoin report
+/// is trusted for three (see [`crate::rejoin`]).
 const OPEN_WINDOWS: u64 = 2;
 
-/// How many more a restart may bring back: the log may hold what was executed since the newest
-/// certificate was synced, with which a window and a half were forgotten at most.
+/// A restart may add this many windows. The log may hold slots that were executed after the newest
+/// synced certificate, and the crash lost certificates for at most one and a half windows.
 const RECOVERED_WINDOWS: u64 = 2;
 
-/// How many windows ahead of the own state others' cosignatures are kept.
+/// A replica keeps peers' cosignatures for this many windows ahead of its execution.
 const EARLY_WINDOWS: u64 = 2;
 
-/// An entry under a certified head: all that a proof-carrying response is made of. Made by
-/// the certifier alone.
+/// An entry under a certified head, with everything that a response's proof needs. Only the
+/// certifier creates one.
 #[derive(Clone, Debug)]
 pub struct Certified {
     facts: EntryFacts,
@@ -45,7 +45,7 @@ pub struct Certified {
 }
 
 impl Certified {
-    /// What the headers say.
+    /// The values for the proof's headers.
     #[must_use]
     pub fn facts(&self) -> &EntryFacts {
         &self.facts
@@ -69,7 +69,7 @@ impl Certified {
         &self.certificate
     }
 
-    /// This replica's own log signature over the head, which the C2SP texts ask for.
+    /// This replica's log signature over the head, which C2SP requires.
     #[must_use]
     pub fn log_signature(&self) -> &Signature {
         &self.log_signature
@@ -83,19 +83,19 @@ struct Open {
     message: Vec<u8>,
     tickets: Vec<(Ticket, Index, bool)>,
     signed: BTreeMap<ReplicaId, Signature>,
-    /// Signatures over another head for this slot: evidence, once this head is certified.
+    /// Cosignatures over another head for this slot. They are evidence once this head is certified.
     different: BTreeMap<ReplicaId, Cosign>,
 }
 
-/// What a new certificate brings.
+/// A certificate, with the replies and the evidence that follow from it.
 #[derive(Debug)]
 pub(crate) struct Stabilised {
     pub(crate) certificate: Arc<StableCertificate>,
-    /// Whether the certificate is news, or only what late cosignatures were held against.
+    /// Whether the certificate is new. If not, it only convicts a late cosignature.
     pub(crate) new: bool,
-    /// Answers that its entries were waiting for.
+    /// The replies that waited for the certificate.
     pub(crate) answers: Vec<(Ticket, Reply)>,
-    /// Replicas that signed another head of the same size, with the signed bytes.
+    /// The replicas that signed another head of the same size, with their cosignatures.
     pub(crate) wrong: Vec<(ReplicaId, Cosign)>,
 }
 
@@ -109,7 +109,7 @@ impl Stabilised {
     }
 }
 
-/// This replica executed something else than a quorum did.
+/// This replica's result for a slot differs from a correct replica's.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct OwnHeadWrong(pub(crate) Slot);
 
@@ -119,15 +119,15 @@ pub(crate) struct Certifier {
     committee: Committee,
     cosigner: Cosigner,
     origin: String,
-    /// In boxes, so that a step of the log moves pointers.
+    /// The uncertified slots. They are boxed, so that changing the map moves only pointers.
     open: BTreeMap<Slot, Box<Open>>,
-    /// Cosignatures for slots not executed here yet, within the window.
+    /// Cosignatures for slots that this replica has not executed yet.
     early: BTreeMap<Slot, BTreeMap<ReplicaId, Cosign>>,
-    /// Verified proofs for slots not executed here yet, by the log's size.
+    /// Verified proofs for slots that this replica has not executed yet, by the log's size.
     proven: BTreeMap<u64, Arc<ExecProof>>,
     invalid_signer: Option<ReplicaId>,
     stable: Option<Arc<StableCertificate>>,
-    /// The certificates of the last slots, against which late cosignatures are held.
+    /// The certificates of the last slots, for checking late cosignatures.
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
     accused: BTreeSet<ReplicaId>,
     window: u64,
@@ -157,7 +157,7 @@ impl Certifier {
         }
     }
 
-    /// The newest stable slot; 0 before the first.
+    /// The newest stable slot, or 0 before the first.
     pub(crate) fn stable_slot(&self) -> Slot {
         self.stable.as_ref().map_or(Slot(0), |certificate| certificate.slot())
     }
@@ -172,13 +172,13 @@ impl Certifier {
         (self.open.len() as u64) < self.window.saturating_mul(OPEN_WINDOWS)
     }
 
-    /// How many slots a restart may bring back that are not known to be certified.
+    /// The most uncertified slots that a restart may restore.
     pub(crate) fn recovered_max(&self) -> usize {
         let slots = self.window.saturating_mul(OPEN_WINDOWS + RECOVERED_WINDOWS);
         usize::try_from(slots).unwrap_or(usize::MAX)
     }
 
-    /// What is kept here, with its bounds; a slot has at most so many items.
+    /// The size and the bound of each collection. A slot has at most `items_max` items.
     pub(crate) fn held(&self, items_max: u64) -> [QueueUsage; 7] {
         let n = self.committee.n() as u64;
         let others = n.saturating_sub(1);
@@ -212,12 +212,12 @@ impl Certifier {
         assert!(is_cosigned, "a replica cosigns each slot that it executes");
     }
 
-    /// Whether the log is certified past an index.
+    /// Whether a certified head covers an index.
     pub(crate) fn covers(&self, index: Index) -> bool {
         self.stable.as_ref().is_some_and(|certificate| certificate.head.size > index.0)
     }
 
-    /// Whether a cosignature of a peer could still matter.
+    /// Whether a peer's cosignature could still be useful.
     pub(crate) fn wants(&self, from: ReplicaId, cosign: &Cosign) -> bool {
         if cosign.slot <= self.stable_slot() {
             return self.contradicts(from, cosign);
@@ -233,8 +233,8 @@ impl Certifier {
         }
     }
 
-    /// Cosigns a recorded slot. The caller has put what follows behind the slot's own barriers, so
-    /// the signature leaves after payload and commit vote are durable.
+    /// Cosigns a recorded slot. The caller sends the cosignature after the slot's `Persist`
+    /// effects, so it leaves only when the payload and the commit vote are durable.
     pub(crate) fn open(
         &mut self,
         recorded: Recorded,
@@ -250,7 +250,7 @@ impl Certifier {
         Cosign { slot, head, time, signature }
     }
 
-    /// Takes the cosignatures that had come before the slot was executed here.
+    /// Takes the cosignatures that came before this replica executed the slot.
     pub(crate) fn take_early(&mut self, slot: Slot) -> BTreeMap<ReplicaId, Cosign> {
         while let Some(passed) = self.early.first_entry().filter(|votes| *votes.key() <= slot) {
             let (of, votes) = passed.remove_entry();
@@ -261,8 +261,8 @@ impl Certifier {
         BTreeMap::new()
     }
 
-    /// Takes one cosignature of a peer. Who sends a wrong signature is noted for
-    /// [`Self::take_bad_share`].
+    /// Counts a peer's cosignature. [`Self::take_invalid_signer`] then tells whether it was
+    /// invalid.
     pub(crate) fn add(
         &mut self,
         verifier: &Verifier,
@@ -292,13 +292,13 @@ impl Certifier {
         self.stabilise(verifier, cosign.slot)
     }
 
-    /// Who just sent a cosignature that does not verify. It is known by its link alone, which
-    /// proves nothing to others.
+    /// The peer that just sent an invalid cosignature. Only its link identifies it, which proves
+    /// nothing to others.
     pub(crate) fn take_invalid_signer(&mut self) -> Option<ReplicaId> {
         self.invalid_signer.take()
     }
 
-    /// Whether a collector's proof could still matter.
+    /// Whether a collector's proof could still be useful.
     pub(crate) fn wants_proof(&self, proof: &ExecProof) -> bool {
         let mut signers = Tally::new(self.committee);
         !self.covers(Index(proof.head.size.saturating_sub(1)))
@@ -307,7 +307,8 @@ impl Certifier {
             && signers.is_quorum()
     }
 
-    /// Keeps a collector's proof for [`Self::take_proof`]; `false` if a signature in it is wrong.
+    /// Keeps a collector's proof for [`Self::take_proof`]. Returns `false` if a signature is
+    /// invalid.
     pub(crate) fn keep_proof(&mut self, verifier: &Verifier, proof: Arc<ExecProof>) -> bool {
         debug_assert!(self.wants_proof(&proof));
         let (message, keys) =
@@ -326,7 +327,7 @@ impl Certifier {
         true
     }
 
-    /// Certifies the first executed slot for which a proof is kept.
+    /// Certifies the first executed slot that has a kept proof.
     pub(crate) fn take_proof(
         &mut self,
         verifier: &Verifier,
@@ -347,13 +348,13 @@ impl Certifier {
         Ok(None)
     }
 
-    /// The newest of the last certificates that lies above one slot, and not above another.
+    /// The newest recent certificate for a slot after `above`, up to `through`.
     pub(crate) fn between(&self, above: Slot, through: Slot) -> Option<&StableCertificate> {
         let (slot, certificate) = self.recent.range(..=through).next_back()?;
         (*slot > above).then_some(certificate)
     }
 
-    /// Takes the engine's state after a slot that the log alone had told of.
+    /// Adds the engine's state to a slot that was executed from the log.
     pub(crate) fn complete(
         &mut self,
         verifier: &Verifier,
@@ -369,7 +370,7 @@ impl Certifier {
         }
     }
 
-    /// Adopts a certificate that others made, its signatures checked, for a slot executed here.
+    /// Adopts a peer's verified certificate for an executed slot.
     pub(crate) fn adopt(
         &mut self,
         verifier: &Verifier,
@@ -387,8 +388,8 @@ impl Certifier {
         Ok(Some(self.settle(verifier, certificate)))
     }
 
-    /// Starts over from a certified slot whose state was installed or recovered.
-    /// Gives back the gateways that wait for entries up to there.
+    /// Continues from a certified slot whose state was installed or restored. Returns the gateways
+    /// that wait for entries up to that slot.
     pub(crate) fn restart(
         &mut self,
         stable: Option<Arc<StableCertificate>>,
@@ -402,7 +403,7 @@ impl Certifier {
         tickets.map(|(ticket, index, _)| (ticket, index)).collect()
     }
 
-    /// The cosignature again, for peers that may have missed it.
+    /// This replica's cosignatures for all uncertified slots.
     pub(crate) fn own_cosignatures(&self) -> impl Iterator<Item = Cosign> + '_ {
         self.open.iter().filter_map(|(slot, open)| {
             let signature = *open.signed.get(&self.me)?;
@@ -411,14 +412,14 @@ impl Certifier {
         })
     }
 
-    /// Whether a late cosignature is over another root than the certified one.
+    /// Whether a late cosignature names another root than the certified one.
     fn contradicts(&self, from: ReplicaId, cosign: &Cosign) -> bool {
         let certified = self.recent.get(&cosign.slot).map(|certificate| certificate.head);
         certified.is_some_and(|head| head.size == cosign.head.size && head.root != cosign.head.root)
             && !self.accused.contains(&from)
     }
 
-    /// Checks a late cosignature that contradicts a certified head.
+    /// Verifies a late cosignature that contradicts a certified head.
     fn convict(
         &mut self,
         verifier: &Verifier,
@@ -438,7 +439,7 @@ impl Certifier {
         cosignature_message(&head_text(&self.origin, head), time.seconds())
     }
 
-    /// Whether f + 1 others validly signed one head that is not this replica's (P8).
+    /// Fails if f + 1 peers validly signed one head that differs from this replica's.
     fn check_own(
         &self,
         verifier: &Verifier,
@@ -490,7 +491,7 @@ impl Certifier {
         Ok(certificate.map(|certificate| self.settle(verifier, certificate)))
     }
 
-    /// Everything up to the certificate's slot is stable: answers those who wait.
+    /// Makes all slots up to the certificate's stable, and builds the replies that waited for them.
     fn settle(&mut self, verifier: &Verifier, certificate: Arc<StableCertificate>) -> Stabilised {
         self.stable = Some(certificate.clone());
         self.recent.insert(certificate.slot(), certificate.clone());
@@ -532,16 +533,16 @@ impl Certifier {
 
 /// The evidence for `wrong-result`: a cosignature, and the certificate that it contradicts.
 pub(crate) fn wrong_result(cosign: Cosign, certificate: &StableCertificate) -> Vec<Vec<u8>> {
-    // A cosignature covers whole seconds. What it does not cover must not vary: then evidence of
-    // which a byte was changed never holds.
+    // A cosignature covers whole seconds. Clearing the rest makes every changed byte of the
+    // evidence invalidate it.
     let time = UnixMillis(cosign.time.seconds().saturating_mul(1000));
     vec![Cosign { time, ..cosign }.to_wire(), certificate.to_wire()]
 }
 
-/// Whether evidence for `wrong-result` holds: the accused validly cosigned a head of a certified
-/// size with another root. Both pieces are in wire form, as an accusation carries them.
+/// Whether evidence for `wrong-result` holds: the accused validly cosigned a head that has a
+/// certified size but another root. Both pieces are in wire form, as in an accusation.
 ///
-/// Offline: needs the policy alone, and convinces whoever trusts it.
+/// The check works offline, and needs only the policy.
 #[must_use]
 pub fn wrong_result_holds(
     policy: &Policy,

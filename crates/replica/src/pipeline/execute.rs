@@ -1,8 +1,8 @@
-//! `Ordered -> Executed`: the replicated state, and the one way to change it.
+//! `Ordered -> Executed`: the replicated state, and the only code that changes it.
 //!
-//! Every replica executes the same slots and comes to the same [`StateRecord`]. The same value
-//! executes a log again: after a restart, in state transfer, and in an audit. What a slot's
-//! repeated requests do is nothing, so the log alone is enough to get from one root to the next.
+//! Every replica executes the same slots and reaches the same [`StateRecord`]. The same code
+//! replays a log after a restart, in state transfer and in an audit. A repeated request changes
+//! nothing, so the log alone leads from one state root to the next.
 
 use crate::{
     bodies::LARGE_BYTES,
@@ -32,7 +32,7 @@ use quorate_types::{
 };
 use std::{fmt, sync::Arc};
 
-/// The replicated state: what every correct replica has after the same slot.
+/// The replicated state. It is equal at all correct replicas after the same slot.
 pub struct Execution {
     service: Box<dyn Service>,
     state: State,
@@ -42,30 +42,30 @@ pub struct Execution {
     rules: Rules,
 }
 
-/// What execution needs to know of its cluster; equal at all replicas.
+/// The settings that execution depends on. They are equal at all replicas.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// NAME, which the service sees as the authority.
+    /// The cluster's name, which the service sees as the authority.
     pub authority: String,
-    /// The chain, which enters the seed.
+    /// The chain's id, which is an input to every request's seed.
     pub chain: Chain,
     /// The rules that the chain follows.
     pub version: ChainRules,
-    /// The service's extra fields.
+    /// The additional headers that proofs cover for this service.
     pub coverage: quorate_proof::Coverage,
     /// SHA-256 of the policy text.
     pub policy: Digest,
     /// The first agreed time.
     pub genesis: UnixMillis,
-    /// The largest content of a response, in bytes.
+    /// The largest body of a response, in bytes.
     pub body_max: usize,
-    /// The replay table's reach, in entries.
+    /// For how many entries the replay table remembers a request.
     pub replay_window: u64,
-    /// The most signed requests that it holds.
+    /// The most signed requests in the replay table.
     pub replay_signed_max: usize,
-    /// Whether the service runs outside: its answers are agreed on, and are then what was executed.
+    /// Whether the service runs outside the replica, so that execution uses agreed answers.
     pub instances: bool,
-    /// How many replicas make a quorum: so many have to accept a new version of such a service.
+    /// The size of a quorum. This many operators must accept a new version of such a service.
     pub quorum: usize,
 }
 
@@ -88,13 +88,13 @@ impl From<&Config> for Rules {
 }
 
 impl Rules {
-    /// Which fields requests and responses have.
+    /// The rules for the headers of requests and responses.
     pub(crate) fn headers(&self) -> FieldRules<'_> {
         FieldRules { chain: self.version, coverage: &self.coverage }
     }
 
-    /// Whether the private half of a log item is the one that its entry was made from, and holds
-    /// nothing that the entry does not cover: a field, or the content of a 204.
+    /// Whether a log item's exchange is the one that its entry was made from. The exchange must
+    /// hold nothing that the entry does not cover, such as another header or the body of a 204.
     #[must_use]
     pub fn exchange_holds(&self, item: &LogItem) -> bool {
         let Ok(entry) = Entry::parse(&item.entry) else { return false };
@@ -109,11 +109,10 @@ impl Rules {
         }
     }
 
-    /// Whether a request is one that could be ordered, and a response one that execution makes:
-    /// what an exchange does not cover, neither of them has.
+    /// Whether a proof covers all of a request and its response.
     fn covers_all(&self, request: &Request, response: &Response) -> bool {
         let covered = response_content(&request.method, response).len() == response.body.len();
-        // By the first rules a `HEAD` is logged with the whole of what the order itself answered.
+        // Rules V1 log the body of a response to `HEAD` if the replicas themselves gave it.
         let is_own = || {
             answers::is_reserved(request, response)
                 || equals_error(request, response, &uncoverable())
@@ -124,7 +123,7 @@ impl Rules {
     }
 }
 
-/// A slot's results, before they stand in the log. Made by [`Execution`] alone.
+/// A slot's results before they are recorded. Only [`Execution`] creates one.
 #[derive(Debug)]
 pub struct Executed {
     pub(crate) results: Vec<RequestResult>,
@@ -132,14 +131,14 @@ pub struct Executed {
     pub(crate) expired: Vec<Asked>,
     pub(crate) fresh: Vec<Fresh>,
     pub(crate) record: StateRecord,
-    /// The root of the replay table alone.
+    /// The root of the replay table.
     pub(crate) table: Digest,
     pub(crate) state: Digest,
-    /// The engine's own state, where it is known: the log has its hash alone.
+    /// The engine's state, if it is known. The log holds only its hash.
     pub(crate) engine: Option<Arc<str>>,
 }
 
-/// A state to return to.
+/// A state to roll back to.
 pub(crate) struct Savepoint {
     state: State,
     replay: ReplayTable,
@@ -147,16 +146,16 @@ pub(crate) struct Savepoint {
     record: StateRecord,
 }
 
-/// What became of one item of a batch.
+/// The entry that answers one request of a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestResult {
     pub(crate) request: Arc<Request>,
     pub(crate) index: Index,
-    /// Whether this slot made the entry.
+    /// Whether this slot created the entry.
     pub(crate) fresh: bool,
 }
 
-/// Something new for the log.
+/// A new entry for the log.
 #[derive(Debug)]
 pub(crate) struct Fresh {
     pub(crate) kind: EntryKind,
@@ -165,11 +164,11 @@ pub(crate) struct Fresh {
 
 /// Where a request's answer comes from.
 enum Answers<'a> {
-    /// The service, here and now.
+    /// The service runs in this process.
     Service,
-    /// The instances, which gave them in the order of the calls.
+    /// The service instances gave these answers, in the order of the calls.
     Given(std::vec::IntoIter<Response>),
-    /// Nowhere yet: the calls are only listed.
+    /// There are no answers yet; execution only lists the calls.
     Listed(&'a mut Vec<Call>),
 }
 
@@ -210,10 +209,10 @@ impl Execution {
         Self { service, state, replay, signatures, record, rules }
     }
 
-    /// The state that a snapshot holds.
+    /// Restores the state from a snapshot.
     ///
     /// # Errors
-    /// A reason when the maps are not those that the record names.
+    /// The reason, if the maps do not have the roots that the record names.
     pub fn restore(
         service: Box<dyn Service>,
         rules: Rules,
@@ -232,13 +231,13 @@ impl Execution {
         Ok(Self { service, state, replay, signatures, record, rules })
     }
 
-    /// The first entry of every log: the policy, on the empty state. Asked for before any slot.
+    /// The first entry of every log, which names the policy. Call this before executing any slot.
     #[must_use]
     pub fn genesis_entry(&self) -> Entry {
         self.entry(Index(0), EntryKind::Policy(self.rules.policy))
     }
 
-    /// The short record of the state now.
+    /// The record of the current state.
     #[must_use]
     pub fn record(&self) -> &StateRecord {
         &self.record
@@ -262,7 +261,7 @@ impl Execution {
         self.signatures
     }
 
-    /// The state now, to return to with [`Self::roll_back`].
+    /// Saves the current state for [`Self::roll_back`].
     pub(crate) fn savepoint(&self) -> Savepoint {
         Savepoint {
             state: self.state.clone(),
@@ -272,7 +271,7 @@ impl Execution {
         }
     }
 
-    /// Forgets everything since a checkpoint.
+    /// Undoes everything since a savepoint.
     pub(crate) fn roll_back(&mut self, to: Savepoint) {
         self.state = to.state;
         self.replay = to.replay;
@@ -280,17 +279,17 @@ impl Execution {
         self.record = to.record;
     }
 
-    /// Gives back the service, for a state that replaces this one.
+    /// Returns the service, so that another state can use it.
     #[must_use]
     pub fn into_service(self) -> Box<dyn Service> {
         self.service
     }
 
-    /// The calls that the next slot makes to the instances of the service.
+    /// The calls that the next slot makes to the service instances.
     pub(crate) fn calls(&mut self, ordered: &Ordered) -> Vec<Call> {
         let before = self.savepoint();
         let mut calls = Vec::new();
-        // Which requests are executed does not depend on any answer.
+        // No answer affects which requests are executed.
         self.run(ordered, &mut Answers::Listed(&mut calls));
         self.roll_back(before);
         calls
@@ -301,7 +300,7 @@ impl Execution {
         self.run(&ordered, &mut Answers::Service)
     }
 
-    /// Executes the next slot, whose calls the instances answered so.
+    /// Executes the next slot with the instances' agreed answers to its calls.
     pub(crate) fn execute_answered(
         &mut self,
         ordered: &Ordered,
@@ -327,7 +326,7 @@ impl Execution {
                 Item::Request(asked) => {
                     results.push(self.apply(&asked.request, time, answers, &mut fresh));
                 }
-                // It is about an earlier slot, which is recorded.
+                // These items do not change the state.
                 Item::Outcome(_) | Item::Reference(_) | Item::Strike(..) => {}
                 Item::Rejoin(rejoin) => {
                     fresh.push(Fresh { kind: EntryKind::Rejoin(rejoin.replica), exchange: None });
@@ -340,9 +339,9 @@ impl Execution {
         Executed { expired, engine, ..self.finish(time, results, fresh) }
     }
 
-    /// Whether a request may have been executed and forgotten since its gateway took it in. It is
-    /// executed as nothing: a log that is executed again does not hold it. The table remembers
-    /// who signs for longer than a signature is taken.
+    /// Whether the replay table may have forgotten a request since its gateway took it. Execution
+    /// skips such a request, and the log does not hold it. A signed request never expires, because
+    /// the table remembers it for longer than its signature is valid.
     pub(crate) fn is_expired(&self, asked: &Asked) -> bool {
         let Asked { request, since } = asked;
         let reached = since.0.saturating_add(self.rules.replay_window);
@@ -351,7 +350,7 @@ impl Execution {
             && self.answered(request).is_none()
     }
 
-    /// Where the very same request was answered before, under its key or under its salt.
+    /// The entry that answered the same request before, found by its key or by its salt.
     #[must_use]
     pub fn answered(&self, request: &Request) -> Option<Index> {
         let [asked, whole] = self.fingerprints(request);
@@ -359,42 +358,42 @@ impl Execution {
         seen.find(|seen| self.replay.matches(seen, &asked, &whole)[1]).map(|seen| seen.index)
     }
 
-    /// The entry of the request's key, if that request was the very same.
+    /// The entry under the request's key, if it answered the same request.
     pub(crate) fn first_of_key(&self, request: &Request) -> Option<Index> {
         let [asked, whole] = self.fingerprints(request);
         let seen = self.replay.lookup(&self.keys_of(request)[0])?;
         self.replay.matches(&seen, &asked, &whole)[1].then_some(seen.index)
     }
 
-    /// Whether this very try was answered.
+    /// Whether this attempt, identified by its salt, was answered.
     pub(crate) fn is_executed(&self, request: &Request) -> bool {
         let mut seen = self.keys_of(request).into_iter().filter_map(|key| self.replay.lookup(&key));
         seen.any(|seen| seen.salt == request.salt)
     }
 
-    /// Under what a request may be remembered.
+    /// The keys under which the replay table may hold a request.
     fn keys_of(&self, request: &Request) -> [ReplayKey; 2] {
         [ReplayKey::under(self.rules.version, request), ReplayKey::salted(&request.salt)]
     }
 
-    /// What a request asks, without and with its credentials.
+    /// The request's fingerprints, without and with its credentials.
     fn fingerprints(&self, request: &Request) -> [Digest; 2] {
         let headers = self.rules.headers();
         [headers.fingerprint(request), headers.whole_fingerprint(request)]
     }
 
-    /// Executes one slot again from what the log holds of it: all its items, and no other's.
+    /// Replays one slot from the log. `items` must be exactly that slot's items.
     ///
     /// # Errors
-    /// [`Diverged`], naming the first entry that these requests do not lead to. The state is then
-    /// of no further use.
+    /// [`Diverged`] names the first entry that the requests do not lead to. The state is unusable
+    /// afterwards.
     pub fn repeat(&mut self, items: &[LogItem]) -> Result<Executed, Diverged> {
         let opening = items.last().and_then(|item| item.opening);
         self.repeat_with(items, opening.map(|opening| opening.engine))
     }
 
-    /// The same, where the engine's own state after the slot has this hash. It is believed only as
-    /// far as it leads to the state that the entries name.
+    /// Like [`Self::repeat`], with the hash of the engine's state after the slot. The hash is
+    /// accepted only if it leads to the state that the entries name.
     ///
     /// # Errors
     /// See [`Self::repeat`].
@@ -422,7 +421,8 @@ impl Execution {
         for (entry, item) in entries.iter().zip(items) {
             let at = self.record.next_index;
             match (&entry.kind, &item.exchange) {
-                // Not every answer depends on all of a request, nor is all of it remembered.
+                // Replay alone would miss a part of a request that affects neither answer nor
+                // state.
                 (EntryKind::Exchange(_), Some(Exchange { request, response }))
                     if !self.rules.covers_all(request, response) =>
                 {
@@ -508,13 +508,13 @@ impl Execution {
         let [same, same_credentials] =
             first.map_or([true; 2], |first| self.replay.matches(&first, &asked, &whole));
         let reused = !same && !seeded(Bug::ReusedKeyExecutes);
-        // The first answer's proof covers other credentials: this one gets an entry of its own.
+        // The first answer's proof covers other credentials, so this retry gets its own entry.
         let repeated = first.filter(|_| same && !same_credentials).map(|first| first.index);
         let late = first.is_none()
             && !created_in_window(request, time)
             && !seeded(Bug::OldSignatureAccepted);
         let seen = if reused || late || repeated.is_some() {
-            // Answered under the salt alone, so that the key's first request keeps its place.
+            // Record this answer under the salt, so that the key still leads to its first request.
             key = salted;
             self.replay.lookup(&key)
         } else {
@@ -543,11 +543,11 @@ impl Execution {
         if executed && self.rules.instances {
             self.chain(index, &digest);
         }
-        // A record is never replaced, and a request refused for lack of room may come again.
+        // The table never replaces a record. A request refused for lack of room may come again.
         if seen.is_none() && (executed || answered) {
             let salt = request.salt;
             let whole = if self.rules.version == ChainRules::V1 { digest } else { whole };
-            // An answer under the salt alone needs no long memory: nothing was executed.
+            // An answer under the salt executed nothing, so the table need not keep it for long.
             let signed = signed && executed;
             let seen = Seen { index, time, salt, fingerprint: asked, whole, signed };
             self.replay.insert(key, &seen);
@@ -563,7 +563,8 @@ impl Execution {
         RequestResult { request: request.clone(), index, fresh: true }
     }
 
-    /// A short request may read a large body, and a slot is written and read again as a whole.
+    /// Bounds a slot's responses. A short request may read a large body, and a slot is written and
+    /// read as a whole.
     fn within_slot(&self, request: &Request, response: Response, before: &[Fresh]) -> Response {
         let is_bounded = self.rules.version >= ChainRules::V2 && request.method == "GET";
         let earlier = before.iter().flat_map(|it| &it.exchange).map(|it| it.response.body.len());
@@ -579,14 +580,14 @@ impl Execution {
         response
     }
 
-    /// Whether the same request may come again under other credentials.
+    /// Whether the same request may come again with other credentials.
     fn may_be_repeated(&self, request: &Request) -> bool {
         self.rules.version >= ChainRules::V2
             && request.field("idempotency-key").is_some()
             && CREDENTIALS.iter().any(|name| request.field(name).is_some())
     }
 
-    /// The answer of an entry again, or where it is, for a retry under other credentials.
+    /// The response to a retry with other credentials: the first answer, or else its index.
     fn repeated(&self, first: Index) -> Response {
         let gone = || {
             Response::problem(
@@ -613,7 +614,7 @@ impl Execution {
         let seed = seed(&self.rules.chain, index, request);
         match answers {
             Answers::Service => {}
-            // There are as many answers as calls: both were listed from the same state.
+            // There is one answer per call, because the calls were listed from the same state.
             Answers::Given(answers) => {
                 return answers.next().unwrap_or_else(|| Response::new(500));
             }
@@ -627,7 +628,7 @@ impl Execution {
         if self.rules.version >= ChainRules::V2 {
             response.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
         }
-        // Later rules tell the length of what a GET would get.
+        // Later rules keep the body, to report the length that a `GET` would return.
         let silent = request.method == "HEAD" && self.rules.version == ChainRules::V1;
         if silent || matches!(response.status, 204 | 304) {
             response.body.clear();
@@ -635,17 +636,17 @@ impl Execution {
         response
     }
 
-    /// What stands for the state of a service that runs outside: all that it answered, in order.
+    /// Adds an exchange to the hash chain that represents the state of an external service.
     fn chain(&mut self, index: Index, exchange: &Digest) {
         let before = self.state.get(CHAIN).cloned().unwrap_or_default();
         let parts = [&b"quorate-outcomes/1"[..], &before, &index.0.to_be_bytes(), &exchange.0];
         self.state.put(CHAIN, sha256(&parts.concat()).0.to_vec());
     }
 
-    /// The response with its defaults, and the salted digest of the exchange.
+    /// The response with its default headers, and the salted digest of the exchange.
     ///
-    /// A response that no exchange can hold (too long, not ASCII, an interim status) becomes a 500,
-    /// the same at all replicas: it never halts the chain.
+    /// A response that no proof can cover (too long, not ASCII, an interim status) becomes the same
+    /// 500 at all replicas. It never halts the chain.
     fn exchange(&self, request: &Arc<Request>, response: Response) -> (Exchange, Digest) {
         let fits = response.body.len() <= self.rules.body_max;
         let headers = self.rules.headers();
@@ -655,8 +656,8 @@ impl Execution {
             Ok(text) if fits => (response, text),
             _ => {
                 let response = headers.response(request, uncoverable());
-                // Admission has measured the request's part of the base, so this one fits; were it
-                // otherwise, the digest of an empty text would still be the same everywhere.
+                // Admission has measured the request's part of the base, so this one fits. Even if
+                // it did not, all replicas would hash the same empty text.
                 let text = base(&response).unwrap_or_default();
                 (response, text)
             }
@@ -672,10 +673,10 @@ impl fmt::Debug for Execution {
     }
 }
 
-/// Where a service that runs outside has its chain of outcomes in the service's map.
+/// The key of an external service's hash chain in the service's map.
 const CHAIN: &[u8] = b"outcomes";
 
-/// Bytes of answers in one slot from which on no further large one is given.
+/// Once a slot's responses have this many bytes, it gives no further large response.
 const SLOT_ANSWERS_BYTES_MAX: usize = 256 << 20;
 
 /// The seed that a service sees, as `proof.md` defines it.
@@ -688,7 +689,7 @@ pub fn seed(chain: &Chain, index: Index, request: &Request) -> Digest {
 fn created_in_window(request: &Request, time: UnixMillis) -> bool {
     let Some(signature) = &request.signature else { return true };
     let created = created_s(signature).unwrap_or(0);
-    // Only chains whose rules know it admit a signature that has an end.
+    // Only chains with newer rules admit a signature with `expires`.
     let over = expires_s(signature).is_some_and(|expires| expires < time.seconds());
     created.abs_diff(time.seconds()) <= SIGNED_WINDOW.as_secs() && !over
 }

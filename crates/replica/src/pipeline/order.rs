@@ -1,10 +1,10 @@
-//! `Batch -> Ordered`: what the engine decided, in slot order.
+//! `Batch -> Ordered`: the engine, and the slots that it decides.
 
 use quorate_protocol::{Input, Outbox, Protocol};
 use quorate_types::{Batch, Moment, Slot};
 use std::sync::Arc;
 
-/// A decided slot. Made by the engine's commits alone.
+/// A decided slot. Only the engine's commits create one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Ordered {
     slot: Slot,
@@ -13,12 +13,12 @@ pub struct Ordered {
 }
 
 impl Ordered {
-    /// What an engine without a state of its own committed.
+    /// Creates a slot of an engine that has no replicated state of its own.
     pub(crate) fn new(slot: Slot, batch: Option<Arc<Batch>>) -> Self {
         Self { slot, batch, state: Arc::from("") }
     }
 
-    /// The same, after which the engine has this state.
+    /// Sets the engine's state after the slot.
     pub(crate) fn with_state(self, state: Arc<str>) -> Self {
         Self { state, ..self }
     }
@@ -29,18 +29,18 @@ impl Ordered {
         self.slot
     }
 
-    /// The batch; `None` for a no-op.
+    /// The batch, or `None` for a no-op.
     #[must_use]
     pub fn batch(&self) -> Option<&Batch> {
         self.batch.as_deref()
     }
 
-    /// The batch, to be changed.
+    /// The batch, for modification.
     pub(crate) fn batch_mut(&mut self) -> Option<&mut Batch> {
         self.batch.as_mut().map(Arc::make_mut)
     }
 
-    /// The engine's state after the slot; empty where it has none.
+    /// The engine's state after the slot. It is empty if the engine has none.
     #[must_use]
     pub fn state(&self) -> &Arc<str> {
         &self.state

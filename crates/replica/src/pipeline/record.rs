@@ -1,5 +1,4 @@
-//! `Executed -> Recorded`: a slot's entries, their place in the Merkle log, and the head after
-//! them.
+//! `Executed -> Recorded`: appends a slot's entries to the Merkle log, and computes the new head.
 
 use crate::pipeline::execute::{Executed, RequestResult};
 use quorate_proof::{Entry, Frontier};
@@ -9,13 +8,13 @@ use quorate_types::{
 };
 use std::sync::Arc;
 
-/// The log's right edge, and what is appended to it.
+/// Appends entries to the right edge of the Merkle log.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     frontier: Frontier,
 }
 
-/// A slot's entries and the head after them. Made by [`Recorder`] alone.
+/// A slot's entries and the head after them. Only [`Recorder`] creates one.
 #[derive(Debug)]
 pub struct Recorded {
     pub(crate) from: Index,
@@ -24,26 +23,26 @@ pub struct Recorded {
     pub(crate) head: Head,
     pub(crate) record: StateRecord,
     pub(crate) state: Digest,
-    /// The engine's own state, as soon as it is known.
+    /// The engine's state, once it is known.
     pub(crate) engine: Option<Arc<str>>,
     pub(crate) results: Vec<RequestResult>,
     pub(crate) expired: Vec<Asked>,
 }
 
 impl Recorder {
-    /// A log that ends at a frontier.
+    /// Continues a log that ends at a frontier.
     #[must_use]
     pub fn new(frontier: Frontier) -> Self {
         Self { frontier }
     }
 
-    /// The right edge.
+    /// The right edge of the log.
     #[must_use]
     pub fn frontier(&self) -> &Frontier {
         &self.frontier
     }
 
-    /// Appends what a slot made.
+    /// Appends an executed slot.
     pub fn record(&mut self, executed: Executed) -> Recorded {
         let Executed { results, expired, fresh, record, table, state, engine } = executed;
         let from = Index(self.frontier.size());
@@ -68,13 +67,13 @@ impl Recorder {
 }
 
 impl Recorded {
-    /// The slot recorded.
+    /// The slot.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.record.slot
     }
 
-    /// The log after the slot.
+    /// The log's head after the slot.
     #[must_use]
     pub fn head(&self) -> &Head {
         &self.head
@@ -86,7 +85,7 @@ impl Recorded {
         &self.items
     }
 
-    /// What one of this slot's entries says, its exchange and its path.
+    /// The facts, the exchange and the inclusion path of one of this slot's entries.
     pub(crate) fn at(&self, index: Index) -> Option<(EntryFacts, &Exchange, &[Digest])> {
         let position = usize::try_from(index.0.checked_sub(self.from.0)?).ok()?;
         let exchange = self.items.get(position)?.exchange.as_ref()?;
@@ -96,7 +95,7 @@ impl Recorded {
         Some((facts, exchange, self.paths.get(position)?))
     }
 
-    /// The certificate that cosignatures of this head make, once the engine's state is known.
+    /// Builds this head's certificate. Returns `None` while the engine's state is unknown.
     pub(crate) fn certificate(
         &self,
         cosignatures: Vec<quorate_types::Cosignature>,

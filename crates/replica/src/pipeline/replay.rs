@@ -1,23 +1,22 @@
-//! At most once: which requests were executed, by client and key (rule 15).
+//! The replay table: remembers executed requests by client and key, so that each runs at most once.
 //!
-//! The table is replicated state, so that every replica decides alike, after any restart. Its
-//! window is stated in entries: a request is known until that many entries came after it. A signed
-//! one is known for [`SIGNED_KEPT`] at least, because its signature stays acceptable for half of
-//! that.
+//! The table is replicated state, so all replicas decide equally, also after a restart. It
+//! remembers a request for a fixed number of entries. It remembers a signed request for at least
+//! [`SIGNED_KEPT`], because its signature is accepted for half of that time.
 //!
-//! # What the root is over
+//! # What the root covers
 //!
-//! What is remembered comes and goes in the order of the log. So the map with the root holds it in
-//! blocks of [`BLOCK`] indices, which a slot appends to and which are dropped whole: a request
-//! costs its share of a block, and not two ways through the tree. Signed and unsigned ones have
-//! blocks of their own. A block stays until the last record in it is forgotten. Which of its
-//! records are forgotten before follows from the index and the time of the slot, so that a table
-//! restored from the map knows exactly what the original knows.
+//! Records come and go in the order of the log. So the map holds them in blocks of [`BLOCK`]
+//! indices; slots append to the newest block, and old blocks are dropped whole. A request thus
+//! costs a share of one block instead of two updates of the tree. Signed and unsigned requests have
+//! separate blocks. A block stays until its last record is forgotten. The slot's index and time
+//! determine which of its records are already forgotten, so a table that is restored from the map
+//! remembers exactly what the original does.
 //!
 //! | in the map | bytes |
 //! |---|---|
-//! | key | 0 for unsigned and 1 for signed requests, the block's number in 8 bytes big-endian |
-//! | value | [`ReplayKey`] and [`Seen`] of each record, by ascending index; `record` has the form |
+//! | key | 0 for unsigned and 1 for signed requests, then the block's number in 8 bytes big-endian |
+//! | value | [`ReplayKey`] and [`Seen`] of each record, by ascending index; see `record` |
 
 mod answers;
 mod bounds;
@@ -40,41 +39,42 @@ use quorate_types::{
 use record::Remembered;
 use std::{collections::VecDeque, time::Duration};
 
-/// How long a signed request is remembered at least, in agreed time.
+/// The shortest time for which a signed request is remembered, in agreed time.
 pub const SIGNED_KEPT: Duration = Duration::from_secs(600);
 
 /// How far a client signature's `created` may lie from the slot's agreed time.
 pub const SIGNED_WINDOW: Duration = Duration::from_secs(300);
 
-/// What is remembered of a request.
+/// The record of one request.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Seen {
-    /// Where its entry stands.
+    /// The index of its entry.
     pub index: Index,
     /// The agreed time of its slot.
     pub time: UnixMillis,
     /// The salt of its first exchange.
     pub salt: Salt,
-    /// What it asked, by `quorate_proof::FieldRules::fingerprint`.
+    /// Its fingerprint, by `quorate_proof::FieldRules::fingerprint`.
     pub fingerprint: Digest,
-    /// The same with its credentials: they stand in the first answer's proof. By the first rules,
-    /// where a retry has the same ones, the salted digest of its exchange.
+    /// Its fingerprint with credentials, which the first answer's proof covers. Under rules V1, a
+    /// retry always has the same credentials, and this is the salted digest of the exchange.
     pub whole: Digest,
     /// Whether the client signed it.
     pub signed: bool,
 }
 
-/// Under what a request is remembered.
+/// The key under which the table remembers a request.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct ReplayKey(Digest);
 
 impl ReplayKey {
-    /// The same by the chain's rules. By the second ones a key of 128 bits says by itself which
-    /// request it is, also once its credentials were refreshed. Who signs has keys of its own.
+    /// The request's key under a chain's rules. Under rules V2, an `Idempotency-Key` of 128 bits
+    /// identifies an unsigned request by itself, even after its credentials were refreshed. A
+    /// client that signs has its own keys.
     #[must_use]
     pub fn under(chain: ChainRules, request: &Request) -> Self {
         match request.field("idempotency-key").map(quoted_form) {
-            // Its quotes count.
+            // The length includes the two quotes.
             Some(key)
                 if chain >= ChainRules::V2
                     && request.signature.is_none()
@@ -86,7 +86,7 @@ impl ReplayKey {
         }
     }
 
-    /// The client and its `Idempotency-Key`, or the salt where there is no key.
+    /// The key from the client and its `Idempotency-Key`, or from the salt if there is none.
     #[must_use]
     pub fn of(request: &Request) -> Self {
         match request.field("idempotency-key") {
@@ -113,8 +113,8 @@ impl ReplayKey {
         Self(sha256(&bytes))
     }
 
-    /// The salt alone: for requests without a key, and for those answered 401 or 422, which must
-    /// not take the place of the key's first request.
+    /// The key from the salt. It is for requests without an `Idempotency-Key`, and for those
+    /// answered with 401 or 422, which must not replace the key's first request.
     #[must_use]
     pub fn salted(salt: &Salt) -> Self {
         let mut bytes = b"quorate-replay-salt/1".to_vec();
@@ -123,15 +123,15 @@ impl ReplayKey {
     }
 }
 
-/// Indices of a block.
+/// The number of indices per block.
 pub const BLOCK: u64 = 32;
 
-/// The bounded table.
+/// The replay table.
 #[derive(Clone)]
 pub struct ReplayTable {
     chain: ChainRules,
     map: State,
-    /// Where the record of a key is; the same as in the queues, for looking up.
+    /// The index of each key's record, for lookups.
     keys: Keys,
     plain: Queue,
     signed: Queue,
@@ -140,27 +140,28 @@ pub struct ReplayTable {
     signed_max: usize,
 }
 
-/// The signed or the unsigned records, oldest first. They lie in the map alone, but for the oldest
-/// block's, which go next, and the newest block's, which the map has from the next root on: there
-/// may be a million of them.
+/// The signed or the unsigned records, oldest first. There may be a million, so only the map holds
+/// most of them. The queue also holds the oldest block, which is forgotten next, and the newest
+/// block, which it writes to the map before the next root.
 #[derive(Clone)]
 struct Queue {
     chain: ChainRules,
     signed: bool,
-    /// How many records are known.
+    /// The number of remembered records.
     len: usize,
-    /// The numbers of the blocks that they are in, oldest first.
+    /// The numbers of their blocks, oldest first.
     blocks: VecDeque<u64>,
-    /// What is known of the oldest block's records.
+    /// The oldest block's records that are still remembered.
     oldest: VecDeque<Remembered>,
-    /// The content of the newest block.
+    /// The bytes of the newest block.
     newest: Vec<u8>,
-    /// Whether the map has an earlier content of it.
+    /// Whether the map has an older version of the newest block.
     is_stale: bool,
 }
 
 impl ReplayTable {
-    /// An empty table that reaches back `window` entries and holds `signed_max` signed requests.
+    /// Creates an empty table that remembers `window` entries and up to `signed_max` signed
+    /// requests.
     #[must_use]
     pub fn new(chain: ChainRules, window: u64, signed_max: usize) -> Self {
         let [plain, signed] = [false, true].map(|signed| Queue::new(chain, signed));
@@ -168,12 +169,12 @@ impl ReplayTable {
         Self { chain, map, keys, plain, signed, answers, window, signed_max }
     }
 
-    /// The table whose content was transferred or saved, after the slot before index `next`, with
-    /// its agreed time.
+    /// Restores a table from its map. `next` is the next index, and `now` the last slot's agreed
+    /// time.
     ///
     /// # Errors
-    /// A reason when the content is no table; the content was certified, so this is a broken
-    /// invariant of those who certified it.
+    /// The reason, if the map is not a valid table. The map was certified, so its signers have
+    /// broken an invariant.
     pub fn restore(
         chain: ChainRules,
         map: State,
@@ -202,7 +203,7 @@ impl ReplayTable {
         for (number, signed, bytes) in blocks {
             let queue = if signed { &mut table.signed } else { &mut table.plain };
             for Remembered { key, seen } in queue.restore_block(number, bytes)? {
-                // The later one is known, where another one under the same key was forgotten.
+                // A key may be in the map twice if its first record is forgotten.
                 let before = table.keys.get(&key).unwrap_or_default();
                 table.keys.insert(key, seen.index.max(before));
             }
@@ -217,43 +218,43 @@ impl ReplayTable {
         Ok(table)
     }
 
-    /// What is remembered under a key.
+    /// The record under a key.
     #[must_use]
     pub fn lookup(&self, key: &ReplayKey) -> Option<Seen> {
         let index = self.keys.get(&self.short_key(key))?;
         self.plain.at(index, &self.map).or_else(|| self.signed.at(index, &self.map))
     }
 
-    /// A key as it is remembered.
+    /// The key as the table stores it.
     fn short_key(&self, key: &ReplayKey) -> ReplayKey {
         ReplayKey(record::short(self.chain, &key.0))
     }
 
-    /// Whether a remembered request is that of these fingerprints, without and with credentials.
+    /// Whether a record matches a request's fingerprints, without and with credentials.
     pub(crate) fn matches(&self, seen: &Seen, asked: &Digest, whole: &Digest) -> [bool; 2] {
         let same = seen.fingerprint == record::short(self.chain, asked);
         let whole = seen.whole == record::short_whole(self.chain, whole);
         [same, same && (whole || self.chain == ChainRules::V1)]
     }
 
-    /// Keeps an answer for retries under other credentials.
+    /// Keeps an answer for retries with other credentials.
     pub(crate) fn keep_answer(&mut self, index: Index, answer: &Response) {
         self.answers.keep(index, answer, &mut self.map);
     }
 
-    /// The answer of an entry, if it was kept and not dropped since.
+    /// The answer of an entry, if the table still has it.
     pub(crate) fn answer(&self, index: Index) -> Option<Response> {
         self.answers.get(index, &self.map)
     }
 
-    /// Whether there is no room for one more signed request (its caller answers 503).
+    /// Whether the table has no room for another signed request. The caller then answers 503.
     #[must_use]
     pub fn is_full(&self, now: UnixMillis) -> bool {
         self.signed.len >= self.signed_max
             && self.signed.oldest.front().is_some_and(|oldest| is_young(oldest.seen.time, now))
     }
 
-    /// Remembers a request under a key that is free. Its index is above that of all before.
+    /// Remembers a request under a free key. Its index must be above all earlier ones.
     pub fn insert(&mut self, key: ReplayKey, seen: &Seen) {
         let key = self.short_key(&key);
         self.keys.insert(key, seen.index);
@@ -261,13 +262,13 @@ impl ReplayTable {
         queue.push(Remembered { key, seen: *seen }, &mut self.map);
     }
 
-    /// Forgets what lies before the window, given the index that comes next.
+    /// Forgets the records before the window. `next` is the next index.
     pub fn evict(&mut self, next: Index, now: UnixMillis) {
         let window = self.window.saturating_sub(u64::from(seeded(Bug::ReplayForgetsEarly)));
         let oldest = Index(next.0.saturating_sub(window));
         let Self { map, keys, plain, signed, answers, .. } = self;
         answers.evict(oldest, map);
-        // A later entry may stand under the same key.
+        // A later entry may have the same key.
         let mut forget = |Remembered { key, seen }: &Remembered| keys.remove(key, seen.index);
         plain.pop_while(map, |seen| seen.index < oldest, &mut forget);
         let is_old = |seen: &Seen| {
@@ -284,17 +285,17 @@ impl ReplayTable {
         self.map.root()
     }
 
-    /// The table as the map that snapshots hold; right only after [`Self::root`].
+    /// The map that snapshots hold. It is up to date only after [`Self::root`].
     #[must_use]
     pub fn map(&self) -> &State {
         &self.map
     }
 
-    /// What is kept here, with its bounds; a slot has at most so many items, and what lies before
-    /// the window goes at its end.
+    /// The size and the bound of each collection. A slot adds at most `items_max` records, and old
+    /// records are forgotten at its end.
     pub(crate) fn held(&self, items_max: u64) -> [QueueUsage; 4] {
         let plain = self.window.saturating_add(items_max);
-        // Old ones stay within the window; young ones are refused where there are too many.
+        // Old records stay within the window. New ones are refused when there are too many.
         let signed = (self.signed_max as u64).max(self.window).saturating_add(items_max);
         [
             QueueUsage::new("replay.unsigned", self.plain.len, plain),
@@ -311,7 +312,7 @@ impl Queue {
         Self { chain, signed, len: 0, blocks, oldest, newest, is_stale: false }
     }
 
-    /// What is in a block at an index.
+    /// The record at an index.
     fn at(&self, index: Index, map: &State) -> Option<Seen> {
         let found = self.read(block_of(index), map).find(|it| it.seen.index == index);
         found.map(|it| it.seen)
@@ -324,7 +325,7 @@ impl Queue {
             _ => map.get(self.key(number)).map_or(&[][..], |bytes| bytes),
         };
         let block = (number, self.signed);
-        // Nothing else than records was put there, or taken in.
+        // A block holds only valid records: `push` wrote them, or `restore_block` checked them.
         std::iter::from_fn(move || Remembered::read(self.chain, block, &mut rest))
     }
 
@@ -335,7 +336,7 @@ impl Queue {
         key
     }
 
-    /// Takes in the records of a block in the map, which is newer than all before.
+    /// Restores the records of a block that is newer than all earlier ones.
     fn restore_block(
         &mut self,
         number: u64,
@@ -379,8 +380,7 @@ impl Queue {
         }
     }
 
-    /// Forgets the oldest records as long as that holds of them, and drops the blocks of which
-    /// nothing is left.
+    /// Forgets the oldest records while `is_old` holds, and drops blocks that become empty.
     fn pop_while(
         &mut self,
         map: &mut State,
@@ -397,7 +397,7 @@ impl Queue {
         }
     }
 
-    /// Drops the oldest block, and begins with the next one.
+    /// Drops the oldest block, and reads the next one.
     fn drop_block(&mut self, map: &mut State) {
         if let Some(number) = self.blocks.pop_front() {
             map.delete(self.key(number));
@@ -408,7 +408,7 @@ impl Queue {
         }
     }
 
-    /// Brings the newest block in the map up to date.
+    /// Writes the newest block to the map.
     fn save(&mut self, map: &mut State) {
         if std::mem::take(&mut self.is_stale)
             && let Some(newest) = self.blocks.back()
@@ -449,8 +449,8 @@ mod tests {
         ReplayTable::restore(table.chain, table.map().clone(), at, WINDOW, 100).unwrap()
     }
 
-    /// Beside a table that never stops: what should be known, and a table that is restored anew
-    /// every few entries. Keys come again as soon as they are forgotten.
+    /// Compares a table that never stops with a model, and with a table that is restored every few
+    /// entries. Keys are reused as soon as they are forgotten.
     #[test]
     fn a_table_restored_at_any_time_knows_and_forgets_what_the_original_does() {
         BOTH.into_iter().for_each(compare_with_restored);
@@ -490,7 +490,7 @@ mod tests {
             }
         }
         assert!(known.values().any(|seen| seen.signed && seen.index.0 + WINDOW < 2_000));
-        // Blocks that hold nothing any more are gone.
+        // Empty blocks are gone.
         let plain = original.map().iter().filter(|(key, _)| key[0] == 0).count();
         assert_eq!(plain, original.plain.blocks.len());
         assert!(plain <= WINDOW.div_ceil(BLOCK) as usize + 1, "{plain} blocks");

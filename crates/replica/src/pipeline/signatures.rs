@@ -1,11 +1,11 @@
-//! The clients' signatures, which no exchange covers (rule 12).
+//! A running hash that protects the clients' signatures, which no entry covers.
 //!
-//! An entry stands for what was asked and what was answered. Who signed the request, and when,
-//! decides what is executed, and is not in it: a peer could take a signature off an exchange, or
-//! put another there, and the entry would still fit. So the replicated state holds a running hash
-//! over every signature in the log, and the state digest in each slot's entries stands for it. A
-//! replica that stores a slot without executing it makes the slot's record again from what it was
-//! sent, and stores nothing that does not lead to the certified digest.
+//! An entry covers the request and the response. It does not cover who signed the request or when,
+//! although that affects execution. A Byzantine peer could remove or replace a signature, and the
+//! entry would still match. So the replicated state holds a running hash over all signatures in the
+//! log, and the state digest in each slot's entries covers that hash. A replica that stores a slot
+//! without executing it rebuilds the slot's state record from what it received. It stores the slot
+//! only if the record has the certified digest.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::{Entry, sha256, state_digest};
@@ -19,16 +19,16 @@ use quorate_types::{
 pub struct Signatures(Digest);
 
 impl Signatures {
-    /// Before the first signature.
+    /// The hash before the first signature.
     pub const NONE: Self = Self(Digest::ZERO);
 
-    /// What a disk kept of them.
+    /// Restores the hash from the disk.
     #[must_use]
     pub fn from_digest(digest: Digest) -> Self {
         Self(digest)
     }
 
-    /// For the disk.
+    /// The hash, for the disk.
     #[must_use]
     pub fn digest(&self) -> Digest {
         self.0
@@ -41,14 +41,14 @@ impl Signatures {
         self.0 = sha256(&parts.concat());
     }
 
-    /// What a state's record says of these and of the replay table with that root.
+    /// Combines the hash with the replay table's root, as a state record holds them.
     #[must_use]
     pub fn seal(&self, table: &Digest) -> Digest {
         sha256(&[b"quorate-replay/1", &table.0[..], &self.0.0].concat())
     }
 }
 
-/// What is known of the state after a slot that was opened instead of executed.
+/// What a replica knows about the state after a slot that it checked but did not execute.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Opened {
     pub(crate) signatures: Signatures,
@@ -56,8 +56,8 @@ pub(crate) struct Opened {
     pub(crate) table: Digest,
 }
 
-/// Opens a slot, given all its items, whose entries are certified, and the signatures before it.
-/// `None` if the signatures or the opening are not those of the slot as it was executed.
+/// Checks the signatures and the opening of a slot whose entries are certified. `before` is the
+/// hash before the slot. Returns `None` if they differ from those of the executed slot.
 pub(crate) fn open(items: &[LogItem], before: Signatures) -> Option<Opened> {
     let (last, others) = items.split_last()?;
     let opening = last.opening.filter(|_| others.iter().all(|item| item.opening.is_none()))?;
@@ -74,7 +74,7 @@ pub(crate) fn open(items: &[LogItem], before: Signatures) -> Option<Opened> {
     certified.then_some(Opened { signatures, table: opening.table })
 }
 
-/// The record of the state after a slot that ends with this entry.
+/// The state record after a slot that ends with this entry.
 #[must_use]
 pub fn record_of(entry: &Entry, opening: &Opening, signatures: Signatures) -> StateRecord {
     StateRecord {

@@ -1,86 +1,87 @@
-//! The first start of a cluster whose members made their files by themselves.
+//! The first start of a cluster whose members created their files separately.
 //!
-//! Nobody gives such a replica an empty vote log: whoever made one by running a command would make
-//! another by running it again after a lost disk, and the old keys would vote a second time. So a
-//! replica that finds no vote log asks all others which it is, the first start or a lost disk.
+//! No command gives such a replica an empty vote log. An operator could run that command again
+//! after a lost disk, and the old keys would then vote twice. So a replica without a vote log asks
+//! all peers whether this is the first start or a lost disk.
 //!
-//! A **disk** is named by a random value, which is drawn with the data folder and written down
-//! before anybody hears of it.
+//! A random value names each **disk**. The replica draws it with the data folder, and persists it
+//! before it tells any peer.
 //!
-//! There is one message, [`Greeting`]: my disk, which disk of yours I have written down, and
-//! whether I vote. Who does not vote sends it to all, twice a second; who votes answers it.
+//! There is one message, [`Greeting`]. It holds the sender's disk, the receiver's disk as the
+//! sender has recorded it, and whether the sender votes. A replica that does not vote sends it to
+//! all twice per second, and a replica that votes answers it.
 //!
-//! | a replica without votes that | does |
+//! | when a replica without votes | it |
 //! |---|---|
-//! | hears all others, over links that work | writes down each one's disk, if it knows none yet |
-//! | remembers all, and all remember this disk | votes, from an empty log |
-//! | meets one that remembers another disk | rejoins: it has lost its disk |
-//! | meets one that votes, and remembers none | the same |
+//! | hears all peers over working links | records each peer's disk, unless it has recorded one already |
+//! | has recorded all peers, and all have recorded its disk | votes, from an empty log |
+//! | hears a peer that has recorded another disk for it | rejoins, because it has lost its disk |
+//! | hears a peer that votes and has recorded no disk for it | rejoins too |
 //!
-//! Who rejoins ([`crate::recovery::rejoin`]) goes on greeting until it votes, so that others can begin.
+//! A rejoining replica ([`crate::rejoin`]) keeps greeting until it votes, so that peers can begin.
 //!
-//! **Invariant.** A replica begins from an empty log on one disk at most, as long as one correct
-//! replica beside it keeps its own disk. *Why:* when it began, all others had written that disk
-//! down, and nobody writes down a second one. On a later disk it is therefore refused by whoever
-//! kept his, and all must agree. Who rejoined after a loss of his own remembers nobody, votes, and
-//! so refuses, too.
+//! **Invariant.** A replica begins from an empty log on at most one disk, as long as one correct
+//! peer keeps its own disk. When the replica began, all peers had recorded its disk, and no peer
+//! records a second one. So a peer that kept its disk refuses a later one, and all peers must
+//! agree. A peer that rejoined after its own loss has recorded nothing and votes, so it refuses
+//! too.
 //!
-//! Beside its keys a replica notes that it has voted ([`crate::Recovered::has_voted`]). With that
-//! note it never asks. So not even a loss of all data at once lets old keys begin anew.
+//! A replica also notes beside its keys that it has voted ([`crate::Recovered::has_voted`]), and
+//! then never asks. So old keys cannot begin again even if all replicas lose their data at once.
 //!
-//! **Progress.** Nothing is written down before all are there. So a member may come weeks later,
-//! and any may be set up anew meanwhile. Once all are there, one disk may be lost at any moment:
-//! the others begin without it, and it rejoins.
+//! **Progress.** No replica records a peer's disk before all are present. So a member may come
+//! weeks later, and any member may be set up again until then. Once all are present, one disk may
+//! be lost at any moment: the others begin without it, and its replica rejoins.
 //!
-//! The tests go through every state of three replicas with lost disks, crashes, and messages that
-//! come late, twice or never.
+//! The tests visit every state of three replicas with lost disks, crashes, and messages that arrive
+//! late, twice or never.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What replicas say to each other until they vote.
+/// The message that replicas exchange until they vote.
 #[derive(
     BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd,
 )]
 pub struct Greeting {
     /// The sender's disk.
     pub disk: Digest,
-    /// The receiver's disk, as the sender has written it down.
+    /// The receiver's disk, as the sender has recorded it.
     pub remembers: Option<Digest>,
     /// Whether the sender votes.
     pub votes: bool,
 }
 
-/// The disks that a replica has written down, in its vote log.
+/// The disks that a replica has recorded in its vote log.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Disks {
-    /// Its own.
+    /// The replica's own disk.
     pub own: Digest,
-    /// The first one of each other replica that it heard of when all were there.
+    /// Each peer's disk at the first moment when all peers were present.
     pub others: BTreeMap<ReplicaId, Digest>,
 }
 
-/// What is to be done by a replica without votes.
+/// What a replica without votes must do next.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum StartAction {
-    /// Wait for others.
+    /// Wait for peers.
     Wait,
     /// Vote, from an empty log.
     Begin,
-    /// Rejoin: the disk was lost.
+    /// Rejoin, because the disk was lost.
     Rejoin,
 }
 
-/// See the module.
+/// Finds out from peers' greetings whether this is the first start or a lost disk.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Bootstrap {
-    /// How many other replicas there are.
+    /// The number of peers.
     others: usize,
     disks: Disks,
-    /// Who greeted this process, over a link that works, and from which disk.
+    /// The peers that have greeted this process over a working link, with their disks.
     heard: BTreeMap<ReplicaId, Digest>,
-    /// Who remembers this disk.
+    /// The peers that have recorded this replica's disk.
     remembered_by: BTreeSet<ReplicaId>,
     is_lost: bool,
     /// This start's random value, for a rejoin.
@@ -110,7 +111,7 @@ impl Bootstrap {
         Greeting { disk: self.disks.own, remembers, votes }
     }
 
-    /// Takes a greeting, at a replica without votes; `true` if there is more to write down.
+    /// Takes a greeting at a replica without votes. Returns whether there are new disks to persist.
     pub(super) fn hear(&mut self, from: ReplicaId, greeting: Greeting) -> bool {
         self.heard.insert(from, greeting.disk);
         match greeting.remembers {
@@ -129,7 +130,7 @@ impl Bootstrap {
         true
     }
 
-    /// The link to a replica broke: it may come back on another disk.
+    /// Forgets a peer whose link broke, because it may come back with another disk.
     pub(super) fn unlink(&mut self, replica: ReplicaId) {
         self.heard.remove(&replica);
     }
@@ -143,7 +144,7 @@ impl Bootstrap {
         }
     }
 
-    /// How many replicas greeted, and how many disks are written down.
+    /// The number of peers that have greeted, and the number of recorded disks.
     pub(crate) fn held(&self) -> [usize; 2] {
         [self.heard.len().max(self.remembered_by.len()), self.disks.others.len()]
     }

@@ -1,10 +1,10 @@
-//! The log without its exchanges, for who fetches what others have pruned.
+//! Transfers the part of the log whose exchanges peers have pruned.
 //!
-//! A replica that fetches the log adds up the clients' signatures on its way, and checks by them
-//! what it is sent ([`crate::pipeline::signatures`]). Where exchanges were pruned there is nothing to add
-//! up. So it is sent entries alone, which the certified head proves, up to a **seal**: a place
-//! whose signatures the sender knows, and which the state there proves. From there on it goes on
-//! with exchanges.
+//! A replica that fetches the log hashes the clients' signatures, and checks each slot with that
+//! hash ([`crate::signatures`]). Pruned exchanges have no signatures left to hash. So the peer
+//! sends only the entries, which the certified head proves, up to a **seal**. A seal is the end of
+//! a slot at which the peer knows the hash; the state digest there proves it. After the seal, the
+//! transfer continues with exchanges.
 
 use crate::{
     message::{Entries, Sync},
@@ -14,20 +14,20 @@ use crate::{
 use quorate_proof::{Entry, state_digest};
 use quorate_types::{Digest, Index, LogItem};
 
-/// What a peer asks of the log.
+/// A peer's request for a range of the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Question {
-    /// The first place.
+    /// The first index.
     pub from: Index,
     /// The size of the certified log that the path leads to.
     pub size: u64,
-    /// Whether entries alone are asked for.
+    /// Whether the peer requests only entries.
     pub entries: bool,
 }
 
-/// Reads what answers a question: a page, or entries alone where exchanges were pruned. `item`
-/// gives the log at a place, `path` an inclusion path in the log of a size, `seal` the first seal
-/// behind a place. `None` when the log does not reach that far.
+/// Reads the answer to a request: a page, or only entries if the exchanges were pruned. `item`
+/// returns the item at an index, `path` an inclusion path in the log of a given size, and `seal`
+/// the first seal after an index. Returns `None` if the log is too short.
 pub fn answer(
     question: Question,
     mut item: impl FnMut(Index) -> Option<LogItem>,
@@ -39,7 +39,7 @@ pub fn answer(
         return None;
     }
     if !entries && is_kept(from, size, &mut item)? {
-        // Behind them others may be missing, where this replica itself was sent entries alone.
+        // Later exchanges may be missing, if this replica itself received only entries.
         let is_wanted = |item: &LogItem| !lacks_exchange(item);
         return sync::page_while(from, (size, size), item, is_wanted, path).map(Sync::Page);
     }
@@ -57,14 +57,14 @@ pub fn answer(
     Some(Sync::Entries(Entries { page, signatures }))
 }
 
-/// Whether an entry answers a request and its exchange is not there.
+/// Whether an entry answers a request, but its exchange is missing.
 #[must_use]
 pub fn lacks_exchange(item: &LogItem) -> bool {
     item.exchange.is_none() && item.entry.starts_with("quorate-exchange/1\n")
 }
 
-/// How many of these items, which begin with a slot, can be executed: those before the first slot
-/// that lacks an exchange.
+/// The number of items before the first slot that lacks an exchange. `items` must begin with a
+/// slot.
 #[must_use]
 pub fn executable(items: &[LogItem]) -> usize {
     let time = |item: &LogItem| Entry::parse(&item.entry).ok().map(|entry| entry.time);
@@ -74,7 +74,7 @@ pub fn executable(items: &[LogItem]) -> usize {
     lacking - before.count()
 }
 
-/// Whether the slot that an entry belongs to is kept whole, as far as it follows from the entry on.
+/// Whether the log has the exchanges of an entry's slot, judging by the items from that entry on.
 fn is_kept(
     from: Index,
     size: u64,
@@ -95,8 +95,7 @@ fn is_kept(
     Some(false)
 }
 
-/// What is known of the state after a slot of which only the last item is open, if these are the
-/// signatures up to it.
+/// Checks a seal against the last item of its slot. Returns what it proves about the state there.
 pub(crate) fn unseal(last: &LogItem, signatures: Signatures) -> Option<Opened> {
     let (entry, opening) = (Entry::parse(&last.entry).ok()?, last.opening?);
     let record = record_of(&entry, &opening, signatures);

@@ -1,24 +1,24 @@
-//! A replica that lost its disk, and how it may vote again (rule 28a).
+//! Lets a replica that lost its disk vote again.
 //!
-//! Without its vote log it cannot know what it voted for. So it asks all others how far they are,
-//! and from a quorum of answers follows what it may have done at most:
+//! Without its vote log, the replica does not know what it voted for. So it asks all peers for
+//! their progress, and derives two bounds from a quorum of reports:
 //!
-//! - **Slots.** It voted at most one window above a stable slot of its own. That slot was executed
-//!   by a quorum, so by a correct one of the reporters, who may have lost up to one and a half
-//!   windows of it with all power since: no vote lies above the highest executed slot reported,
-//!   plus three windows. A reporter may lie, but nobody executes more than three windows above
-//!   what is certified, and that takes a certificate.
-//! - **Views.** It left a view only when the view was open, or others were on their way further. A
-//!   correct reporter therefore knows at least the view before the highest that it left for.
+//! - **Slots.** It voted at most one window above its own stable slot. A quorum executed that slot,
+//!   and so did a correct reporter, which may since have lost one and a half windows in a power
+//!   failure. So no vote is above the highest reported executed slot plus three windows. A
+//!   Byzantine reporter may exaggerate, but a claim counts only up to three windows above the
+//!   reporter's certificate.
+//! - **Views.** It left a view only if that view had begun, or if others were already ahead. So a
+//!   correct reporter knows at least the view before the highest one that it moved to.
 //!
-//! It neither votes, cosigns nor leads before it holds a stable state at or above that slot, and
-//! then begins on its way to a view above all those. The rejoin is ordered, so that everyone sees
-//! it: they leave for the same view, and fill the slots with no-ops, so that an idle cluster does
-//! not keep it waiting.
+//! The replica does not vote, cosign or lead until it has a stable state at or above that slot. It
+//! then moves to a view above all reported ones. The rejoin is ordered, so all replicas move to the
+//! same view. They also fill the slots with no-ops, so that an idle cluster does not delay it.
 //!
-//! **With trusted counters** nothing may get ordered without it: new keys need all replicas. So
-//! where it holds all that is certified and nothing moves, it takes part as it is. Its counter
-//! keeps it from voting twice, and it is one of the f replicas whose reports may leave votes out.
+//! **With trusted counters**, ordering may be impossible without this replica, because new counter
+//! keys need all replicas. So if it holds everything that is certified and nothing moves, it votes
+//! early. Its counter keeps it from voting twice, and it counts among the f replicas whose
+//! view-change messages may omit votes.
 
 use crate::config::Config;
 use quorate_crypto::{Verifier, VoteSigner, rejoin_claims, rejoin_statement};
@@ -28,14 +28,14 @@ use quorate_types::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// How far the views of two reports may lie apart. A Byzantine replica could name the last view
-/// there is.
+/// The largest difference between the views of two reports. Without this limit, a Byzantine replica
+/// could name the highest possible view.
 pub(crate) const VIEWS_APART_MAX: u64 = 1 << 32;
 
-/// After so many ticks without progress the others are taken to need this replica.
+/// After this many ticks without progress, the replica assumes that the others need it.
 const STALLED_TICKS: u32 = 20;
 
-/// Answers a replica that asks how far this one is.
+/// Creates and signs a report for a replica that lost its disk.
 pub(crate) fn report(
     config: &Config,
     signer: &VoteSigner,
@@ -52,13 +52,13 @@ pub(crate) fn report(
     report
 }
 
-/// A rejoin under way, at the replica that lost its disk.
+/// The state of a rejoin, at the replica that lost its disk.
 #[derive(Debug)]
 pub(crate) struct Rejoining {
     pub(crate) nonce: Digest,
     reports: BTreeMap<ReplicaId, RejoinReport>,
     offer: Option<Rejoin>,
-    /// For how many ticks the offer has stood.
+    /// The ticks since the offer was complete.
     ticks: u32,
 }
 
@@ -67,7 +67,7 @@ impl Rejoining {
         Self { nonce, reports: BTreeMap::new(), offer: None, ticks: 0 }
     }
 
-    /// Takes a report, if it answers this start's nonce.
+    /// Adds a report if it answers this start's nonce.
     pub(crate) fn add(
         &mut self,
         config: &Config,
@@ -93,12 +93,12 @@ impl Rejoining {
         assert!(reports.is_none_or(|it| it == config.committee.quorum()), "an offer has a quorum");
     }
 
-    /// How many reports came so far.
+    /// The number of reports so far.
     pub(crate) fn reports(&self) -> usize {
         self.reports.len()
     }
 
-    /// What to have ordered, once a quorum of others reported believably. It stays the same.
+    /// The rejoin to order, once a quorum of peers has sent plausible reports. It does not change.
     pub(crate) fn offer(&self) -> Option<&Rejoin> {
         self.offer.as_ref()
     }
@@ -107,14 +107,14 @@ impl Rejoining {
         self.ticks = self.ticks.saturating_add(self.offer.is_some().into());
     }
 
-    /// Whether to take part before the rejoin is ordered, after so many ticks at this stable slot.
+    /// Whether to vote before the rejoin is ordered, after `stalled` ticks at this stable slot.
     pub(crate) fn is_needed(&self, committee: Committee, stable: Slot, stalled: u32) -> bool {
         committee.model() == FaultModel::Hybrid
             && stalled.min(self.ticks) >= STALLED_TICKS
             && self.reports.values().all(|report| report.stable_slot() <= stable)
     }
 
-    /// The reports of a quorum whose views lie together: a Byzantine replica may name any view.
+    /// Picks a quorum of reports with close views, because a Byzantine replica may name any view.
     fn valid_offer(&self, config: &Config) -> Option<Rejoin> {
         let mut reports: Vec<_> = self.reports.values().cloned().collect();
         reports.sort_by_key(|report| report.view);
@@ -137,16 +137,16 @@ pub(crate) fn bound(rejoin: &Rejoin, window: u64) -> Slot {
     rejoin.reports.iter().map(end).max().unwrap_or_default()
 }
 
-/// The view in which the rejoining replica begins: above every one that it may have left for, and
-/// not led by itself, since it does not lead before it holds the state.
+/// The view in which the rejoining replica resumes. It is above every view that the replica may
+/// have moved to. Another replica leads it, because this one may not have the state yet.
 pub(crate) fn view(rejoin: &Rejoin, committee: Committee) -> View {
     let known = rejoin.reports.iter().map(|report| report.view).max().unwrap_or_default();
     let view = View(known.0.saturating_add(2));
     if committee.primary(view) == rejoin.replica { view.next() } else { view }
 }
 
-/// Whether a rejoin carries believable reports of a quorum of others. Its signatures and
-/// certificates are among its claims.
+/// Whether a rejoin holds plausible reports from a quorum of other replicas. Its signatures and
+/// certificates are verified as its claims.
 pub(crate) fn is_valid(rejoin: &Rejoin, committee: Committee) -> bool {
     let mut reporters = Tally::new(committee);
     reporters.extend(rejoin.reports.iter().map(|report| report.reporter));

@@ -11,9 +11,9 @@ use std::{fmt, sync::Arc};
 /// A state that a quorum certified, with the log's frontier at it.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// Proves everything below.
+    /// The certificate of the state and of the log up to it.
     pub certificate: Arc<StableCertificate>,
-    /// The log's right edge, from which it grows on.
+    /// The right edge of the log.
     pub frontier: Frontier,
     /// The service's keys and values.
     pub service: State,
@@ -30,7 +30,7 @@ struct Description {
     signatures: Signatures,
 }
 
-/// Bytes that are no snapshot.
+/// The reason why some bytes are not a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SnapshotError(&'static str);
 
@@ -43,7 +43,7 @@ impl fmt::Display for SnapshotError {
 impl std::error::Error for SnapshotError {}
 
 impl Snapshot {
-    /// The slot at whose end this is the state.
+    /// The last slot that the state includes.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.certificate.slot()
@@ -67,8 +67,8 @@ impl Snapshot {
     /// Reads what [`Self::manifest`] and [`Self::chunks`] wrote.
     ///
     /// # Errors
-    /// [`SnapshotError`] when the bytes are no snapshot. Whether the roots are those of the
-    /// certificate is checked when the snapshot is installed.
+    /// [`SnapshotError`] if the bytes are not a snapshot. The replica checks the roots against the
+    /// certificate later, when it installs the snapshot.
     pub fn read(manifest: &[u8], chunks: &[impl AsRef<[u8]>]) -> Result<Self, SnapshotError> {
         let description = Description::from_wire(manifest, 1 << 20)
             .map_err(|_| SnapshotError("its manifest is malformed"))?;
@@ -126,11 +126,11 @@ impl fmt::Debug for Snapshot {
     }
 }
 
-/// Puts a map together from pieces, each verified on arrival.
+/// Assembles a map from pieces, and verifies each piece when it arrives.
 #[derive(Debug)]
 pub(crate) struct Assembly {
     map: State,
-    /// Where the next piece begins; `None` when the map is whole.
+    /// Where the next piece begins, or `None` if the map is complete.
     next: Option<Cursor>,
 }
 
@@ -141,12 +141,12 @@ impl Default for Assembly {
 }
 
 impl Assembly {
-    /// Where the piece begins that comes next.
+    /// Where the next piece begins.
     pub(crate) fn next(&self) -> Option<Cursor> {
         self.next
     }
 
-    /// Takes the piece at `from`; `false` if it is not one of the map with that root.
+    /// Adds the piece at `from`. Returns `false` if it does not belong to the map with this root.
     pub(crate) fn push(&mut self, from: Cursor, page: Page, root: &Digest) -> bool {
         let Some(next) = page.verify(from, root) else { return false };
         self.map.extend(page.items);

@@ -1,12 +1,14 @@
-//! State transfer: how a replica that is far behind, or empty, comes up again (rules 11, 12).
+//! State transfer: fetches and verifies what a lagging or empty replica lacks.
 //!
-//! It believes certificates only. Given one above its own state, it fetches the log in pages, each
-//! proven by one inclusion path to stand under the certified head, and either executes them again
-//! (a short way) or takes a snapshot's pieces, proven under the certified state root (a long
-//! way). Nothing unproven is stored: of entries that are not executed, each slot is opened
-//! ([`crate::pipeline::signatures`]). One session runs at a time, with one peer; a peer that does not answer,
-//! or answers wrongly, is replaced by the next, which begins with a whole slot: so each slot is one
-//! peer's, and it is known whom to blame.
+//! The replica trusts only certificates. Given one above its own state, it fetches the log in
+//! pages, and verifies each page against the certified head with one inclusion path. If it lags a
+//! little, it executes the pages. Otherwise it stores them, and fetches a snapshot in pieces that
+//! it verifies against the certified state root. It stores nothing unproven: it checks the clients'
+//! signatures in each slot that it does not execute ([`crate::signatures`]).
+//!
+//! One session runs at a time, with one peer. If that peer does not answer or answers wrongly, the
+//! next peer takes over at the start of a slot. So each slot comes from one peer, and the replica
+//! knows whom to blame for it.
 
 use crate::{
     message::{Entries, Manifest, Page, StateMap, Sync},
@@ -28,11 +30,11 @@ use std::sync::Arc;
 /// The most items in a page.
 pub const PAGE_ITEMS_MAX: usize = 256;
 
-/// The bytes of items after which a page ends.
+/// A page ends once its items have this many bytes.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads a page for a peer: `item` gives the log at a place, `path` an inclusion path in the log
-/// of a size. `None` when the log does not reach that far.
+/// Reads a page for a peer. `item` returns the item at an index, and `path` an inclusion path in
+/// the log of a given size. Returns `None` if the log is too short.
 pub fn page(
     from: Index,
     size: u64,
@@ -42,7 +44,7 @@ pub fn page(
     page_while(from, (size, size), item, |_| true, path)
 }
 
-/// [`page`], which ends before `end`, and with the last slot before an item that is not wanted.
+/// Like [`page`], but the page ends before `end`, and before the slot of the first unwanted item.
 pub(crate) fn page_while(
     from: Index,
     (end, size): (u64, u64),
@@ -72,22 +74,21 @@ pub(crate) fn page_while(
     Some(Page { from, size, items, path })
 }
 
-/// What a page proves, against what its receiver holds.
+/// Why a page does not continue the receiver's log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum PageFault {
-    /// The page does not stand under the head: its sender lies, or answered another question.
+    /// The head does not cover the page. Its sender is Byzantine, or answered another request.
     NotInLog,
-    /// The page stands under the certified head, but what the receiver holds does not: its own log
-    /// is corrupt.
+    /// The certified head covers the page, but not the receiver's log, which is corrupt.
     OwnLogWrong,
 }
 
-/// Checks that a page continues a log that ends at `frontier`, under a certified head.
+/// Checks that a page continues the log that ends at `frontier`, under a certified head.
 ///
-/// The inclusion path of the last item fixes, by its left-hand hashes, everything before it.
+/// The left-hand hashes in the last item's inclusion path determine all earlier entries.
 ///
 /// # Errors
-/// [`PageFault`], saying whose log is wrong.
+/// [`PageFault`] says whose log is wrong.
 pub fn check_page(frontier: &Frontier, page: &Page, head: &Head) -> Result<(), PageFault> {
     let (Some((last, before)), true) =
         (page.items.split_last(), page.from.0 == frontier.size() && page.size == head.size)
@@ -103,8 +104,8 @@ pub fn check_page(frontier: &Frontier, page: &Page, head: &Head) -> Result<(), P
         return Err(PageFault::NotInLog);
     }
     let left = left_hashes(grown.size(), head.size, &page.path);
-    // An item in the middle may be forged as well as the receiver's own log be wrong: only a page
-    // of one item tells the two apart.
+    // The cause may be a forged item in the page or the receiver's own log. Only a page with one
+    // item tells them apart.
     match left.iter().eq(grown.peaks().iter().rev()) {
         true => Ok(()),
         false if before.is_empty() => Err(PageFault::OwnLogWrong),
@@ -112,7 +113,7 @@ pub fn check_page(frontier: &Frontier, page: &Page, head: &Head) -> Result<(), P
     }
 }
 
-/// The hashes of an inclusion path that stand to the left of the leaf, from the leaf up.
+/// The hashes of an inclusion path that are to the left of the leaf, from the leaf up.
 fn left_hashes(index: u64, size: u64, path: &[Digest]) -> Vec<Digest> {
     let (mut node, mut last) = (index, size.saturating_sub(1));
     let mut left = Vec::new();
@@ -133,22 +134,22 @@ fn left_hashes(index: u64, size: u64, path: &[Digest]) -> Vec<Digest> {
 /// What the session waits for.
 #[derive(Debug)]
 enum Phase {
-    /// Entries, executed again as they come.
+    /// Entries, which the replica executes as they come.
     Repeat,
     /// A snapshot's description.
     Manifest,
-    /// Entries up to the snapshot, stored without being executed.
+    /// Entries up to the snapshot, which the replica stores without executing them.
     Store,
     /// The state, piece by piece.
     State { known: Opened, service: Assembly, replay: Assembly },
 }
 
-/// What is known of the state where the stored log ends.
+/// What the replica knows about the state at the end of the stored log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stored {
-    /// What opens it.
+    /// The hash of the signatures, and the replay table's root.
     Opened(Opened),
-    /// Nothing: entries alone were stored.
+    /// Nothing, because it stored only entries.
     Entries,
 }
 
@@ -160,52 +161,52 @@ struct Session {
     peer: ReplicaId,
     /// The end of the slots that were fetched and proven.
     frontier: Frontier,
-    /// Proven items behind it, of a slot whose end this peer has not sent yet.
+    /// Proven items after the frontier, of a slot whose end this peer has not sent yet.
     pending: Vec<LogItem>,
-    /// What is known of the state where the stored log ends, if it ends behind the executed one.
+    /// Set once the replica has stored entries without executing them.
     stored: Option<Stored>,
     /// Peers whose pages could not be executed.
     blamed: Tally,
-    /// Questions that nobody answered, or answered with something of use, since the last answer.
+    /// The number of requests without a useful answer since the last useful one.
     unanswered: u32,
 }
 
 impl Session {
-    /// The end of what was fetched.
+    /// The end of all fetched items.
     fn fetched(&self) -> Frontier {
         let mut fetched = self.frontier.clone();
         self.pending.iter().for_each(|item| fetched.push(leaf_hash(item.entry.as_bytes())));
         fetched
     }
 
-    /// The place that comes next.
+    /// The next index to fetch.
     fn next(&self) -> Index {
         Index(self.frontier.size().saturating_add(self.pending.len() as u64))
     }
 }
 
-/// What an answer moved.
+/// What to do after an answer.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// Nothing.
+    /// Do nothing.
     Idle,
     /// Ask for the next piece.
     Ask,
-    /// Execute these slots of that peer again, each with all its items.
+    /// Execute these whole slots.
     Repeat(Vec<Vec<LogItem>>),
-    /// Store these slots of that peer, each with all its items.
+    /// Store these whole slots.
     Store(Vec<Vec<LogItem>>),
-    /// Store entries without exchanges; with what opens the state behind them, if it is known.
+    /// Store these entries without exchanges. The state after them may be known.
     StoreEntries(Vec<LogItem>, Option<Opened>),
-    /// All of the snapshot is here.
+    /// Install the snapshot, which is complete.
     Install(Box<Snapshot>),
-    /// The peer answered wrongly; another one is asked.
+    /// Accuse the peer of an invalid answer, and ask another one.
     Invalid { peer: ReplicaId, charge: &'static str },
-    /// This replica's own log is corrupt.
+    /// Halt, because this replica's own log is corrupt.
     OwnLogWrong,
 }
 
-/// Drives state transfer at the replica that lags.
+/// Runs state transfer at the lagging replica.
 #[derive(Debug)]
 pub(crate) struct Syncer {
     me: ReplicaId,
@@ -232,7 +233,7 @@ impl Syncer {
         }
     }
 
-    /// Whether a transfer runs.
+    /// Whether a transfer is running.
     pub(crate) fn is_running(&self) -> bool {
         self.session.is_some()
     }
@@ -249,12 +250,13 @@ impl Syncer {
         })
     }
 
-    /// The head that the running transfer goes to.
+    /// The certificate that the running transfer leads to.
     pub(crate) fn target(&self) -> Option<&Arc<StableCertificate>> {
         self.session.as_ref().map(|session| &session.target)
     }
 
-    /// Begins to go to a checked certificate; `false` if a transfer runs already.
+    /// Begins a transfer to a verified certificate. Returns `false` if one is running or none is
+    /// needed.
     pub(crate) fn begin(&mut self, target: Arc<StableCertificate>, own: &Frontier) -> bool {
         let lag = target.head.size.saturating_sub(own.size());
         if self.session.is_some() || lag == 0 {
@@ -275,7 +277,7 @@ impl Syncer {
         true
     }
 
-    /// Goes back to what is really held, and to the next peer: what was fetched is of no use.
+    /// Discards what was fetched beyond the replica's own log, and turns to the next peer.
     pub(crate) fn rewind(&mut self, own: &Frontier) {
         if let Some(session) = &mut self.session {
             session.frontier = own.clone();
@@ -284,8 +286,8 @@ impl Syncer {
         self.end_if_overtaken();
     }
 
-    /// Ends a session to whose target the engine came by itself, while pages were on their way:
-    /// from there on nobody would have anything to answer.
+    /// Ends the session if the engine has reached its target in the meantime. No peer would have
+    /// anything left to send.
     fn end_if_overtaken(&mut self) {
         let overtaken = self.session.as_ref().is_some_and(|session| {
             let repeats = matches!(session.phase, Phase::Repeat);
@@ -296,20 +298,20 @@ impl Syncer {
         }
     }
 
-    /// Notes that a peer's slot cannot be executed; `true` once one of those who sent such is
-    /// correct. Nobody stores what is not proven, so that one sent what was executed.
+    /// Notes that a peer's slot cannot be executed. Returns `true` once a correct peer is among the
+    /// blamed. Correct peers store only proven slots, so this replica is then at fault.
     pub(crate) fn blame(&mut self, peer: ReplicaId) -> bool {
         let Some(session) = &mut self.session else { return false };
         session.blamed.add(peer);
         session.blamed.has_one_correct()
     }
 
-    /// Ends the session: its target was reached, or given up.
+    /// Ends the session, whether or not it reached its target.
     pub(crate) fn finish(&mut self) {
         self.session = None;
     }
 
-    /// What to ask now, and whom.
+    /// The next request, and the peer to send it to.
     pub(crate) fn next_request(&self) -> Option<(ReplicaId, Sync)> {
         let session = self.session.as_ref()?;
         let (from, size) = (session.next(), session.target.head.size);
@@ -329,20 +331,20 @@ impl Syncer {
         Some((session.peer, question))
     }
 
-    /// Whether nobody leads on from what was stored, or to the target, which all may have lost with
-    /// their power: then the session must be given up.
+    /// Whether no peer could continue the transfer, so that it must be aborted. All replicas may
+    /// have lost the target in a power failure.
     pub(crate) fn is_hopeless(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.unanswered >= self.replica_count())
     }
 
-    /// As many questions without an answer as there are replicas: none of them has one.
+    /// After this many requests without an answer, every peer has been asked.
     fn replica_count(&self) -> u32 {
         u32::try_from(self.committee.n()).unwrap_or(u32::MAX)
     }
 
-    /// Nobody answered in time, or with nothing of use: ask another peer. A snapshot that nobody
-    /// offers, or goes on offering, is given up for another one, and that for the log alone, which
-    /// leads to the same state.
+    /// Turns to the next peer, because the last one gave no useful answer in time. If no peer
+    /// serves the snapshot, the session looks for another one. If there is none, it executes the
+    /// log, which leads to the same state.
     pub(crate) fn retry(&mut self) {
         let (peer, replica_count) = (self.pick_peer(), self.replica_count());
         let Some(session) = &mut self.session else { return };
@@ -355,7 +357,7 @@ impl Syncer {
             return;
         }
         session.phase = match session.phase {
-            // Items stored without being executed need a snapshot: only it leads on.
+            // Only a snapshot can follow items that were stored without being executed.
             Phase::Manifest if session.stored.is_some() => return,
             Phase::Repeat => return,
             Phase::Manifest => Phase::Repeat,
@@ -364,12 +366,12 @@ impl Syncer {
         session.unanswered = 0;
     }
 
-    /// Takes a page: what it completes is to be executed, or stored.
+    /// Takes a page, and returns the slots that it completes.
     pub(crate) fn page(&mut self, from: ReplicaId, page: Page) -> Step {
         let Some(session) = self.session.as_mut().filter(|session| session.peer == from) else {
             return Step::Idle;
         };
-        // Of another size is the answer to an earlier question, perhaps of this one's last process.
+        // A page for another size answers an earlier request, perhaps from before a restart.
         let expected = page.from == session.next() && page.size == session.target.head.size;
         if !expected && seeded(Bug::LateAnswerAccused) {
             return self.reject(from, "wrong-page");
@@ -399,7 +401,7 @@ impl Syncer {
         }
     }
 
-    /// Takes entries alone, where the peer does not keep their exchanges.
+    /// Takes entries whose exchanges the peer has pruned.
     pub(crate) fn entries(&mut self, from: ReplicaId, entries: Entries) -> Step {
         let Entries { mut page, signatures } = entries;
         let Some(session) = self.session.as_mut().filter(|session| session.peer == from) else {
@@ -410,7 +412,7 @@ impl Syncer {
         }
         match session.phase {
             Phase::Store => {}
-            // They cannot be executed: it takes a snapshot.
+            // The replica cannot execute these, so it needs a snapshot.
             Phase::Repeat => {
                 session.pending.clear();
                 session.phase = Phase::Manifest;
@@ -431,7 +433,8 @@ impl Syncer {
         let opened = opened.flatten();
         let end = page.from.0.saturating_add(page.items.len() as u64);
         if opened.is_none() && end == session.target.head.size {
-            // The state there could not be checked. Who offered it knows the signatures.
+            // The target's state cannot be checked without a seal. The peer that offered it has
+            // one.
             self.retry();
             return Step::Ask;
         }
@@ -454,12 +457,12 @@ impl Syncer {
         Step::StoreEntries(items, opened)
     }
 
-    /// Whether everything up to the target's size was fetched.
+    /// Whether the log was fetched up to the target.
     pub(crate) fn is_fetched(&self) -> bool {
         self.session.as_ref().is_some_and(|s| s.frontier.size() >= s.target.head.size)
     }
 
-    /// The snapshot on offer, if it is one: then the log is stored up to it.
+    /// Takes a peer's offer of a snapshot. If it is useful, the replica stores the log up to it.
     pub(crate) fn manifest(
         &mut self,
         from: ReplicaId,
@@ -477,7 +480,7 @@ impl Syncer {
             return self.reject(from, "wrong-state");
         }
         if session.stored.is_none() {
-            // The engine committed while the question was out; from here on it is held up.
+            // The engine may have committed slots since the request. From now on it waits.
             session.frontier = own.clone();
         }
         let (offered, own) = (manifest.certificate.head.size, session.frontier.size());
@@ -492,7 +495,7 @@ impl Syncer {
                 session.target = manifest.certificate;
                 self.stored(Stored::Opened(known));
             }
-            // No answer that is of use: whoever offered as much as is stored may have lost it.
+            // The offer is too old. The peer that offered a newer snapshot may have lost it.
             Some(_) => self.retry(),
             None => {
                 session.unanswered = 0;
@@ -503,7 +506,7 @@ impl Syncer {
         Step::Ask
     }
 
-    /// A peer has no snapshot: the next one is asked at once.
+    /// Turns to the next peer at once, because this one has no snapshot.
     pub(crate) fn no_snapshot(&mut self, from: ReplicaId) -> Step {
         let asked = self.session.as_ref().is_some_and(|session| {
             session.peer == from && matches!(session.phase, Phase::Manifest)
@@ -515,7 +518,7 @@ impl Syncer {
         Step::Ask
     }
 
-    /// What is known of the state where the stored log ends.
+    /// What the replica knows about the state at the end of the stored log.
     pub(crate) fn opened(&self) -> Option<Opened> {
         match self.session.as_ref()?.stored? {
             Stored::Opened(opened) => Some(opened),
@@ -523,7 +526,7 @@ impl Syncer {
         }
     }
 
-    /// All slots that were fetched are stored. Once they reach the target, the state comes next.
+    /// Notes that all fetched slots are stored. Once they reach the target, the state comes next.
     pub(crate) fn stored(&mut self, stored: Stored) {
         let Some(session) = &mut self.session else { return };
         session.stored = Some(stored);
@@ -535,7 +538,7 @@ impl Syncer {
         }
     }
 
-    /// Takes a piece of the state; the last one completes the snapshot.
+    /// Takes a piece of the state. The last piece completes the snapshot.
     pub(crate) fn state(&mut self, from: ReplicaId, piece: Piece) -> Step {
         let Some(session) = self.session.as_mut().filter(|s| s.peer == from) else {
             return Step::Idle;
@@ -574,7 +577,7 @@ impl Syncer {
         Step::Invalid { peer, charge }
     }
 
-    /// The next peer, in turn.
+    /// Picks the next peer in turn.
     fn pick_peer(&mut self) -> ReplicaId {
         let n = u16::try_from(self.committee.n()).unwrap_or(u16::MAX);
         self.next_peer = self.next_peer.wrapping_add(1) % n;
@@ -594,7 +597,8 @@ pub(crate) struct Piece {
     pub(crate) page: quorate_service::Page,
 }
 
-/// Groups a run of the log by slot: the entries of a slot share its time, and no two slots do.
+/// Groups a range of the log by slot. The entries of a slot have the same time, and no two slots
+/// do.
 #[must_use]
 pub fn by_slot(items: Vec<LogItem>) -> Vec<Vec<LogItem>> {
     let mut slots: Vec<Vec<LogItem>> = Vec::new();

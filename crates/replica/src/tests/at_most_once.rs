@@ -79,7 +79,7 @@ fn a_key_identifies_a_request_after_its_credentials_were_refreshed() {
     let again = run(&mut execution, 3, by("Bearer new", 2, put(1, "a", "v"))).unwrap();
     assert_eq!((again.status, again.field("etag")), (201, first.field("etag")));
     assert_eq!(again.field("first-answer"), Some("1"));
-    // With the old ones the first proof fits; the same try is answered once.
+    // With the old credentials the first proof fits. The same attempt is answered only once.
     assert_eq!(run(&mut execution, 4, by("Bearer old", 3, put(1, "a", "v"))), None);
     assert_eq!(run(&mut execution, 5, by("Bearer new", 2, put(1, "a", "v"))), None);
     let other = run(&mut execution, 6, by("Bearer new", 4, put(1, "a", "x"))).unwrap();
@@ -232,7 +232,7 @@ fn a_request_that_outlives_the_table_takes_effect_at_most_once() {
     for between in 0..30_u8 {
         let mut execution = execution();
         slot(&mut execution, 1, &[put(90, "b", "w")]);
-        // Taken in by two gateways, and executed for the other one.
+        // Two gateways took the request, and it was executed for the other one.
         let since = execution.record().next_index;
         slot(&mut execution, 2, &[put(1, "a", "v")]);
         for n in 0..between {
@@ -242,7 +242,8 @@ fn a_request_that_outlives_the_table_takes_effect_at_most_once() {
         let ordered = ordered(&execution, 100, since, &late);
         let executed = execution.execute(ordered);
         assert!(executed.fresh[0].exchange.is_none(), "again after {between} entries");
-        // The other gateway's is known as long as the table reaches back, and then it is expired.
+        // The table remembers the other gateway's request within its window. Later this one
+        // expires.
         assert_eq!((executed.results.len(), executed.expired.len()).0 == 1, between < 8);
         assert_eq!(executed.results.len() + executed.expired.len(), 1);
     }
@@ -272,7 +273,7 @@ fn a_request_that_was_never_executed_expires_too_and_a_log_repeats_without_it() 
     assert_eq!(again.record(), execution.record());
 }
 
-/// Its signature is no longer taken when it is forgotten, so there is nothing to fear.
+/// Its signature has expired by the time the table forgets it, so it cannot run twice.
 #[test]
 fn a_signed_request_does_not_expire_by_entries() {
     let mut execution = execution();

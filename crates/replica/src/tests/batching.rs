@@ -9,7 +9,7 @@ use crate::{
 use quorate_types::{Index, Moment, Outcome, Slot, Time};
 use std::time::Duration;
 
-/// What the gateway knew of when the request came.
+/// The size of the certified log when the request came.
 const AT: Index = Index(5);
 
 /// When batches are proposed here, and how long they take to be decided.
@@ -66,12 +66,12 @@ fn a_lone_request_is_proposed_at_once_and_the_next_ones_wait_for_its_commit() {
     assert_eq!(next(&mut batcher), Some(2));
 }
 
-/// One whose last batch had three, and where one request waits for others.
+/// A batcher whose last batch had three requests, and in which one request waits for others.
 fn gathering() -> Batcher {
     let mut batcher = batcher();
     (1..=3).for_each(|n| enqueue(&mut batcher, n));
     assert_eq!(next(&mut batcher), Some(3));
-    assert_eq!(batcher.pause_timer(), None, "nothing is in line");
+    assert_eq!(batcher.pause_timer(), None, "the queue is empty");
     batcher.on_decided(DECIDED);
     enqueue(&mut batcher, 4);
     assert_eq!(next(&mut batcher), None, "the last batch had three");
@@ -91,7 +91,7 @@ fn the_next_batch_waits_briefly_for_the_clients_that_were_just_answered() {
     assert_eq!(next(&mut batcher), Some(2), "as many as the last batch had need no timer");
 }
 
-/// One whose votes travel around the world is no reason to wait for a second.
+/// Slow votes must not make the next batch wait for a second.
 #[test]
 fn a_batch_that_took_long_is_gathered_for_longer_but_not_without_bound() {
     let gather_max = Limits::default().gather_max;
@@ -106,7 +106,7 @@ fn a_batch_that_took_long_is_gathered_for_longer_but_not_without_bound() {
     }
 }
 
-/// What one of several undecided batches took says more of the others than of itself.
+/// The time of a batch behind other undecided batches mostly measures those.
 #[test]
 fn only_the_last_undecided_batch_measures_the_decision_time() {
     let mut batcher = batcher_of(Limits { pipeline: 2, ..limits() });
@@ -140,8 +140,8 @@ fn requests_behind_an_undecided_batch_are_proposed_after_lingering() {
     assert_eq!((next(&mut batcher), batcher.pause_timer()), (None, None), "the pipeline is full");
 }
 
-/// Instances execute one slot after the other, so that a batch which is ordered early gains little,
-/// and each costs votes, reports and syncs.
+/// Instances execute one slot at a time, so an early batch gains little. Each batch costs votes,
+/// reports and syncs.
 #[test]
 fn requests_that_arrive_while_instances_execute_form_one_batch() {
     let limits = Limits { pipeline: 2, ..limits() };
@@ -163,7 +163,7 @@ fn backlog(first: u64, last: u64) -> Option<Backlog> {
     Some(Backlog { first: Slot(first), last: Slot(last) })
 }
 
-/// What is proposed with this backlog, when any pause is over.
+/// The size of the batch that is proposed with this backlog, after any pause.
 fn behind(batcher: &mut Batcher, first: u64, last: u64) -> Option<usize> {
     batcher.set_backlog(backlog(first, last));
     batcher.pause_timer();
@@ -178,7 +178,7 @@ fn requests_gather_until_the_instances_begin_the_last_slot_that_was_decided_befo
     assert_eq!(behind(&mut batcher, 1, 3), None);
     enqueue(&mut batcher, 2);
     assert_eq!(behind(&mut batcher, 2, 5), None);
-    assert_eq!(behind(&mut batcher, 3, 9), Some(2), "others' slots do not put its turn off");
+    assert_eq!(behind(&mut batcher, 3, 9), Some(2), "later slots do not delay its turn");
     enqueue(&mut batcher, 3);
     assert_eq!(behind(&mut batcher, 9, 9), None, "its own batch is to follow");
     batcher.on_decided(DECIDED);
@@ -225,7 +225,7 @@ fn a_pause_ends_when_the_replica_stops_leading() {
     assert_eq!(batcher.pause_timer(), Some(None), "the timer is disarmed");
 }
 
-/// A primary may learn by a state transfer what became of its own proposals.
+/// A primary may learn from a state transfer that its proposals were decided.
 #[test]
 fn a_proposal_that_state_transfer_brought_does_not_delay_the_next() {
     let mut batcher = batcher();
@@ -349,11 +349,10 @@ fn the_queue_stays_bounded_when_other_replicas_order_its_requests() {
         assert!(batcher.held(4).iter().all(|held| !held.is_over()), "{:?}", batcher.held(4));
     }
     batcher.set_room(10);
-    assert_eq!(next(&mut batcher), Some(3), "what waits is proposed all the same");
+    assert_eq!(next(&mut batcher), Some(3), "the waiting requests are still proposed");
 }
 
-/// Else a Byzantine replica who is faster than a gateway could have its requests expire again and
-/// again.
+/// Otherwise a Byzantine replica that is faster than a gateway could keep expiring its requests.
 #[test]
 fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
     let mut batcher = batcher();

@@ -1,4 +1,4 @@
-//! A replica whose order comes in blocks, with instances that need an outcome for each slot.
+//! A replica that CometBFT orders in blocks, with instances that need an outcome for each slot.
 
 use super::*;
 use crate::{Effect, Input, Message, Recovered, Replica, outcomes::outcome};
@@ -15,7 +15,7 @@ struct Rig {
     now: Time,
     /// The outcomes that it has handed to CometBFT.
     outcomes: Vec<Batch>,
-    /// The last block that it has passed on whole.
+    /// The last block that it has executed completely.
     passed: u64,
 }
 

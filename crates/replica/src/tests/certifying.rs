@@ -106,7 +106,7 @@ fn a_wrong_result_is_evidence_that_convinces_offline_and_frames_nobody() {
             wrong_result_holds(&policy(), &verifier(), accused, &evidence[0], &evidence[1])
         };
         assert!(holds(2, &wrong));
-        assert!(!holds(1, &wrong), "nobody answers for another's signature");
+        assert!(!holds(1, &wrong), "another replica signed it");
         assert!(!holds(1, &cosign_of(1, &own, own.head)), "the right head is no evidence");
         let larger = Head { size: own.head.size + 1, root: digest(1) };
         assert!(!holds(1, &cosign_of(1, &own, larger)), "another size is no contradiction");

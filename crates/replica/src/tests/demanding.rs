@@ -1,4 +1,4 @@
-//! What a replica does with requests while the primary owes it their order.
+//! What a replica does with requests that the primary has not ordered yet.
 
 use super::*;
 use crate::{
@@ -24,7 +24,7 @@ fn started() -> Replica<Engine> {
     replica
 }
 
-/// The same, after a start on a log that no certificate is stored for.
+/// The same replica, started on a log without a stored certificate.
 pub(super) fn started_on(log: &[LogItem]) -> Replica<Engine> {
     let config = Config { me: ReplicaId(1), ..config() };
     let signer = VoteSigner::Mac { keyring: keyring(), replica: config.me };

@@ -57,11 +57,11 @@ fn a_version_is_deployed_once_a_quorum_accepts_it() {
         [(202, None), (202, None)]
     );
     assert_eq!(scene.deployments().accepted.len(), 3);
-    // The one who meant another version changes its mind.
+    // The operator who accepted another version changes to this one.
     assert_eq!(scene.order(&[acceptance(1, 1, 7, 2)]), [(200, Some(digest(7)))]);
     let Deployments { count, version, decided, accepted } = scene.deployments();
     assert_eq!((count, version, decided, accepted.len()), (1, Some(digest(7)), Index(4), 0));
-    // Late for this one, and too early for the next.
+    // One is too late for this deployment, and one too early for a later deployment.
     assert_eq!(
         scene.order(&[acceptance(3, 1, 7, 1), acceptance(3, 3, 9, 1)]),
         [(409, None), (409, None)]

@@ -1,4 +1,4 @@
-//! Tests of the stages, one file a stage; whole clusters run in the simulator.
+//! Tests of the stages, with one file per stage. Whole clusters run in the simulator.
 
 mod accepting;
 mod admission;
@@ -106,7 +106,7 @@ fn execution() -> Execution {
     Execution::genesis(Box::new(Kv), Rules::from(&config()))
 }
 
-/// As a gateway takes it in that knows all there is.
+/// A request as an item that never expires.
 fn item(request: Request) -> Item {
     Item::Request(Asked { request: Arc::new(request), since: Index(u64::MAX) })
 }
@@ -128,7 +128,7 @@ fn recorder(execution: &Execution) -> (Recorder, LogItem) {
     (Recorder::new(frontier), genesis)
 }
 
-/// A log of so many slots with two requests each, with the last slot as it was recorded.
+/// A log of slots with two requests each, its last recorded slot, and the state after it.
 fn written(slots: u8) -> (Vec<LogItem>, Recorded, Execution) {
     let mut execution = execution();
     let (mut recorder, genesis) = recorder(&execution);

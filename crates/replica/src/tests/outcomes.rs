@@ -1,4 +1,4 @@
-//! What is agreed about the answers of instances, from reports alone.
+//! How the answers of service instances follow from outcome reports.
 
 use super::*;
 use crate::{
@@ -21,7 +21,7 @@ fn unsigned(reporter: u16, answers: &[Option<u8>]) -> Report {
     Report { reporter: ReplicaId(reporter), slot: Slot(3), answers, signature }
 }
 
-/// What the reports of these replicas, with one answer each, come to.
+/// The result of one call with these replicas' answers.
 fn agreed(answers: &[(u16, Option<u8>)]) -> Agreed {
     let reports = answers.iter().map(|(reporter, answer)| unsigned(*reporter, &[*answer]));
     let outcome = Outcome { slot: Slot(3), reports: reports.collect() };
@@ -49,7 +49,7 @@ fn an_answer_with_f_plus_one_reports_is_agreed_on() {
     // One report may be a Byzantine replica's.
     assert_eq!(agreed(&[(0, Some(1)), (1, Some(2)), (2, Some(3))]), Agreed::Disagree);
     assert_eq!(agreed(&[(0, Some(1)), (1, Some(2)), (2, None)]), Agreed::Disagree);
-    // "No answer" agrees with nothing, however many say it.
+    // Missing answers never count as equal.
     assert_eq!(agreed(&[(0, Some(1)), (1, None), (2, None)]), Agreed::Silent);
     assert_eq!(agreed(&[(0, None), (1, None), (2, None)]), Agreed::Silent);
 }
@@ -67,7 +67,7 @@ fn an_answer_that_depends_on_an_unexecuted_call_does_not_count() {
     assert_eq!(results(&[both, second], three, ChainRules::NEWEST), silent);
     assert_eq!(results(&[both, second, none], committee(), ChainRules::NEWEST), silent);
     assert_eq!(results(&[both, second, none], committee(), ChainRules::V1), answered);
-    // Instances that went on without the first call are heard.
+    // The answers of instances that did not execute the first call count.
     assert_eq!(results(&[both, second, second], committee(), ChainRules::NEWEST), answered);
 }
 
@@ -130,7 +130,7 @@ fn the_first_outcome_for_a_slot_counts_however_far_ahead_it_came() {
     outcomes.on_decided(Slot(4), &holding(&first), Slot(0));
     outcomes.on_decided(Slot(5), &holding(&second), Slot(0));
     assert_eq!(outcomes.ordered(Slot(3)), Some(&first));
-    // About a slot that is not decided yet, or settled.
+    // An outcome does not count for a slot that is not earlier, or that is stable.
     outcomes.on_decided(Slot(3), &holding(&second), Slot(3));
     outcomes.forget(Slot(3));
     assert_eq!(outcomes.ordered(Slot(3)), None);
@@ -144,7 +144,7 @@ fn an_outcome_needs_a_quorum_of_distinct_reports_on_the_same_slot_and_calls() {
     assert!(!is_accepted(4, vec![report(0), report(1), report(3)]), "another slot");
     assert!(!is_accepted(3, vec![report(0), report(1), report(1)]), "twice the same");
     assert!(!is_accepted(3, vec![report(1), report(0), report(3)]), "another order of the same");
-    assert!(!is_accepted(3, vec![report(0), report(1), report(9)]), "a stranger");
+    assert!(!is_accepted(3, vec![report(0), report(1), report(9)]), "an unknown replica");
     let longer = unsigned(3, &[Some(1), Some(1)]);
     assert!(!is_accepted(3, vec![report(0), report(1), longer]), "unequally many");
     let empty = |replica| unsigned(replica, &[]);

@@ -65,7 +65,7 @@ fn serve(log: &[LogItem], seals: &[(u64, Signatures)], question: &Sync) -> Optio
     answer(Question { from, size, entries }, item, path, seal)
 }
 
-/// A transfer that stores the log, with what was stored.
+/// A transfer that stores the log, with the items that it has stored.
 struct Fetching {
     syncer: Syncer,
     stored: Vec<LogItem>,
@@ -81,7 +81,7 @@ impl Fetching {
         Self { syncer, stored: log[..1].to_vec() }
     }
 
-    /// Has one question answered by a peer; `false` if it asks for no part of the log any more.
+    /// Has a peer answer one request. Returns `false` once the transfer needs no more of the log.
     fn step(&mut self, log: &[LogItem], seals: &[(u64, Signatures)]) -> bool {
         let (peer, question) = self.syncer.next_request().unwrap();
         let step = match serve(log, seals, &question) {
@@ -125,13 +125,14 @@ fn fetching_a_pruned_log_yields_all_entries_and_the_kept_exchanges() {
     }
 }
 
-/// The next peer keeps exchanges of what came without, and cannot add up the signatures either.
+/// The next peer has exchanges that the first had pruned, but the transfer can use them only after
+/// a seal.
 #[test]
 fn a_peer_that_pruned_less_continues_with_exchanges_after_its_next_seal() {
     let (log, certificate) = log();
     let seals = seals(&log);
     let mut fetching = Fetching::new(&log, &certificate);
-    // Of the first one's answer only a part comes: its seal is not reached.
+    // Only a part of the first peer's answer arrives, without its seal.
     let (peer, question) = fetching.syncer.next_request().unwrap();
     let Some(Sync::Entries(mut entries)) = serve(&pruned(&log, 13), &seals[5..], &question) else {
         panic!("exchanges were pruned");
@@ -170,7 +171,7 @@ fn a_false_seal_and_a_target_without_a_seal_are_refused() {
     assert_ne!(fetching.syncer.next_request().unwrap().0, peer, "another one may know them");
 }
 
-/// A short way back is by executing, for which entries alone are not enough.
+/// A replica that lags a little executes the log, and entries are not enough for that.
 #[test]
 fn a_replica_that_needs_pruned_exchanges_takes_a_snapshot() {
     let (log, certificate) = log();

@@ -1,4 +1,4 @@
-//! A lost disk, rule 28a.
+//! How a replica rejoins after it lost its disk.
 
 use super::{transfer::certified, *};
 use crate::recovery::rejoin::{Rejoining, VIEWS_APART_MAX, bound, is_valid, report, view};
@@ -37,7 +37,7 @@ fn a_rejoin_needs_reports_of_a_quorum_of_others() {
     assert!(!is_accepted(&[0, 1]), "no quorum");
     assert!(!is_accepted(&[0, 1, 1]), "one reporter twice");
     assert!(!is_accepted(&[0, 1, 3]), "its own report");
-    assert!(!is_accepted(&[0, 1, 9]), "a stranger");
+    assert!(!is_accepted(&[0, 1, 9]), "an unknown replica");
 }
 
 #[test]

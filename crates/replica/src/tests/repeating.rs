@@ -2,7 +2,7 @@ use super::*;
 use crate::recovery::{snapshot::Snapshot, sync::by_slot};
 use quorate_types::Index;
 
-/// Executes a log again, from after genesis; the entry that it stops at, if any.
+/// Replays a log from after genesis. The error is the index at which the replay stops.
 fn repeat(log: &[LogItem]) -> Result<Execution, Index> {
     let mut execution = execution();
     for slot in by_slot(log[1..].to_vec()) {
@@ -57,7 +57,7 @@ fn a_changed_request_or_state_or_order_is_found_and_named() {
     assert_eq!(repeat(&missing).unwrap_err(), Index(3));
 }
 
-/// Neither the state nor an answer need depend on it: it would be served to others as it came.
+/// The extra header affects neither state nor answer, but the replica would serve it to others.
 #[test]
 fn an_uncovered_header_is_refused_although_it_changes_nothing() {
     let (log, _, _) = written(4);
@@ -92,7 +92,7 @@ fn a_restored_snapshot_continues_like_the_original() {
     let record = certificate.record;
     let mut restored =
         Execution::restore(Box::new(Kv), rules, record, service, replay, signatures).unwrap();
-    // The window moves alike, so what is evicted afterwards is the same.
+    // The windows move equally, so both tables evict the same records.
     for n in 0..20_u8 {
         let requests = [put(100 + n, "c", "x"), put(n, "a", "1")];
         slot(&mut original, 1000 + u64::from(n), &requests);

@@ -1,4 +1,4 @@
-//! The clients' signatures, which no exchange covers: rules 11 and 12.
+//! The running hash over the clients' signatures.
 
 use super::*;
 use crate::{
@@ -30,7 +30,7 @@ fn signature_of(item: &mut LogItem) -> &mut Option<ClientSignature> {
     &mut Arc::make_mut(&mut item.exchange.as_mut().unwrap().request).signature
 }
 
-/// All slots opened, one after the other.
+/// Checks all slots in order, without executing them.
 fn open_all(slots: &[Vec<LogItem>]) -> Option<Opened> {
     let mut opened = None;
     for slot in slots {
@@ -61,7 +61,7 @@ fn a_slot_with_any_signature_taken_off_added_or_swapped_does_not_open() {
     refuse(&|slots| *signature_of(&mut slots[3][0]) = None, "taken off a late one");
     refuse(
         &|slots| *signature_of(&mut slots[0][0]) = signed(1, GENESIS.seconds()).signature,
-        "added where nobody had signed before",
+        "added to an unsigned request",
     );
     refuse(
         &|slots| *signature_of(&mut slots[1][2]) = signed(5, GENESIS.seconds()).signature,

@@ -122,8 +122,8 @@ pub(super) fn certified(recorded: &Recorded) -> Arc<StableCertificate> {
     Arc::new(recorded.certificate((1..4).map(sign).collect()).unwrap())
 }
 
-/// The engine may commit until a snapshot is on offer: what is stored then must continue the log as
-/// it is by now, not as it was when the transfer began.
+/// The engine may commit until a snapshot is offered. The stored items must continue the log as it
+/// is then, not as it was when the transfer began.
 #[test]
 fn stored_items_continue_the_log_as_it_is_when_the_snapshot_is_offered() {
     let (log, last, _) = written(8);
@@ -141,7 +141,7 @@ fn stored_items_continue_the_log_as_it_is_when_the_snapshot_is_offered() {
     assert!(syncer.replaces_state(), "from now on nothing is committed");
 }
 
-/// Who sends the end of a slot answers for all of it.
+/// The peer that sends the end of a slot is responsible for all of it.
 #[test]
 fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     let (log, last, _) = written(8);
@@ -161,7 +161,7 @@ fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     assert!(syncer.is_fetched());
 }
 
-/// The pieces of the replay table are proven by what the last stored slot was opened with.
+/// The last stored slot's opening proves the pieces of the replay table.
 #[test]
 fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
     let (log, last, written) = written(8);
@@ -195,7 +195,7 @@ fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
     assert_eq!(restored.unwrap().record(), written.record());
 }
 
-/// Nobody stores what is not proven: of f + 1 peers one sends what was executed.
+/// Correct peers store only proven slots, and one of f + 1 peers is correct.
 #[test]
 fn a_replica_that_cannot_execute_what_f_plus_one_peers_send_is_itself_at_fault() {
     let (log, last, _) = written(8);
@@ -204,12 +204,12 @@ fn a_replica_that_cannot_execute_what_f_plus_one_peers_send_is_itself_at_fault()
     assert!(syncer.begin(certified(&last), &own));
     assert!(!syncer.blame(ReplicaId(1)), "one may be a Byzantine replica");
     syncer.rewind(&own);
-    assert!(!syncer.blame(ReplicaId(1)), "he is still one");
+    assert!(!syncer.blame(ReplicaId(1)), "the same peer counts once");
     assert!(syncer.blame(ReplicaId(2)));
 }
 
-/// The engine may come to a transfer's target by itself: then a Byzantine replica's page, or an old
-/// snapshot on offer, must not leave a session behind that asks for what nobody has.
+/// The engine may reach a transfer's target by itself. A Byzantine replica's page or an old
+/// snapshot must then not leave a session that requests what no peer has.
 #[test]
 fn a_transfer_whose_target_was_reached_without_it_ends() {
     let (log, last, _) = written(8);
@@ -257,7 +257,7 @@ fn a_peer_without_a_snapshot_is_passed_over_at_once() {
     assert!(matches!(question, Sync::AskPage { .. }), "the log leads to the same state");
 }
 
-/// All may have lost the target with their power.
+/// All replicas may have lost the target in a power failure.
 #[test]
 fn a_target_that_nobody_holds_is_given_up_after_one_round() {
     let (log, last, _) = written(8);
@@ -270,7 +270,7 @@ fn a_target_that_nobody_holds_is_given_up_after_one_round() {
     assert!(syncer.is_hopeless());
 }
 
-/// Who offered a snapshot may have lost it, and all others offer less than was stored on its word.
+/// The peer that offered a snapshot may have lost it, and all others may offer older ones.
 #[test]
 fn a_transfer_that_no_peer_can_continue_is_aborted() {
     let (log, last, _) = written(8);
@@ -286,7 +286,7 @@ fn a_transfer_that_no_peer_can_continue_is_aborted() {
         open(slot, known.map_or(Signatures::NONE, |known| known.signatures))
     });
     syncer.stored(Stored::Opened(known.unwrap()));
-    // The rest comes from nobody: then another snapshot is looked for, and none is new enough.
+    // No peer sends the rest. The session looks for another snapshot, and none is new enough.
     (0..4).for_each(|_| syncer.retry());
     for _ in 0..4 {
         assert!(!syncer.is_hopeless());
@@ -313,13 +313,13 @@ fn an_exchange_with_anything_that_its_entry_does_not_cover_is_refused() {
         ("x-uncovered".to_owned(), "1".to_owned())
     }
     assert_eq!(good.exchange.as_ref().unwrap().response.status, 204);
-    refuse(|_, response| response.body = Bytes::from_static(b"x"), "content of a 204");
-    refuse(|_, response| response.fields.push(field()), "a response field");
-    refuse(|request, _| request.fields.push(field()), "a request field");
+    refuse(|_, response| response.body = Bytes::from_static(b"x"), "the body of a 204");
+    refuse(|_, response| response.fields.push(field()), "a response header");
+    refuse(|request, _| request.fields.push(field()), "a request header");
     refuse(|request, _| request.salt = Salt([9; 16]), "another salt");
 }
 
-/// What a crash leaves of a long transfer is executed, and is not all cosigned once more.
+/// The replica executes the slots of an interrupted transfer, but does not cosign all of them.
 #[test]
 fn a_restart_on_stored_slots_executes_them_and_keeps_no_more_than_it_may() {
     let (log, _, _) = written(100);
@@ -330,7 +330,7 @@ fn a_restart_on_stored_slots_executes_them_and_keeps_no_more_than_it_may() {
 
 type Engine = Pbft<Batch>;
 
-/// What a replica asks of peers when it takes this.
+/// The requests of state transfer that a replica sends after an input.
 fn asked(replica: &mut Replica<Engine>, input: Input<Engine>) -> Vec<(To, Sync)> {
     let mut effects = Vec::new();
     replica.handle(Time(1 << 40), GENESIS, input, &mut effects);
@@ -350,8 +350,8 @@ fn from_peer(
     Input::Deliver(delivery.unwrap())
 }
 
-/// After a loss of all power perhaps nobody holds the state that a transfer is for. The engine goes
-/// on from less, as soon as it knows that this is certified.
+/// After a power failure, no replica may hold a transfer's target. The engine continues from an
+/// earlier slot once it knows that this slot is certified.
 #[test]
 fn a_replica_requests_certificates_for_executed_slots_during_a_transfer() {
     let (log, last, _) = written(8);

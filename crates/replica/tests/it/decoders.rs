@@ -1,4 +1,4 @@
-//! What replicas send each other and what they keep, cut, lengthened and changed.
+//! Decodes messages and records that were cut, lengthened or changed.
 
 use crate::oracles::{
     peer, record,
@@ -44,7 +44,7 @@ proptest! {
     ) {
         peer(&bytes);
         record(&bytes);
-        // Past the first tags, so that every variant is met.
+        // Fix the first tags, so that the test reaches every variant.
         peer(&[&[kind][..], &bytes].concat());
         peer(&[&[0, 0, 0, 0, 0, inner][..], &bytes].concat());
         record(&[&[kind][..], &bytes].concat());

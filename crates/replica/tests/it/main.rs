@@ -1,4 +1,4 @@
-//! The pipeline from outside.
+//! Tests of the crate's public interface.
 
 mod decoders;
 #[path = "../oracles/mod.rs"]

@@ -1,5 +1,5 @@
-//! What must hold of whatever a peer sends, for any bytes: shared by the property tests here and
-//! by the fuzz targets.
+//! Properties that hold for any bytes from a peer. The property tests and the fuzz targets share
+//! them.
 
 #![allow(unreachable_pub, reason = "the fuzz targets include this file and export it")]
 
@@ -19,11 +19,12 @@ pub type Record = quorate_replica::Record<pbft::Record<Batch>>;
 /// No frame is longer.
 const MOST: usize = 1 << 24;
 
-/// A message is the one encoding of itself, lists its claims whatever is in it, and if it names
-/// its maker holds a vote of that replica, or is broken. Whether the bytes are a message.
+/// Checks that a message has only one encoding, that listing its claims never panics, and that a
+/// message with a named signer holds that replica's vote or is broken. Returns whether the bytes
+/// are a message.
 ///
 /// # Panics
-/// When it does not.
+/// If a check fails.
 pub fn peer(bytes: &[u8]) -> bool {
     let Ok(message) = Peer::from_wire(bytes, MOST) else { return false };
     assert_eq!(message.to_wire(), bytes, "another encoding of {message:?}");
@@ -41,10 +42,10 @@ pub fn peer(bytes: &[u8]) -> bool {
     true
 }
 
-/// A record is the one encoding of itself. Whether the bytes are a record.
+/// Checks that a record has only one encoding. Returns whether the bytes are a record.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn record(bytes: &[u8]) -> bool {
     let Ok(record) = Record::from_wire(bytes, MOST) else { return false };
     assert_eq!(record.to_wire(), bytes, "another encoding of {record:?}");

@@ -1,4 +1,4 @@
-//! A message of every kind, and a record of every kind: where fuzzing starts.
+//! One message and one record of every kind, as seeds for fuzzing.
 
 use super::{Peer, Record};
 use bytes::Bytes;

@@ -1,22 +1,22 @@
-//! Answers that a retry under other credentials gets again.
+//! Keeps answers for retries with other credentials.
 //!
-//! The first answer's proof covers the first credentials, so that who asks with refreshed ones
-//! needs an entry of its own, and every replica the answer to make it from. They are kept in the
-//! table's map, the last ones only and short ones only.
+//! The first answer's proof covers the first credentials. So a retry with refreshed credentials
+//! needs its own entry, and every replica needs the first answer to create it. The table's map
+//! keeps only recent, short answers.
 
 use quorate_service::State;
 use quorate_types::{Index, Response, Wire as _};
 use std::collections::VecDeque;
 
-/// The longest answer that is kept, all of them together, and their number.
+/// The limits for one answer, for all answers together, and for their number.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 const ANSWERS_BYTES_MAX: usize = 16 << 20;
 pub(super) const ANSWERS_MAX: usize = 8_192;
 
-/// What their keys in the map begin with.
+/// The first byte of their keys in the map.
 pub(super) const KIND: u8 = 2;
 
-/// Which answers are kept, oldest first.
+/// The index and the size of each kept answer, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeptAnswers {
     kept: VecDeque<(Index, usize)>,
@@ -36,7 +36,7 @@ impl KeptAnswers {
         }
     }
 
-    /// Notes an answer that is in the map, newer than all before.
+    /// Notes an answer that is in the map, and is newer than all earlier ones.
     pub(super) fn note(&mut self, index: Index, bytes: usize) {
         self.kept.push_back((index, bytes));
         self.bytes = self.bytes.saturating_add(bytes);
@@ -46,7 +46,7 @@ impl KeptAnswers {
         Response::from_wire(map.get(key(index))?, ANSWER_BYTES_MAX).ok()
     }
 
-    /// Drops those of entries before `oldest`, and the oldest as long as there are too many.
+    /// Drops the answers before `oldest`, and then the oldest ones until the limits hold.
     pub(super) fn evict(&mut self, oldest: Index, map: &mut State) {
         while let Some((index, bytes)) = self.kept.front().copied()
             && (index < oldest || self.bytes > ANSWERS_BYTES_MAX || self.kept.len() > ANSWERS_MAX)

@@ -21,7 +21,7 @@ pub struct StatedBounds {
 }
 
 impl StatedBounds {
-    /// Reads them from a policy's text; `None` if it states none.
+    /// Reads the bounds from a policy's text. Returns `None` if it states none.
     #[must_use]
     pub fn parse(policy: &str) -> Option<Self> {
         let line = policy.lines().find_map(|line| line.strip_prefix(MARK))?;

@@ -1,19 +1,19 @@
-//! Which entry stands under which key: a map whose clones share what neither of them changed.
+//! A map from keys to indices. Its clones share the parts that none of them has changed.
 //!
-//! There may be more than a million keys, and before each slot whose answers come from outside the
-//! state is cloned. Keys are hashes, so that their first bits spread them evenly.
+//! There may be more than a million keys, and with service instances the state is cloned before
+//! every slot. Keys are hashes, so their first bits spread them evenly over the parts.
 
 use super::ReplayKey;
 use quorate_types::Index;
 use std::sync::Arc;
 
-/// How many parts there are. One is copied when a clone changes it.
+/// The number of parts. A clone copies a part when it changes it.
 const PARTS: usize = 1024;
 
-/// See the module.
+/// Maps each remembered key to the index of its entry.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
-    /// Each sorted by key.
+    /// Each part is sorted by key.
     parts: Vec<Arc<Vec<(ReplayKey, Index)>>>,
     len: usize,
 }
@@ -33,7 +33,7 @@ impl Keys {
         part.get(at).map(|(_, index)| *index)
     }
 
-    /// Puts an entry under a key, in place of another.
+    /// Sets the index of a key.
     pub(super) fn insert(&mut self, key: ReplayKey, index: Index) {
         let Some(part) = self.parts.get_mut(part_of(&key)).map(Arc::make_mut) else { return };
         match part.binary_search_by_key(&key, |(key, _)| *key) {
@@ -45,9 +45,9 @@ impl Keys {
         }
     }
 
-    /// Removes a key, if this entry stands under it.
+    /// Removes a key if it maps to this index.
     pub(super) fn remove(&mut self, key: &ReplayKey, index: Index) {
-        // A part is not copied for a key that it keeps.
+        // Do not copy a part that will not change.
         if self.get(key) != Some(index) {
             return;
         }
@@ -64,7 +64,7 @@ impl Keys {
     }
 }
 
-/// Parts follow one another in the order of keys.
+/// The parts are in the order of their keys.
 fn part_of(key: &ReplayKey) -> usize {
     let [first, second, ..] = key.0.0;
     (usize::from(u16::from_be_bytes([first, second])) * PARTS) >> 16

@@ -1,53 +1,53 @@
-//! How a record stands in a block.
+//! The format of a record in a block.
 //!
-//! By the first rules it is everything that is known, 129 bytes. Later ones reach back eighteen
-//! times as far, so that there what follows from the block's place is left out, and 16 bytes stand
-//! for a hash: nobody can find a second request to a first one, which is all that is asked of them.
+//! Under rules V1, a record is complete and has 129 bytes. Later rules remember eighteen times as
+//! many requests, so their records omit what follows from the block's number, and cut hashes to 16
+//! bytes. That is enough, because the hashes only need second-preimage resistance.
 //!
-//! | bytes | by the second rules |
+//! | bytes | under rules V2 |
 //! |---|---|
-//! | 1 | the index, from the block's first on |
+//! | 1 | the index, relative to the block's first |
 //! | 16 | the key |
 //! | 16 | the salt |
 //! | 16 | the fingerprint |
 //! | 8 | the fingerprint with credentials |
-//! | 8 | of a signed request the time, big-endian |
+//! | 8 | for a signed request, the time, big-endian |
 
 use super::{BLOCK, ReplayKey, Seen};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::ChainRules;
 use quorate_types::{Digest, Index, Salt, UnixMillis};
 
-/// A record as it stands in a block.
+/// A record with its key.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Remembered {
     pub(super) key: ReplayKey,
     pub(super) seen: Seen,
 }
 
-/// How much stands for a hash, and for one that only tells a client's own tries apart.
+/// The stored bytes of a hash, and of a hash that only distinguishes one client's attempts.
 const HASH_BYTES: usize = 16;
 const WHOLE_BYTES: usize = 8;
 
-/// As much of a hash as is remembered; the rest is zero.
+/// Keeps the first bytes of a hash, and sets the rest to zero.
 fn cut(digest: &Digest, bytes: usize) -> Digest {
     let mut short = [0; 32];
     short[..bytes].copy_from_slice(&digest.0[..bytes]);
     Digest(short)
 }
 
-/// A key, or a fingerprint, as it is remembered.
+/// A key or a fingerprint, as the table stores it.
 pub(super) fn short(chain: ChainRules, digest: &Digest) -> Digest {
     if chain == ChainRules::V1 { *digest } else { cut(digest, HASH_BYTES) }
 }
 
-/// The same of the fingerprint with credentials.
+/// A fingerprint with credentials, as the table stores it.
 pub(super) fn short_whole(chain: ChainRules, digest: &Digest) -> Digest {
     if chain == ChainRules::V1 { *digest } else { cut(digest, WHOLE_BYTES) }
 }
 
 impl Remembered {
-    /// Appends it to its block.
+    /// Appends the record to its block.
     pub(super) fn write(&self, chain: ChainRules, out: &mut Vec<u8>) {
         let Self { key, seen } = self;
         if chain == ChainRules::V1 {
@@ -65,7 +65,7 @@ impl Remembered {
         }
     }
 
-    /// Takes the next record off a block of that number; `None` where there is none.
+    /// Reads the next record of a block. Returns `None` if there is none.
     pub(super) fn read(
         chain: ChainRules,
         (number, signed): (u64, bool),

@@ -1,9 +1,8 @@
-//! Every state of three replicas at their first start, with the code of production.
+//! Checks every state of three replicas at their first start, with the production code.
 //!
-//! Messages are never lost and never late: what was said stays, and reaches its receiver at any
-//! later time, or never, on whatever disk it is by then. A replica restarts, or loses its disk, at
-//! any moment, a bounded number of times. What is written down is durable before anything that
-//! follows is said, so each input is one step.
+//! A sent message stays available. It may reach its receiver at any later time or never, whichever
+//! disk the receiver has by then. A replica may restart or lose its disk at any moment, a bounded
+//! number of times. A record is durable before any later message leaves, so each input is one step.
 
 use super::*;
 use std::collections::{BTreeSet, VecDeque};
@@ -14,7 +13,7 @@ const N: u16 = 3;
 struct Machine {
     process: Bootstrap,
     votes: bool,
-    /// Disks on which it began from an empty log.
+    /// The number of disks on which it began from an empty log.
     began: u8,
 }
 
@@ -27,12 +26,12 @@ struct World {
     disks: u8,
 }
 
-/// What a run may have, and which rule it is without.
+/// The faults that a run may have, and the rule that it omits.
 #[derive(Clone, Copy)]
 struct Setting {
     restarts: u8,
     losses: u8,
-    /// Whether a replica begins once all have greeted it, remembered or not.
+    /// Whether a replica begins once all have greeted it, even if they have not recorded its disk.
     careless: bool,
 }
 
@@ -70,7 +69,7 @@ impl World {
         }
     }
 
-    /// What a greeting leads to, if to anything. Who votes answers what it has said already.
+    /// The state after a greeting, if it changes anything. A voting replica only repeats itself.
     fn delivered(
         &self,
         (from, to, greeting): (u16, u16, Greeting),
@@ -80,7 +79,7 @@ impl World {
         machine.process.hear(ReplicaId(from), greeting);
         let all_greet = machine.process.heard.len() == machine.process.others;
         if machine.process.disks.others.len() == machine.process.others {
-            // It matters no more: states that differ in it alone are one.
+            // This no longer matters, so merge the states that differ only in it.
             machine.process.heard.clear();
         }
         if machine.process.action() == StartAction::Begin || careless && all_greet {
@@ -95,7 +94,7 @@ impl World {
         Some(world)
     }
 
-    /// A quorum of others votes, which here, as among four replicas, is all of them.
+    /// A rejoin needs a quorum of voting peers. Here, as with four replicas, that is all of them.
     fn rejoin(&mut self, me: u16) {
         let others_vote = replicas().filter(|it| *it != me).all(|it| self.votes(it));
         let machine = &mut self.machines[usize::from(me)];
@@ -109,7 +108,7 @@ impl World {
         self.machines[usize::from(replica)].votes
     }
 
-    /// What can come next: without a fault, and by one.
+    /// The next states without a fault, and with one.
     fn next(&self, careless: bool) -> [Vec<Self>; 2] {
         let (mut next, mut faults) = (Vec::new(), Vec::new());
         let said = self.said.iter().filter(|(_, to, _)| !self.votes(*to));
@@ -146,7 +145,7 @@ impl World {
     }
 }
 
-/// Goes through all states; gives the first in which a replica began twice, and how many there are.
+/// Visits all states. Returns the first in which a replica began twice, and the number of states.
 fn check(setting: Setting) -> (Option<World>, usize) {
     let first = World::new(setting);
     let mut seen = BTreeSet::from([first.clone()]);
