@@ -98,6 +98,19 @@ fn waiting_requests_go_to_all_when_the_link_to_the_primary_breaks() {
 }
 
 #[test]
+#[should_panic(expected = "a timer runs while anything waits")]
+fn the_invariants_catch_a_request_that_waits_without_a_timer() {
+    let config = Arc::new(config());
+    let log = Log::new(config.clone(), Box::new(Kv), cosigner(0), verifier());
+    let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
+    let requests = vec![Asked { request: Arc::new(put(1, "a", "v")), since: Index(0) }];
+    let mut demand = Demand::new(config);
+    demand.check_invariants();
+    demand.on_forward(Time(1), ReplicaId(2), requests, facts, &mut Effects::new());
+    demand.check_invariants();
+}
+
+#[test]
 fn a_primary_that_orders_no_no_ops_for_a_rejoining_replica_is_suspected() {
     let config = Arc::new(Config { me: ReplicaId(1), ..config() });
     let signer = VoteSigner::Mac { keyring: keyring(), replica: config.me };
