@@ -393,8 +393,8 @@ impl Outcomes {
                 for report in reports {
                     // The sender has these reports already, so it gets no reply.
                     self.on_report(self.config.me, report.clone(), executed, quota, out);
-                    // A Byzantine replica may have sent this replica a different report. The n equal
-                    // ones still settle the slot, and their holders wait for no outcome.
+                    // A Byzantine replica may have sent this replica a different report. The n
+                    // equal ones still settle the slot, and their holders wait for no outcome.
                     let is_open = |it: &Awaited| it.slot == report.slot && it.agreed.is_none();
                     if is_unanimous && self.awaited.as_ref().is_some_and(is_open) {
                         let slot = self.slots.entry(report.slot).or_default();
