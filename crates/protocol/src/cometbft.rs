@@ -33,9 +33,10 @@
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
-    dqbft::{Tagged, Timer},
+    dqbft::Timer,
     orderer::{Backlog, Block, FromOrderer, ToOrderer},
-    pbft::{self, Body, Message, message::Payload, message::digest_of},
+    pbft,
+    wire::{self, Body, Message, Payload, Tagged, digest_of},
 };
 use quorate_types::{
     Batch, Committee, Digest, Moment, QueueUsage, ReplicaId, Slot, StableCertificate, Time, View,
@@ -427,7 +428,7 @@ impl CometBft {
 impl Protocol for CometBft {
     type Command = Batch;
     type Message = Message<Batch>;
-    type Record = Tagged<pbft::Record<Batch>>;
+    type Record = Tagged<wire::Record<Batch>>;
     type Timer = Timer<pbft::Timer>;
 
     fn wants(&self, _: ReplicaId, _: &Self::Message) -> bool {

@@ -5,11 +5,12 @@ use crate::{
     Effect, Input, Outbox, Protocol,
     adversary::Equivocates,
     cometbft::{CometBft, CometBftConfig},
-    dqbft::{Dqbft, DqbftConfig, LaneStatus, Order, Tagged, Timer},
+    dqbft::{Dqbft, DqbftConfig, LaneStatus, Order, Timer},
     pbft::{
         self, Pbft, PbftConfig,
         hybster::{Hybster, LinearHybster},
     },
+    wire::{self, Tagged},
 };
 use quorate_crypto::VoteSigner;
 use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View};
@@ -223,12 +224,12 @@ impl Engine {
     }
 }
 
-type Message = pbft::Message<Batch>;
+type Message = wire::Message<Batch>;
 
 impl Protocol for Engine {
     type Command = Batch;
     type Message = Message;
-    type Record = Tagged<pbft::Record<Batch>>;
+    type Record = Tagged<wire::Record<Batch>>;
     type Timer = Timer<pbft::Timer>;
 
     fn wants(&self, from: ReplicaId, message: &Message) -> bool {
@@ -261,7 +262,7 @@ where
     P: Protocol<
             Command = Batch,
             Message = Message,
-            Record = pbft::Record<Batch>,
+            Record = wire::Record<Batch>,
             Timer = pbft::Timer,
         >,
 {

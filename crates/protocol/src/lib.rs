@@ -25,14 +25,15 @@
 
 pub mod adversary;
 pub mod cometbft;
+#[cfg(test)]
 pub mod conformance;
 pub mod dqbft;
 pub mod engine;
 pub mod orderer;
+pub mod ordering;
 pub mod pbft;
 pub mod protocol;
-pub mod view_change;
-pub mod window;
+pub mod wire;
 
 pub use engine::{Engine, EngineKind};
 pub use protocol::{Accusation, Effect, Input, Outbox, Protocol, Stable, To, Verdict};

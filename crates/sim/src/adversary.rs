@@ -59,10 +59,7 @@ use quorate_crypto::{VoteSigner, rejoin_statement};
 use quorate_proof::{ReceivedResponse, cosignature_message, head_text};
 use quorate_protocol::{
     adversary::Equivocates,
-    pbft::{
-        Body,
-        message::{Header, Message as Order, Phase, PrePrepare, Status, Vote, digest_of},
-    },
+    wire::{Body, Header, Message as Order, Phase, PrePrepare, Status, Vote, digest_of},
 };
 use quorate_replica::{
     Message,

@@ -7,12 +7,8 @@ use crate::{
     process::{Sent, TimerName},
 };
 use quorate_protocol::{
-    dqbft,
-    pbft::{
-        self, Body,
-        hybster::message::Leave,
-        message::{Message as Order, Stage, Status, ViewChange, Vote},
-    },
+    dqbft, pbft,
+    wire::{Body, Leave, Message as Order, Stage, Status, ViewChange, Vote},
 };
 use quorate_replica::{
     Message, Timer,

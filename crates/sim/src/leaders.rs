@@ -17,7 +17,7 @@ use crate::{
     violation::{Check, Violation},
     world::World,
 };
-use quorate_protocol::pbft::{Body, message::Message as Order};
+use quorate_protocol::wire::{Body, Message as Order};
 use quorate_replica::Message;
 use quorate_types::{View, lanes::owner_of};
 use std::time::Duration;

@@ -11,10 +11,8 @@ use quorate_crypto::{Claim, Domain, Verifier};
 use quorate_proof::{Policy, Strict};
 use quorate_protocol::{
     Accusation,
-    pbft::{
-        Body, evidence_holds,
-        message::{Phase, Vote},
-    },
+    pbft::evidence_holds,
+    wire::{Body, Phase, Vote},
 };
 use quorate_replica::{Message, double_report_holds, wrong_result_holds};
 use quorate_types::{Digest, ReplicaId, Report, Slot, View};

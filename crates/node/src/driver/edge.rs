@@ -5,7 +5,7 @@ use quorate_crypto::{Cosigner, Domain, VoteSigner};
 use quorate_gateway::Fault;
 use quorate_protocol::{
     To,
-    pbft::message::{Body, Header, Message as Pbft, Phase, PrePrepare, Vote, digest_of},
+    wire::{Body, Header, Message as Pbft, Phase, PrePrepare, Vote, digest_of},
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Committee, ReplicaId, UnixMillis};

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use crate::storage::recovery;
     use quorate_config::{ConfigFile, Plan, init};
-    use quorate_protocol::pbft;
+    use quorate_protocol::wire;
     use quorate_types::Batch;
 
     fn replica(home: &Path) -> Config {
@@ -138,7 +138,7 @@ mod tests {
 
     /// Whether the replica starts as one that lost its disk, or the code of its refusal.
     fn is_lost(config: &Config) -> Result<bool, &'static str> {
-        let opened = recovery::open::<pbft::Record<Batch>>(config);
+        let opened = recovery::open::<wire::Record<Batch>>(config);
         opened.map(|opened| opened.recovered.lost).map_err(|error| error.code)
     }
 

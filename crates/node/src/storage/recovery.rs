@@ -173,7 +173,7 @@ fn nonce() -> Result<Digest, RunError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::pbft;
+    use quorate_protocol::wire;
     use quorate_types::{Batch, Epoch, UnixMillis};
 
     /// A replica that lost its disk was sent entries without their exchanges, and stopped before
@@ -193,7 +193,7 @@ mod tests {
         items.extend((1..9).map(|index| item(index, EntryKind::Exchange(Digest::ZERO))));
         let (disk, _) = DataFolder::without_votes(&config.data()).unwrap();
         Log::open(disk, config.owner()).unwrap().log.append(&items).unwrap();
-        let opened = open::<pbft::Record<Batch>>(&config).unwrap();
+        let opened = open::<wire::Record<Batch>>(&config).unwrap();
         assert_eq!((opened.log.size(), opened.recovered.log_size), (1, 1));
         assert_eq!(opened.recovered.items, []);
     }

@@ -1,7 +1,7 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
 use super::{Dqbft, Instances, Orders, Out, Tagged, lifted, order::references, reinstate::Wishes};
-use crate::{Effect, Input, Stable, Verdict, window::padding};
+use crate::{Effect, Input, Stable, Verdict, ordering::padding};
 use quorate_types::{
     Batch, Digest, Reference, ReplicaId, Slot, Time, View,
     bug::{Bug, seeded},

@@ -75,7 +75,6 @@
 mod lane;
 mod order;
 mod parts;
-pub mod record;
 mod reinstate;
 mod status;
 #[cfg(test)]
@@ -84,12 +83,13 @@ mod watch;
 
 pub use lane::LaneStatus;
 pub use parts::{Instances, Order, Orders};
-pub use record::Tagged;
-pub use reinstate::Wish;
 
 use crate::{
-    Effect, Input, Outbox, Protocol, Stable, Verdict, adversary::Equivocates, engine::delegate,
-    view_change::Patience, window::padding,
+    Effect, Input, Outbox, Protocol, Stable, Verdict,
+    adversary::Equivocates,
+    engine::delegate,
+    ordering::{Patience, padding},
+    wire::Tagged,
 };
 use lane::Lane;
 use order::{Decided, Question, is_outcome};

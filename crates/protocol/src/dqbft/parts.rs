@@ -1,7 +1,6 @@
 //! What the combinator needs of the engines that it is made of.
 
-use super::Wish;
-use crate::Protocol;
+use crate::{Protocol, wire::Wish};
 use quorate_crypto::Verified;
 use quorate_types::{Batch, Digest, QueueUsage, Reference, ReplicaId, Slot, View};
 use std::{sync::Arc, time::Duration};

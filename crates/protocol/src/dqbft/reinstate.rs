@@ -14,10 +14,8 @@
 //! replicas only f others may be alive.
 
 use super::{Dqbft, Instances, Lane, Orders, Out};
-use crate::{Input, To};
-use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_crypto::{Claim, Domain, VoteSigner};
-use quorate_types::{Committee, Moment, ReplicaId, Signature, Tally, Time, View};
+use crate::{Input, To, wire::Wish};
+use quorate_types::{Committee, Moment, ReplicaId, Tally, Time, View};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A replica that was not heard of for so long was away.
@@ -30,43 +28,6 @@ const RETURN_DOUBLINGS_MAX: u32 = 7;
 /// full that a view does not come, more would keep them full.
 const REPEAT_LOOKS_MAX: u32 = 32;
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// "This lane's owner is to lead it again."
-#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Wish {
-    /// The lane's name.
-    pub instance: u32,
-    /// In which view.
-    pub view: View,
-    /// Who wishes it.
-    pub signer: ReplicaId,
-    /// With its vote key.
-    pub signature: Signature,
-}
-
-impl Wish {
-    /// Signs a wish.
-    #[must_use]
-    pub fn sign(
-        (instance, view): (u32, View),
-        signer: ReplicaId,
-        key: &VoteSigner,
-        domain: &Domain,
-    ) -> Self {
-        Self { instance, view, signer, signature: key.sign(&statement(domain, instance, view)) }
-    }
-
-    /// What it claims.
-    #[must_use]
-    pub fn claim(&self, domain: &Domain) -> Claim {
-        let bytes = statement(domain, self.instance, self.view);
-        Claim::Vote { signer: self.signer, bytes, signature: self.signature }
-    }
-}
-
-fn statement(domain: &Domain, instance: u32, view: View) -> Vec<u8> {
-    domain.statement("quorate-dqbft-wish/1", &(instance, view))
-}
 
 /// Who wants one lane's owner back.
 #[derive(Debug, Default)]

@@ -6,10 +6,8 @@ use crate::{
     adversary::{Behaviour, Byzantine},
     conformance::{self, Network, Random, Subject, Weather, certificate_with},
     engine::DqPbft,
-    pbft::{
-        Body, Message, Pbft, PbftConfig,
-        message::{Header, Phase, PrePrepare, Vote, digest_of},
-    },
+    pbft::{Pbft, PbftConfig},
+    wire::{Body, Header, Message, Phase, PrePrepare, Vote, Wish, digest_of},
 };
 
 use quorate_crypto::{

@@ -1,7 +1,7 @@
 //! Who keeps others waiting.
 
 use super::{Dqbft, Instances, Orders, Out, Timer, order::references};
-use crate::{Effect, Input, To, view_change::carriage};
+use crate::{Effect, Input, To, ordering::carriage};
 use quorate_types::{
     Moment, ReplicaId, Slot, Time,
     bug::{Bug, seeded},

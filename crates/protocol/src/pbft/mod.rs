@@ -87,7 +87,6 @@
 pub mod evidence;
 mod held;
 pub mod hybster;
-pub mod message;
 mod order;
 mod restart;
 mod slot;
@@ -98,21 +97,20 @@ pub mod view_change;
 
 pub use evidence::evidence_holds;
 pub use held::SLOTS_WINDOWS;
-pub use message::{Body, Message, Record};
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, To,
     adversary::Equivocates,
-    dqbft::{Instances, Wish},
-    view_change::{Patience, Reports},
-    window::Window,
+    dqbft::Instances,
+    ordering::{Patience, Reports, Window},
+    wire::{self as message, Body, Command, Message, Record, Wish},
 };
 use hybster::{Trusted, vote::UNSIGNED};
 use message::{Fetch, Header, NewView, Phase, PrePrepare, ViewChange, Vote};
 use quorate_crypto::{Claims, Domain, Verified, VoteSigner};
 use quorate_types::{
     Batch, Committee, Digest, Moment, PublicKey, QueueUsage, Reference, ReplicaId, Signature, Slot,
-    Time, View, Wire,
+    Time, View,
 };
 use slot::SlotState;
 use status::{Early, Peer, Pull};
@@ -125,11 +123,6 @@ use std::{
 
 /// Statuses in one message, for each replica: a few of each lane, of earlier generations too.
 const STATUSES_MAX: usize = 16;
-
-/// What can be ordered.
-pub trait Command: Wire + Claims + Clone + Debug + Eq {}
-
-impl<C: Wire + Claims + Clone + Debug + Eq> Command for C {}
 
 /// What one replica of one instance is told once.
 #[derive(Clone, Debug)]

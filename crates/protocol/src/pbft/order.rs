@@ -9,7 +9,7 @@ use super::{
     },
     slot::{Counted, Judgement, Proposal},
 };
-use crate::{Accusation, Effect, Stable, To, Verdict, window::padding};
+use crate::{Accusation, Effect, Stable, To, Verdict, ordering::padding};
 use quorate_types::{
     Digest, ReplicaId, Slot, View,
     bug::{Bug, seeded},

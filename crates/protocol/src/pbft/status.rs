@@ -5,7 +5,7 @@ use super::{
     Body, Command, Out, Pbft, Timer,
     message::{Fetch, Payload, Stage, Status},
 };
-use crate::{Effect, To, view_change::carriage, window::padding};
+use crate::{Effect, To, ordering::carriage, ordering::padding};
 use quorate_types::{
     Digest, ReplicaId, Slot, Tally, Time, View,
     bug::{Bug, seeded},

@@ -8,7 +8,7 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Delivery, Inbound, MacKeyring, Verifier, verify_batch};
 use quorate_proof::Origin;
-use quorate_types::{FaultModel, Signature, StableCertificate};
+use quorate_types::{FaultModel, Signature, StableCertificate, Wire};
 
 mod behaviours;
 mod change;

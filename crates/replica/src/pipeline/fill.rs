@@ -5,7 +5,7 @@
 
 use super::{log::Log, record::Recorded};
 use crate::config::Config;
-use quorate_protocol::window::padding;
+use quorate_protocol::ordering::padding;
 use quorate_types::{Slot, Time};
 
 /// If no body can be larger than this, the window's memory is bounded without padding.

@@ -31,7 +31,7 @@ use catch_up::TransferAction;
 use progress::PeerProgress;
 use quorate_crypto::VoteSigner;
 use quorate_proof::verify_stable;
-use quorate_protocol::{Protocol, To, view_change::carriage};
+use quorate_protocol::{Protocol, To, ordering::transfer_time};
 use quorate_types::{
     Digest, QueueUsage, RejoinReport, ReplicaId, Slot, StableCertificate, Time, View,
     bug::{Bug, seeded},
@@ -276,7 +276,7 @@ impl Recovery {
         out: &mut Effects<P>,
     ) -> TransferAction {
         // A large answer counts even if it comes too late, because the next one would be late too.
-        let transfer_time = carriage(borsh::object_length(&message).into_iter());
+        let transfer_time = transfer_time(borsh::object_length(&message).into_iter());
         self.extra_timeout = self.extra_timeout.max(transfer_time);
         if !catch_up::is_request(&message) {
             return catch_up::receive(from, message, &mut self.syncer, &self.config, log, out);

@@ -6,15 +6,15 @@
 pub mod samples;
 
 use quorate_crypto::{Claim, Claims as _, Domain};
-use quorate_protocol::pbft;
+use quorate_protocol::wire;
 use quorate_replica::Message;
 use quorate_types::{Batch, Wire};
 
 /// What PBFT replicas send each other.
-pub type Peer = Message<pbft::Message<Batch>>;
+pub type Peer = Message<wire::Message<Batch>>;
 
 /// What a PBFT replica keeps.
-pub type Record = quorate_replica::Record<pbft::Record<Batch>>;
+pub type Record = quorate_replica::Record<wire::Record<Batch>>;
 
 /// No frame is longer.
 const MOST: usize = 1 << 24;

@@ -2,12 +2,9 @@
 
 use super::{Peer, Record};
 use bytes::Bytes;
-use quorate_protocol::pbft::{
-    self, Body, Message as Pbft,
-    message::{
-        Ballot, Decided, Fetch, Header, NewView, Payload, PrePrepare, Prepared, Stage, Status,
-        ViewChange, Vote,
-    },
+use quorate_protocol::wire::{
+    self, Ballot, Body, Decided, Fetch, Header, Message as Pbft, NewView, Payload, PrePrepare,
+    Prepared, Stage, Status, ViewChange, Vote,
 };
 use quorate_replica::{
     Message,
@@ -214,13 +211,13 @@ pub fn messages() -> Vec<Vec<u8>> {
 /// The wire forms of records.
 pub fn records() -> Vec<Vec<u8>> {
     let records = [
-        Record::Engine(pbft::Record::Proposal(pre_prepare())),
-        Record::Engine(pbft::Record::Prepared(prepared())),
-        Record::Engine(pbft::Record::Decided(header(), vec![ballot(0)])),
-        Record::Engine(pbft::Record::Payload(payload())),
-        Record::Engine(pbft::Record::Stable(certificate())),
-        Record::Engine(pbft::Record::ViewChange(view_change())),
-        Record::Engine(pbft::Record::NewView(new_view())),
+        Record::Engine(wire::Record::Proposal(pre_prepare())),
+        Record::Engine(wire::Record::Prepared(prepared())),
+        Record::Engine(wire::Record::Decided(header(), vec![ballot(0)])),
+        Record::Engine(wire::Record::Payload(payload())),
+        Record::Engine(wire::Record::Stable(certificate())),
+        Record::Engine(wire::Record::ViewChange(view_change())),
+        Record::Engine(wire::Record::NewView(new_view())),
         Record::Report {
             report: instances_report(1),
             answers: vec![Some(Response::new(201)), None],

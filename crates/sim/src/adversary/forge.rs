@@ -3,12 +3,9 @@
 
 use super::{Adversary, Behaviour};
 use crate::process::Sent;
-use quorate_protocol::pbft::{
-    Body,
-    message::{
-        Ballot, Decided, Header, Message as Order, Phase, PrePrepare, Prepared, ViewChange, Vote,
-        digest_of,
-    },
+use quorate_protocol::wire::{
+    Ballot, Body, Decided, Header, Message as Order, Phase, PrePrepare, Prepared, ViewChange, Vote,
+    digest_of,
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Digest, ReplicaId, Signature, Slot, StableCertificate, View};

@@ -3,10 +3,7 @@
 
 use super::{Adversary, Behaviour};
 use crate::process::{Engine, Sent};
-use quorate_protocol::{
-    dqbft::Wish,
-    pbft::{Body, message::Message as Order},
-};
+use quorate_protocol::wire::{Body, Message as Order, Wish};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, View, lanes::owner_of};
 

@@ -2,10 +2,8 @@
 
 use super::{Adversary, Behaviour, forge::unsigned};
 use crate::process::Sent;
-use quorate_protocol::pbft::{
-    Body,
-    hybster::message::Leave,
-    message::{Ballot, Fetch, Header, Message as Order, Payload, Prepared, digest_of},
+use quorate_protocol::wire::{
+    Ballot, Body, Fetch, Header, Leave, Message as Order, Payload, Prepared, digest_of,
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Signature, UnixMillis};

@@ -19,10 +19,8 @@ use quorate_crypto::{Domain, Verifier};
 use quorate_proof::{Policy, Strict};
 use quorate_protocol::{
     Accusation,
-    pbft::{
-        evidence::{SignedVote, evidence_holds},
-        message::Phase,
-    },
+    pbft::evidence::{SignedVote, evidence_holds},
+    wire::Phase,
 };
 use quorate_replica::{double_report_holds, message::Cosign, wrong_result_holds};
 use quorate_types::{ReplicaId, Report, StableCertificate, Wire as _};

@@ -1,7 +1,7 @@
 //! What each rule is for.
 
 use super::{super::order::Decided, *};
-use crate::pbft::{Record, message::Fetch};
+use crate::wire::{Fetch, Record};
 
 #[test]
 fn every_replica_proposes_and_one_log_comes_of_it() {

@@ -20,9 +20,9 @@
 //! | `show` | where everybody stands |
 
 use super::*;
-use crate::pbft::{
-    message::Status,
-    tests::stories::{Theatre, go_as_they_say},
+use crate::{
+    pbft::tests::stories::{Theatre, go_as_they_say},
+    wire::Status,
 };
 
 /// How long everything may take in the end.

@@ -2,8 +2,9 @@
 
 use crate::{
     Input, Outbox, Protocol,
-    dqbft::{Instances, Wish},
+    dqbft::Instances,
     pbft::{Command, Message, Pbft, PbftConfig, Record, Timer},
+    wire::Wish,
 };
 use quorate_crypto::{Verified, VoteSigner};
 use quorate_types::{

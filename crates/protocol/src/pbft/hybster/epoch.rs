@@ -5,43 +5,16 @@
 //! what each replica signed about its key, and shows that in its reports. Nobody can cast doubt on
 //! a replica whose counter lives: that one never names another key.
 
-use crate::pbft::{Command, Pbft};
-use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_crypto::{Claim, Domain};
-use quorate_types::{Digest, PublicKey, ReplicaId, Signature, View};
+use crate::{
+    pbft::{Command, Pbft},
+    wire::Announcement,
+};
+use quorate_types::ReplicaId;
 
 /// Kept of each replica. Whichever key a base has, one of its two newest differs from it.
 pub const ANNOUNCEMENTS_EACH: usize = 2;
 
-/// "For this view my counter has this key": what is signed of a report.
-#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Announcement {
-    /// The view.
-    pub view: View,
-    /// The key.
-    pub key: PublicKey,
-    /// Of the rest of the report.
-    pub digest: Digest,
-    /// Whose counter it is.
-    pub signer: ReplicaId,
-    /// With its vote key.
-    pub signature: Signature,
-}
-
 impl Announcement {
-    /// What its maker signs.
-    #[must_use]
-    pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
-        domain.statement("quorate-hybster-leave/2", &(instance, self.view, self.key, self.digest))
-    }
-
-    /// What it claims.
-    #[must_use]
-    pub fn claim(&self, domain: &Domain, instance: u32) -> Claim {
-        let bytes = self.statement(domain, instance);
-        Claim::Vote { signer: self.signer, bytes, signature: self.signature }
-    }
-
     /// Adds it to those of earlier views.
     pub(super) fn keep_in(self, kept: &mut Vec<Self>) {
         let own = kept.extract_if(.., |it| it.signer == self.signer);

@@ -75,7 +75,6 @@ mod engines;
 pub mod epoch;
 pub mod history;
 pub mod linear;
-pub mod message;
 mod report;
 mod restart;
 #[cfg(test)]
@@ -86,9 +85,9 @@ pub(super) mod vote;
 pub use engines::{Hybster, LinearHybster};
 
 use super::message::Record;
-use crate::view_change::Reports;
-use epoch::Announcement;
-use message::{Ack, Established, Leave, Link, Opening};
+use crate::ordering::Reports;
+use crate::wire as message;
+use message::{Ack, Announcement, Established, Leave, Link, Opening};
 use quorate_crypto::counter::Value;
 use quorate_types::{Committee, Digest, PublicKey, ReplicaId, Slot, View};
 use std::{

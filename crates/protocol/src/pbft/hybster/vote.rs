@@ -1,6 +1,7 @@
 //! The normal case: the primary's proposal is its vote, and one more vote of a quorum decides.
 
 use super::message::{move_request, vote_request};
+pub(in crate::pbft) use crate::wire::UNSIGNED;
 use crate::{
     Effect, To,
     pbft::{
@@ -10,9 +11,6 @@ use crate::{
 };
 use quorate_crypto::counter::{Certified, CounterError, Operation, Request, Value};
 use quorate_types::{Signature, Slot};
-
-/// What stands for the certificate of a proposal that the counter has not certified yet.
-pub(in crate::pbft) const UNSIGNED: Signature = Signature([0; 64]);
 
 impl<C: Command> Pbft<C> {
     /// Whether votes of this replica count in the present view.

@@ -4,7 +4,7 @@ use quorate_crypto::{ReplicaKeys, VoteSigner, report_statement};
 use quorate_proof::{
     Entry, EntryKind, Frontier, cosignature_message, engine_digest, head_text, state_digest,
 };
-use quorate_protocol::pbft::message::{Header, Vote};
+use quorate_protocol::wire::{Header, Vote};
 use quorate_types::{
     Cosignature, Digest, Epoch, Head, Index, Report, Slot, StateRecord, UnixMillis, View,
 };

@@ -1,13 +1,6 @@
 //! What PBFT replicas say to each other, what of it is signed, and what they persist.
 
-use super::{
-    Command,
-    hybster::{
-        epoch::Announcement,
-        message::{Ack, Collected, Established, Leave, LeaveV1, Opening, vote_claim},
-    },
-};
-use crate::dqbft::Wish;
+use super::{Ack, Collected, Command, Established, Leave, Opening, Wish, vote_claim};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner};
 use quorate_types::{
@@ -136,7 +129,7 @@ impl Vote {
         Self { header, signer: me, signature }
     }
 
-    pub(super) fn claim(&self, domain: &Domain, instance: u32, phase: Phase) -> Claim {
+    pub(crate) fn claim(&self, domain: &Domain, instance: u32, phase: Phase) -> Claim {
         if let Some(counters) = domain.counters() {
             let key = counters.key(instance, self.header.view, self.signer);
             let who = (self.signer, key);
@@ -157,7 +150,7 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    pub(super) fn vote(&self, header: Header) -> Vote {
+    pub(crate) fn vote(&self, header: Header) -> Vote {
         Vote { header, signer: self.signer, signature: self.signature }
     }
 }
@@ -360,40 +353,6 @@ pub struct Payload<C: Clone> {
     pub command: Arc<C>,
     /// Its digest.
     pub digest: Digest,
-}
-
-/// What a replica persists. Votes are signed deterministically, so that a record is enough to send
-/// the identical vote again.
-#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub enum Record<C: Clone> {
-    /// Written before the PrePrepare (primary) or the Prepare (backup) is sent.
-    Proposal(PrePrepare<C>),
-    /// Written before the Commit is sent.
-    Prepared(Prepared),
-    /// Written before a decision is passed on that this replica did not vote to commit; noted,
-    /// without a barrier, of any other.
-    Decided(Header, Vec<Ballot>),
-    /// The command of such a decision, unless it was written before.
-    Payload(Payload<C>),
-    /// No vote is cast at or below this slot; written again after each `Forget`.
-    Stable(Arc<StableCertificate>),
-    /// This replica left for a view; written before it says so.
-    ViewChange(ViewChange),
-    /// This replica entered a view; written before it votes there.
-    NewView(NewView),
-    /// With trusted counters: this replica entered a view; written before it votes there.
-    Established(Arc<Established>),
-    /// An earlier form of `Acked`, which is only read.
-    AckedV1(View, Digest, Vec<(View, ReplicaId)>),
-    /// With trusted counters: its counter is about to be moved to this view.
-    Leaving(View),
-    /// An earlier form of `Leave`, which is only read.
-    LeaveV1(Box<LeaveV1>),
-    /// With trusted counters: it acknowledged the opening of a view with this summary, and doubts
-    /// these keys.
-    Acked(View, Digest, Vec<Announcement>),
-    /// With trusted counters: its report, which holds all moves of its counter.
-    Leave(Arc<Leave>),
 }
 
 fn hash_of(content: &impl BorshSerialize) -> Digest {

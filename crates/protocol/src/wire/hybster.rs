@@ -1,7 +1,6 @@
 //! What Hybster replicas say to each other beside PBFT's messages, and what of it is signed.
 
-use super::{epoch::Announcement, vote::UNSIGNED};
-use crate::pbft::message::{Ballot, Header, Prepared};
+use super::{Ballot, Header, Prepared, UNSIGNED};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{
     Claim, Domain, VoteSigner,
@@ -112,6 +111,36 @@ pub type LeaveV1 = (
     Vec<Link>,
     (Vec<(View, ReplicaId)>, ReplicaId, Signature),
 );
+
+/// "For this view my counter has this key": what is signed of a report.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Announcement {
+    /// The view.
+    pub view: View,
+    /// The key.
+    pub key: PublicKey,
+    /// Of the rest of the report.
+    pub digest: Digest,
+    /// Whose counter it is.
+    pub signer: ReplicaId,
+    /// With its vote key.
+    pub signature: Signature,
+}
+
+impl Announcement {
+    /// What its maker signs.
+    #[must_use]
+    pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
+        domain.statement("quorate-hybster-leave/2", &(instance, self.view, self.key, self.digest))
+    }
+
+    /// What it claims.
+    #[must_use]
+    pub fn claim(&self, domain: &Domain, instance: u32) -> Claim {
+        let bytes = self.statement(domain, instance);
+        Claim::Vote { signer: self.signer, bytes, signature: self.signature }
+    }
+}
 
 /// The opening of a view: everyone computes the same [`Summary`] from it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]

@@ -1,7 +1,7 @@
 //! What every engine's change of view shares: reports counted, patience that doubles.
 
 use quorate_types::{Committee, ReplicaId, Tally, View};
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 /// The newest report of every replica on its way to a view. One a replica: a newer replaces an
 /// older one, so that its size is bounded by the committee's.
@@ -110,51 +110,6 @@ impl<R> Reports<R> {
     }
 }
 
-/// How long to wait for a primary: doubles with each view that failed, back to the base after one
-/// that worked.
-#[derive(Clone, Debug)]
-pub struct Patience {
-    base: Duration,
-    failed: u32,
-    worked: bool,
-}
-
-impl Patience {
-    /// At most 64 times the base: a partition of an hour must not cost another hour.
-    const DOUBLINGS_MAX: u32 = 6;
-
-    /// Patience that starts at `base`.
-    #[must_use]
-    pub fn new(base: Duration) -> Self {
-        Self { base, failed: 0, worked: true }
-    }
-
-    /// How long to wait now.
-    #[must_use]
-    pub fn timeout(&self) -> Duration {
-        self.base.saturating_mul(1 << self.failed.min(Self::DOUBLINGS_MAX))
-    }
-
-    /// The current view decided something.
-    pub fn worked(&mut self) {
-        self.worked = true;
-        self.failed = 0;
-    }
-
-    /// The current view is left.
-    pub fn left(&mut self) {
-        self.failed = if self.worked { 0 } else { self.failed.saturating_add(1) };
-        self.worked = false;
-    }
-}
-
-/// How much longer than usual proposals of these sizes may take: the large ones at 8 MiB a second,
-/// and two of the largest at most.
-pub fn carriage(sizes: impl Iterator<Item = usize>) -> Duration {
-    let mebibytes: u64 = sizes.map(crate::window::padding).sum();
-    Duration::from_millis(mebibytes.min(64).saturating_mul(125))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,20 +151,5 @@ mod tests {
         let reports = reports(&[(0, 2), (1, 2), (2, 2), (3, 2), (4, 3)]);
         assert!(reports.quorum_for(View(2)).is_none());
         assert!(reports.quorum_reached(View(2)) && !reports.quorum_reached(View(3)));
-    }
-
-    #[test]
-    fn patience_doubles_with_each_failed_view_and_is_restored_by_one_that_works() {
-        let mut patience = Patience::new(Duration::from_secs(1));
-        let mut waits = Vec::new();
-        for _ in 0..4 {
-            patience.left();
-            waits.push(patience.timeout().as_secs());
-        }
-        assert_eq!(waits, [1, 2, 4, 8]);
-        patience.worked();
-        assert_eq!(patience.timeout().as_secs(), 1);
-        (0..100).for_each(|_| patience.left());
-        assert_eq!(patience.timeout().as_secs(), 64);
     }
 }

@@ -1,0 +1,68 @@
+//! How long a replica waits for a primary.
+
+use std::time::Duration;
+
+/// How long to wait for a primary: doubles with each view that failed, back to the base after one
+/// that worked.
+#[derive(Clone, Debug)]
+pub struct Patience {
+    base: Duration,
+    failed: u32,
+    worked: bool,
+}
+
+impl Patience {
+    /// At most 64 times the base: a partition of an hour must not cost another hour.
+    const DOUBLINGS_MAX: u32 = 6;
+
+    /// Patience that starts at `base`.
+    #[must_use]
+    pub fn new(base: Duration) -> Self {
+        Self { base, failed: 0, worked: true }
+    }
+
+    /// How long to wait now.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.base.saturating_mul(1 << self.failed.min(Self::DOUBLINGS_MAX))
+    }
+
+    /// The current view decided something.
+    pub fn worked(&mut self) {
+        self.worked = true;
+        self.failed = 0;
+    }
+
+    /// The current view is left.
+    pub fn left(&mut self) {
+        self.failed = if self.worked { 0 } else { self.failed.saturating_add(1) };
+        self.worked = false;
+    }
+}
+
+/// How much longer than usual proposals of these sizes may take: the large ones at 8 MiB a second,
+/// and two of the largest at most.
+pub fn carriage(sizes: impl Iterator<Item = usize>) -> Duration {
+    let mebibytes: u64 = sizes.map(super::padding).sum();
+    Duration::from_millis(mebibytes.min(64).saturating_mul(125))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patience_doubles_with_each_failed_view_and_is_restored_by_one_that_works() {
+        let mut patience = Patience::new(Duration::from_secs(1));
+        let mut waits = Vec::new();
+        for _ in 0..4 {
+            patience.left();
+            waits.push(patience.timeout().as_secs());
+        }
+        assert_eq!(waits, [1, 2, 4, 8]);
+        patience.worked();
+        assert_eq!(patience.timeout().as_secs(), 1);
+        (0..100).for_each(|_| patience.left());
+        assert_eq!(patience.timeout().as_secs(), 64);
+    }
+}

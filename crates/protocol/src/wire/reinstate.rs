@@ -1,0 +1,42 @@
+//! The vote that gives a lane back to its owner.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_crypto::{Claim, Domain, VoteSigner};
+use quorate_types::{ReplicaId, Signature, View};
+
+/// "This lane's owner is to lead it again."
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Wish {
+    /// The lane's name.
+    pub instance: u32,
+    /// In which view.
+    pub view: View,
+    /// Who wishes it.
+    pub signer: ReplicaId,
+    /// With its vote key.
+    pub signature: Signature,
+}
+
+impl Wish {
+    /// Signs a wish.
+    #[must_use]
+    pub fn sign(
+        (instance, view): (u32, View),
+        signer: ReplicaId,
+        key: &VoteSigner,
+        domain: &Domain,
+    ) -> Self {
+        Self { instance, view, signer, signature: key.sign(&statement(domain, instance, view)) }
+    }
+
+    /// What it claims.
+    #[must_use]
+    pub fn claim(&self, domain: &Domain) -> Claim {
+        let bytes = statement(domain, self.instance, self.view);
+        Claim::Vote { signer: self.signer, bytes, signature: self.signature }
+    }
+}
+
+fn statement(domain: &Domain, instance: u32, view: View) -> Vec<u8> {
+    domain.statement("quorate-dqbft-wish/1", &(instance, view))
+}
