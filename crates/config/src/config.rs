@@ -636,11 +636,11 @@ impl Config {
 /// A new view carries the reports of a quorum, each with a certificate of a quorum for every slot
 /// that a report may speak of.
 pub(crate) fn window_max(n: u16) -> u64 {
-    use quorate_protocol::pbft::view_change::REPORT_WINDOWS;
+    use quorate_protocol::pbft::view_change::VIEW_CHANGE_WINDOWS;
     const BALLOT_BYTES: u64 = 66;
     const SLOT_BYTES: u64 = 128;
     let quorum = u64::from(n) * 2 / 3 + 1;
-    let slot = quorum * (quorum * BALLOT_BYTES + SLOT_BYTES) * REPORT_WINDOWS;
+    let slot = quorum * (quorum * BALLOT_BYTES + SLOT_BYTES) * VIEW_CHANGE_WINDOWS;
     (FRAME_BYTES_MAX as u64 / slot.max(1)).clamp(4, 4096)
 }
 

@@ -43,7 +43,7 @@ use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
 use quorate_host::{Host, Past, Reset, Saves, ServiceInstance, Unbatcher};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
-use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::PbftConfig};
+use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::OrderingConfig};
 use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
 use quorate_system::signals::end_signal;
@@ -540,16 +540,16 @@ impl Trust {
 
 fn engine(config: &Config, key: VoteSigner, trust: &Trust) -> Result<Engine, RunError> {
     let ordering = &config.file().ordering;
-    let pbft = PbftConfig {
+    let pbft = OrderingConfig {
         window: ordering.window,
         view_timeout: ordering.view_timeout(),
         counter: trust.key,
         endorsement: trust.endorsement,
-        ..PbftConfig::new(config.me(), config.committee(), trust.domain.clone())
+        ..OrderingConfig::new(config.me(), config.committee(), trust.domain.clone())
     };
     let (items, bytes) = (ordering.batch_requests_max, ordering.batch_bytes_max);
     let lanes = DqbftConfig::new(config.me(), config.committee());
-    let lanes = DqbftConfig { patience: ordering.view_timeout(), ..lanes };
+    let lanes = DqbftConfig { view_timeout: ordering.view_timeout(), ..lanes };
     let lanes = lanes.with_batches(items, bytes, config.instance().is_some());
     Engine::new(config.engine(), pbft, lanes, key)
         .ok_or_else(|| RunError::new("counter-start", "the engine has no trusted counter"))

@@ -14,7 +14,7 @@
 //!
 //! 1. Each good command of a block fills the next slot, at the block's time. What is no command, or
 //!    one that the replica refuses, fills none. That depends on the block alone.
-//! 2. How far the last slot reaches into which block is replicated state ([`Place`]), certified
+//! 2. How far the last slot reaches into which block is replicated state ([`BlockPosition`]), certified
 //!    with the slot. After a restart and after a state transfer the engine goes on from there;
 //!    CometBFT gives the blocks again.
 //! 3. The engine runs two windows ahead of the certified slot at most. A block is answered when all
@@ -47,10 +47,10 @@ use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
 const WINDOWS_AHEAD_MAX: u64 = 2;
 
 /// How often it is looked whether commands wait for long.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After how long a command is handed over again.
-const AGAIN_AFTER: Duration = Duration::from_secs(3);
+const RESUBMIT_AFTER: Duration = Duration::from_secs(3);
 
 /// After how long its requests go to another replica: while their clients still wait.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(7);
@@ -61,21 +61,21 @@ const START_MAX: Duration = Duration::from_secs(3);
 /// How far into the blocks the log has got, as it stands behind the last entry of a certificate:
 /// `cometbft 17 2` after the second command of block 17.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Place {
+pub struct BlockPosition {
     /// The block's number; 0 before the first.
     pub block: u64,
     /// How many of its commands were looked at.
     pub commands: usize,
 }
 
-impl Place {
+impl BlockPosition {
     /// Where the log stands after the slot of a certificate.
     fn of(certificate: &StableCertificate) -> Option<Self> {
         certificate.entry_and_engine().1.parse().ok()
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for BlockPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "cometbft {} {}", self.block, self.commands)
     }
@@ -83,18 +83,20 @@ impl fmt::Display for Place {
 
 /// The text does not tell how far into which block.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct PlaceError;
+pub struct BlockPositionError;
 
-impl FromStr for Place {
-    type Err = PlaceError;
+impl FromStr for BlockPosition {
+    type Err = BlockPositionError;
 
     /// Reads what [`fmt::Display`] writes, and nothing else.
-    fn from_str(text: &str) -> Result<Self, PlaceError> {
-        let (block, commands) =
-            text.strip_prefix("cometbft ").and_then(|it| it.split_once(' ')).ok_or(PlaceError)?;
-        let block = block.parse().map_err(|_| PlaceError)?;
-        let place = Self { block, commands: commands.parse().map_err(|_| PlaceError)? };
-        if place.to_string() == text { Ok(place) } else { Err(PlaceError) }
+    fn from_str(text: &str) -> Result<Self, BlockPositionError> {
+        let (block, commands) = text
+            .strip_prefix("cometbft ")
+            .and_then(|it| it.split_once(' '))
+            .ok_or(BlockPositionError)?;
+        let block = block.parse().map_err(|_| BlockPositionError)?;
+        let position = Self { block, commands: commands.parse().map_err(|_| BlockPositionError)? };
+        if position.to_string() == text { Ok(position) } else { Err(BlockPositionError) }
     }
 }
 
@@ -119,17 +121,17 @@ impl CometBftConfig {
 }
 
 /// A command that this replica wants to have ordered.
-struct Own {
+struct OwnCommand {
     batch: Batch,
     since: Time,
-    handed_over: Time,
+    submitted_at: Time,
 }
 
 /// A block that is being passed on.
-struct Open {
+struct OpenBlock {
     block: Block<Batch>,
     /// How many of its commands were looked at.
-    looked_at: usize,
+    examined: usize,
 }
 
 type Out = Outbox<CometBft>;
@@ -139,7 +141,7 @@ pub struct CometBft {
     config: CometBftConfig,
     /// The last slot that was passed on, and where it stands.
     slot: Slot,
-    place: Place,
+    position: BlockPosition,
     stable: Slot,
     /// The last slot for which an outcome was passed on.
     settled: Slot,
@@ -149,11 +151,11 @@ pub struct CometBft {
     forgot_at: Slot,
     /// All blocks through this one were passed on.
     passed: u64,
-    open: Option<Open>,
+    open: Option<OpenBlock>,
     /// The command that the replica judges, and the digest that it was proposed under.
     judged: Option<(Digest, Arc<Batch>)>,
-    own: BTreeMap<Digest, Own>,
-    works: bool,
+    own: BTreeMap<Digest, OwnCommand>,
+    is_available: bool,
     /// When the engine started, until it has said who takes this replica's requests.
     undecided_since: Option<Time>,
     /// Whether it has decided on nothing since a command was given up.
@@ -166,7 +168,7 @@ pub struct CometBft {
 
 impl fmt::Debug for CometBft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CometBft({}, slot {}, {})", self.config.me, self.slot, self.place)
+        write!(f, "CometBft({}, slot {}, {})", self.config.me, self.slot, self.position)
     }
 }
 
@@ -177,7 +179,7 @@ impl CometBft {
         Self {
             config,
             slot: Slot(0),
-            place: Place::default(),
+            position: BlockPosition::default(),
             stable: Slot(0),
             settled: Slot(0),
             backlog: Backlog::default(),
@@ -186,7 +188,7 @@ impl CometBft {
             open: None,
             judged: None,
             own: BTreeMap::new(),
-            works: false,
+            is_available: false,
             undecided_since: None,
             stuck: false,
             view: View(0),
@@ -218,21 +220,22 @@ impl CometBft {
     }
 
     /// Goes on from a certified slot that lies above the last one passed on.
-    fn stand_at(&mut self, stable: &Stable) {
+    fn skip_to(&mut self, stable: &Stable) {
         self.stable = self.stable.max(stable.slot);
         if stable.slot <= self.slot {
             return;
         }
         self.slot = stable.slot;
-        self.place = stable.certificate.as_deref().and_then(Place::of).unwrap_or_default();
+        self.position =
+            stable.certificate.as_deref().and_then(BlockPosition::of).unwrap_or_default();
         // The slot may be one in the midst of its block.
-        self.passed = self.passed.max(self.place.block.saturating_sub(1));
+        self.passed = self.passed.max(self.position.block.saturating_sub(1));
         self.judged = None;
         if let Some(open) = &mut self.open {
-            if open.block.number < self.place.block {
+            if open.block.number < self.position.block {
                 self.open = None;
-            } else if open.block.number == self.place.block {
-                open.looked_at = open.looked_at.max(self.place.commands);
+            } else if open.block.number == self.position.block {
+                open.examined = open.examined.max(self.position.commands);
             }
         }
     }
@@ -247,9 +250,9 @@ impl CometBft {
         }
     }
 
-    fn decided(&mut self, block: Block<Batch>, out: &mut Out) {
+    fn on_block(&mut self, block: Block<Batch>, out: &mut Out) {
         if std::mem::take(&mut self.stuck) {
-            self.take_requests(out);
+            self.choose_proposer(out);
         }
         if block.number <= self.passed {
             // State transfer was faster, or CometBFT starts again.
@@ -261,20 +264,20 @@ impl CometBft {
         if self.open.as_ref().is_some_and(|open| open.block.number == block.number) {
             return;
         }
-        let known = if block.number == self.place.block { self.place.commands } else { 0 };
-        (self.open, self.judged) = (Some(Open { block, looked_at: known }), None);
-        self.pass_on(out);
+        let known = if block.number == self.position.block { self.position.commands } else { 0 };
+        (self.open, self.judged) = (Some(OpenBlock { block, examined: known }), None);
+        self.judge_next(out);
     }
 
     /// Has the next command of the open block judged, if the window has room; ends the block behind
     /// its last one.
-    fn pass_on(&mut self, out: &mut Out) {
-        let is_next = |open: &&mut Open| open.block.number == self.passed.saturating_add(1);
+    fn judge_next(&mut self, out: &mut Out) {
+        let is_next = |open: &&mut OpenBlock| open.block.number == self.passed.saturating_add(1);
         let open = self.open.as_mut().filter(is_next);
         let Some(open) = open.filter(|_| self.judged.is_none()) else { return };
-        while let Some(command) = open.block.commands.get(open.looked_at) {
+        while let Some(command) = open.block.commands.get(open.examined) {
             let Some(command) = command else {
-                open.looked_at = open.looked_at.saturating_add(1);
+                open.examined = open.examined.saturating_add(1);
                 continue;
             };
             let ahead_max = self.config.window.saturating_mul(WINDOWS_AHEAD_MAX);
@@ -310,7 +313,7 @@ impl CometBft {
             out.push(Effect::ToOrderer(ToOrderer::Backlog(backlog)));
         }
         if self.own_max() != own_max {
-            self.tell_room(out);
+            self.report_room(out);
         }
     }
 
@@ -321,31 +324,31 @@ impl CometBft {
     }
 
     /// The replica judged the command that it was asked about.
-    fn judged(&mut self, slot: Slot, digest: Digest, verdict: Verdict, out: &mut Out) {
+    fn on_verdict(&mut self, slot: Slot, digest: Digest, verdict: Verdict, out: &mut Out) {
         let is_asked = self.judged.as_ref().is_some_and(|(asked, _)| *asked == digest);
         let Some(open) = self.open.as_mut().filter(|_| is_asked && slot == self.slot.next()) else {
             return;
         };
         let Some((_, command)) = self.judged.take() else { return };
-        open.looked_at = open.looked_at.saturating_add(1);
+        open.examined = open.examined.saturating_add(1);
         let own = self.own.remove(&digest).is_some();
         if verdict == Verdict::Accepted {
             self.slot = slot;
             self.settled = self.settled.max(Backlog::settled_by(&command));
-            self.place = Place { block: open.block.number, commands: open.looked_at };
+            self.position = BlockPosition { block: open.block.number, commands: open.examined };
             // CometBFT gives its blocks to who lacks them: nobody needs this.
             let payload = Payload { slot, command: command.clone(), digest };
             let decided = Message { instance: 0, body: Body::Payload(payload) };
-            let (state, command) = (Arc::from(self.place.to_string()), Some(command));
+            let (state, command) = (Arc::from(self.position.to_string()), Some(command));
             out.push(Effect::Commit { slot, digest, command, state, own, decided });
         }
         if own {
-            self.tell_room(out);
+            self.report_room(out);
         }
-        self.pass_on(out);
+        self.judge_next(out);
     }
 
-    fn tell_room(&self, out: &mut Out) {
+    fn report_room(&self, out: &mut Out) {
         let room = match self.proposer == self.config.me {
             true => self.own_max().saturating_sub(self.own.len()),
             false => 0,
@@ -357,11 +360,11 @@ impl CometBft {
     fn enter(&self, out: &mut Out) {
         let (view, primary) = (self.view, self.config.committee.primary(self.view));
         out.push(Effect::Enter { view, primary, proposer: self.proposer });
-        self.tell_room(out);
+        self.report_room(out);
     }
 
     /// Another replica than this one takes its requests, each time the next.
-    fn ask_another(&mut self) {
+    fn next_proposer(&mut self) {
         let (me, last) = (self.config.me, self.proposer);
         let others = || self.config.committee.replicas().filter(|replica| *replica != me);
         let next = others().find(|replica| *replica > last).or_else(|| others().next());
@@ -369,21 +372,21 @@ impl CometBft {
     }
 
     /// This replica's requests go where they are ordered.
-    fn take_requests(&mut self, out: &mut Out) {
+    fn choose_proposer(&mut self, out: &mut Out) {
         (self.proposer, self.undecided_since) = (self.config.me, None);
-        if !self.works || self.stuck {
-            self.ask_another();
+        if !self.is_available || self.stuck {
+            self.next_proposer();
         }
         self.enter(out);
     }
 
-    fn works(&mut self, works: bool, out: &mut Out) {
-        if self.works == works {
+    fn on_availability(&mut self, is_available: bool, out: &mut Out) {
+        if self.is_available == is_available {
             return;
         }
-        (self.works, self.stuck) = (works, false);
-        self.take_requests(out);
-        if works {
+        (self.is_available, self.stuck) = (is_available, false);
+        self.choose_proposer(out);
+        if is_available {
             // It forgot what waited.
             let orders = self.own.values().map(|own| ToOrderer::Order(own.batch.clone()));
             out.extend(orders.map(Effect::ToOrderer));
@@ -394,34 +397,34 @@ impl CometBft {
         if self.proposer != self.config.me || self.own.len() >= self.own_max() {
             return out.push(Effect::Returned(batch));
         }
-        let own = Own { batch: batch.clone(), since: now, handed_over: now };
+        let own = OwnCommand { batch: batch.clone(), since: now, submitted_at: now };
         self.own.insert(digest_of(Some(&batch)), own);
         out.push(Effect::ToOrderer(ToOrderer::Order(batch)));
     }
 
     /// Hands over again what was lost, and gives up what cannot be ordered.
-    fn look(&mut self, now: Time, out: &mut Out) {
+    fn on_timer(&mut self, now: Time, out: &mut Out) {
         if self.undecided_since.is_some_and(|start| now.since(start) >= START_MAX) {
-            self.take_requests(out);
+            self.choose_proposer(out);
         }
-        let late = |own: &Own| now.since(own.since) >= GIVE_UP_AFTER;
+        let late = |own: &OwnCommand| now.since(own.since) >= GIVE_UP_AFTER;
         let given_up: Vec<Digest> =
             self.own.iter().filter(|(_, own)| late(own)).map(|(digest, _)| *digest).collect();
         for digest in &given_up {
             let own = self.own.remove(digest);
             out.extend(own.map(|own| Effect::Returned(own.batch)));
         }
-        if !given_up.is_empty() && self.works {
+        if !given_up.is_empty() && self.is_available {
             self.stuck = true;
-            self.take_requests(out);
+            self.choose_proposer(out);
         }
-        for own in self.own.values_mut().filter(|_| self.works) {
-            if now.since(own.handed_over) >= AGAIN_AFTER {
-                own.handed_over = now;
+        for own in self.own.values_mut().filter(|_| self.is_available) {
+            if now.since(own.submitted_at) >= RESUBMIT_AFTER {
+                own.submitted_at = now;
                 out.push(Effect::ToOrderer(ToOrderer::Order(own.batch.clone())));
             }
         }
-        out.push(Effect::Timer { timer: Timer::Watch, after: Some(LOOK_EVERY) });
+        out.push(Effect::Timer { timer: Timer::Watch, after: Some(CHECK_INTERVAL) });
     }
 }
 
@@ -439,29 +442,33 @@ impl Protocol for CometBft {
         match input {
             Input::Start { stable, .. } => {
                 self.undecided_since = Some(at.now);
-                self.stand_at(&stable);
+                self.skip_to(&stable);
                 self.report_backlog(out);
                 out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
-                out.push(Effect::Timer { timer: Timer::Watch, after: Some(LOOK_EVERY) });
+                out.push(Effect::Timer { timer: Timer::Watch, after: Some(CHECK_INTERVAL) });
             }
             Input::Stable(stable) | Input::Installed(stable) => {
                 let before = self.passed;
-                self.stand_at(&stable);
+                self.skip_to(&stable);
                 self.report_backlog(out);
                 if self.passed > before {
                     out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
                 }
                 self.forget(out);
-                self.pass_on(out);
+                self.judge_next(out);
             }
-            Input::FromOrderer(FromOrderer::Works(works)) => self.works(works, out),
-            Input::FromOrderer(FromOrderer::Decided(block)) => self.decided(block, out),
-            Input::Verdict { slot, digest, verdict, .. } => self.judged(slot, digest, verdict, out),
+            Input::FromOrderer(FromOrderer::Works(is_available)) => {
+                self.on_availability(is_available, out)
+            }
+            Input::FromOrderer(FromOrderer::Decided(block)) => self.on_block(block, out),
+            Input::Verdict { slot, digest, verdict, .. } => {
+                self.on_verdict(slot, digest, verdict, out)
+            }
             Input::Propose(batch) => self.propose(at.now, batch, out),
-            Input::Timer(_) => self.look(at.now, out),
+            Input::Timer(_) => self.on_timer(at.now, out),
             Input::Suspect => {
                 if self.proposer != self.config.me {
-                    self.ask_another();
+                    self.next_proposer();
                     self.enter(out);
                 }
             }

@@ -7,7 +7,7 @@ use crate::{
     cometbft::{CometBft, CometBftConfig},
     dqbft::{Dqbft, DqbftConfig, LaneStatus, Order, Timer},
     pbft::{
-        self, Pbft, PbftConfig,
+        self, OrderingConfig, Pbft,
         hybster::{Hybster, LinearHybster},
     },
     wire::{self, Tagged},
@@ -165,24 +165,26 @@ impl Engine {
     #[must_use]
     pub fn new(
         kind: EngineKind,
-        order: PbftConfig,
+        order: OrderingConfig,
         lanes: DqbftConfig,
         key: VoteSigner,
     ) -> Option<Self> {
-        let PbftConfig { me, committee, window, counter, .. } = order;
+        let OrderingConfig { me, committee, window, counter, .. } = order;
         Some(match kind {
             EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
-            EngineKind::DqPbft => Self::DqPbft(Dqbft::of_one(lanes, Pbft::new(order, key)).into()),
-            EngineKind::Hybster => Self::Hybster(Hybster::new(order, key, counter?).into()),
-            EngineKind::DqHybster => {
-                Self::DqHybster(Dqbft::of_one(lanes, Hybster::new(order, key, counter?)).into())
+            EngineKind::DqPbft => {
+                Self::DqPbft(Dqbft::from_engine(lanes, Pbft::new(order, key)).into())
             }
+            EngineKind::Hybster => Self::Hybster(Hybster::new(order, key, counter?).into()),
+            EngineKind::DqHybster => Self::DqHybster(
+                Dqbft::from_engine(lanes, Hybster::new(order, key, counter?)).into(),
+            ),
             EngineKind::LinearHybster => {
                 Self::LinearHybster(LinearHybster::new(order, key, counter?).into())
             }
-            EngineKind::Destiny => {
-                Self::Destiny(Dqbft::of_one(lanes, LinearHybster::new(order, key, counter?)).into())
-            }
+            EngineKind::Destiny => Self::Destiny(
+                Dqbft::from_engine(lanes, LinearHybster::new(order, key, counter?)).into(),
+            ),
             EngineKind::CometBft => {
                 Self::CometBft(CometBft::new(CometBftConfig { me, committee, window }).into())
             }
@@ -198,7 +200,7 @@ impl Engine {
     /// The last slot that was passed on.
     #[must_use]
     pub fn committed(&self) -> Slot {
-        each!(self, it => one: it.committed(), lanes: it.passed(), program: it.committed())
+        each!(self, it => one: it.committed(), lanes: it.committed(), program: it.committed())
     }
 
     /// How each lane is, where there are any.

@@ -2,7 +2,7 @@
 
 use crate::{config::Config, replica::Replica};
 use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
-use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, pbft::PbftConfig};
+use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, pbft::OrderingConfig};
 use quorate_service::Service;
 use quorate_types::{PublicKey, Signature};
 use std::{fmt, time::Duration};
@@ -66,10 +66,11 @@ pub fn assemble(
         collects: kind.collects_cosignatures(committee.n()),
         ..config
     };
-    let order = PbftConfig::new(me, committee, domain);
-    let order = PbftConfig { window: config.window, view_timeout, counter, endorsement, ..order };
+    let order = OrderingConfig::new(me, committee, domain);
+    let order =
+        OrderingConfig { window: config.window, view_timeout, counter, endorsement, ..order };
     let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
-    let lanes = DqbftConfig { patience: view_timeout, ..DqbftConfig::new(me, committee) };
+    let lanes = DqbftConfig { view_timeout, ..DqbftConfig::new(me, committee) };
     let lanes = lanes.with_batches(items, bytes, config.instances);
     let engine = Engine::new(kind, order, lanes, signer.clone()).ok_or(AssembleError::NoCounter)?;
     let verifier = membership.verifier().map_err(AssembleError::Keys)?;

@@ -542,8 +542,8 @@ impl Adversary {
                 self.invent_prepared(instance, &mut report);
                 Order { instance, body: Body::ViewChange(report) }
             }
-            Body::Leave(leave) if leave.signer == self.me => {
-                Order { instance, body: Body::Leave(self.misreported(instance, leave)) }
+            Body::HybsterViewChange(leave) if leave.signer == self.me => {
+                Order { instance, body: Body::HybsterViewChange(self.misreported(instance, leave)) }
             }
             Body::Stable(certificate) => {
                 Order { instance, body: Body::Stable(self.forged_certificate(certificate)) }

@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_protocol::{
     dqbft, pbft,
-    wire::{Body, Leave, Message as Order, Stage, Status, ViewChange, Vote},
+    wire::{Body, HybsterViewChange, Message as Order, Stage, Status, ViewChange, Vote},
 };
 use quorate_replica::{
     Message, Timer,
@@ -162,7 +162,7 @@ fn of_instance(order: &Order<Batch>) -> Described {
             });
             described("Status", "", each.collect::<Vec<_>>().join("; "))
         }
-        Body::Wishes(wishes) => {
+        Body::ReinstateVotes(wishes) => {
             let lane = wishes.first().and_then(|it| Some((it.view, owner_of(it.instance)?)));
             let place = lane.map(|(view, owner)| format!("v{view} of {owner}")).unwrap_or_default();
             described("Wishes", place, names(wishes.iter().map(|wish| wish.signer)))
@@ -173,9 +173,11 @@ fn of_instance(order: &Order<Batch>) -> Described {
             described("Payload", format!("s{}", payload.slot), rest)
         }
         Body::Stable(certificate) => of_certificate("Stable", certificate),
-        Body::Leave(leave) => described("Leave", format!("v{}", leave.view), left(leave)),
-        Body::Opening(opening) => {
-            let reports = opening.leaves.iter();
+        Body::HybsterViewChange(leave) => {
+            described("Leave", format!("v{}", leave.view), left(leave))
+        }
+        Body::HybsterNewView(opening) => {
+            let reports = opening.view_changes.iter();
             let reports =
                 reports.map(|it| format!("{} {}", it.signer, left(it).replace(", ", " ")));
             let reports: Vec<String> = reports.collect();
@@ -268,7 +270,7 @@ fn voted(vote: &Vote) -> String {
 }
 
 /// What a report says of where its counter was.
-fn left(leave: &Leave) -> String {
+fn left(leave: &HybsterViewChange) -> String {
     let base = leave.base.as_ref().map(|base| format!("from v{}", base.summary.view));
     let mut text = base.unwrap_or_else(|| "from nowhere".to_owned());
     text += &format!(", stable s{}", leave.stable);

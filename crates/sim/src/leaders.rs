@@ -58,7 +58,9 @@ impl World {
         let Message::Engine(Order { instance, body }) = message else { return Ok(()) };
         let to = match body {
             Body::ViewChange(report) => report.view,
-            Body::Leave(leave) if leave.base.is_some() && leave.signer == self.who(at) => {
+            Body::HybsterViewChange(leave)
+                if leave.base.is_some() && leave.signer == self.who(at) =>
+            {
                 leave.view
             }
             _ => return Ok(()),

@@ -94,7 +94,7 @@ impl Witness {
 /// That its report in a change of view has a gap.
 pub fn accounts(message: &Sent) -> Result<(), Violation> {
     let Message::Engine(order) = message else { return Ok(()) };
-    let Body::Leave(leave) = &order.body else { return Ok(()) };
+    let Body::HybsterViewChange(leave) = &order.body else { return Ok(()) };
     let known = leave.base.as_ref().and_then(|base| base.summary.key(leave.signer));
     if known != Some(leave.key) || leave.is_complete() {
         return Ok(());

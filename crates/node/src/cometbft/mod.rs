@@ -67,7 +67,7 @@ use quorate_config::Config;
 use quorate_crypto::{Domain, ReplicaKeys};
 use quorate_proof::SoundKey;
 use quorate_protocol::{
-    cometbft::Place,
+    cometbft::BlockPosition,
     orderer::{Backlog, ToOrderer},
 };
 use quorate_replica::bodies::LARGE_BYTES;
@@ -182,7 +182,7 @@ impl CometBft {
 
     /// A certificate was written to the log.
     pub(crate) fn certified(&self, certificate: &StableCertificate) {
-        if let Ok(place) = certificate.entry_and_engine().1.parse::<Place>() {
+        if let Ok(place) = certificate.entry_and_engine().1.parse::<BlockPosition>() {
             self.certified.send_replace(place.block);
         }
     }

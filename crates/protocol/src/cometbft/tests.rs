@@ -124,10 +124,13 @@ impl Rig {
 
 #[test]
 fn places_are_read_as_they_were_written_and_in_no_other_form() {
-    let place = Place { block: 17, commands: 2 };
-    assert_eq!((&*place.to_string(), place.to_string().parse()), ("cometbft 17 2", Ok(place)));
+    let position = BlockPosition { block: 17, commands: 2 };
+    assert_eq!(
+        (&*position.to_string(), position.to_string().parse()),
+        ("cometbft 17 2", Ok(position))
+    );
     for other in ["", "cometbft", "cometbft 1", "cometbft 1 2 3", "cometbft 01 2", "lanes 1 2"] {
-        assert_eq!(other.parse::<Place>(), Err(PlaceError), "{other:?}");
+        assert_eq!(other.parse::<BlockPosition>(), Err(BlockPositionError), "{other:?}");
     }
 }
 
@@ -189,13 +192,13 @@ fn a_command_is_handed_over_until_it_is_decided_or_given_up() {
     assert_eq!((rig.wait(1), rig.wait(2)), (String::new(), "order(2), order(4)".to_owned()));
     assert_eq!(rig.block(1, &[4]), "1=1 1 own, passed(1)");
     // Its own CometBFT ends: another replica takes the requests, and what waited may be lost.
-    let works = |works| Input::FromOrderer(FromOrderer::Works(works));
-    assert_eq!(rig.tell(works(false)), "enter(0, r2)");
+    let is_available = |is_available| Input::FromOrderer(FromOrderer::Works(is_available));
+    assert_eq!(rig.tell(is_available(false)), "enter(0, r2)");
     assert_eq!(rig.tell(Input::Propose(batch(6))), "returned(6)");
     assert_eq!(rig.tell(Input::Suspect), "enter(0, r3)");
     assert_eq!(rig.tell(Input::Suspect), "enter(0, r0)");
     assert_eq!(rig.tell(Input::Suspect), "enter(0, r2)");
-    assert_eq!(rig.tell(works(true)), "enter(0, r1), order(2)");
+    assert_eq!(rig.tell(is_available(true)), "enter(0, r1), order(2)");
     assert_eq!(rig.wait(30), "returned(2), enter(0, r2)", "it decides on nothing");
     assert_eq!(rig.block(2, &[]), "enter(0, r1), passed(2)");
 }

@@ -45,7 +45,7 @@ enum Event<S: Subject> {
     Synced { replica: ReplicaId, life: u32, effects: usize },
     Input { replica: ReplicaId, life: u32, input: Input<Engine<S>> },
     Installed { replica: ReplicaId, life: u32, stable: Stable },
-    Patience { replica: ReplicaId, life: u32 },
+    RequestTimeout { replica: ReplicaId, life: u32 },
 }
 
 /// A command that nobody committed yet.
@@ -255,7 +255,7 @@ impl<S: Subject> Network<S> {
         let input = Input::Start { records: node.records(), stable: node.state.clone() };
         let life = node.life;
         self.feed(replica, input);
-        self.after(Duration::from_millis(100), Event::Patience { replica, life });
+        self.after(Duration::from_millis(100), Event::RequestTimeout { replica, life });
     }
 
     /// Kills a replica: what was not synced is lost, but for a random first part of it.
@@ -375,7 +375,7 @@ impl<S: Subject> Network<S> {
                     self.feed(replica, Input::Installed(stable));
                 }
             }
-            Event::Patience { replica, life } => self.on_request_timeout(replica, life),
+            Event::RequestTimeout { replica, life } => self.on_request_timeout(replica, life),
         }
     }
 
@@ -396,7 +396,7 @@ impl<S: Subject> Network<S> {
             self.feed(replica, Input::Suspect);
             self.offer();
         }
-        self.after(Duration::from_millis(100), Event::Patience { replica, life });
+        self.after(Duration::from_millis(100), Event::RequestTimeout { replica, life });
     }
 
     fn deliver(&mut self, from: ReplicaId, to: ReplicaId, message: Message<S>) {

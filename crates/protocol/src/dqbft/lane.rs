@@ -1,6 +1,9 @@
 //! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
 
-use super::{Dqbft, Instances, Orders, Out, Tagged, lifted, order::references, reinstate::Wishes};
+use super::{
+    Dqbft, LaneEngine, OrderEngine, Out, Tagged, order::references, reinstate::ReinstateVotes,
+    tag_effect,
+};
 use crate::{Effect, Input, Stable, Verdict, ordering::padding};
 use quorate_types::{
     Batch, Digest, Reference, ReplicaId, Slot, Time, View,
@@ -25,7 +28,7 @@ const RECORDS_WINDOWS: u64 = 8;
 const PROPOSALS_MAX: usize = 4;
 
 /// For so long a large proposal may keep replicas busy: it is written, executed and logged.
-const LARGE_LASTS: Duration = Duration::from_secs(10);
+const LARGE_PROPOSAL_TIME: Duration = Duration::from_secs(10);
 
 /// A proposal that a lane had for a place, whatever becomes of it.
 #[derive(Debug)]
@@ -35,7 +38,7 @@ struct Proposed {
     digest: Digest,
     batch: Arc<Batch>,
     /// Whether the replica found nothing wrong with it.
-    is_good: bool,
+    is_accepted: bool,
 }
 
 /// How a lane is, for those who ask.
@@ -68,10 +71,10 @@ pub(super) struct Lane<D> {
     /// Decided places that no slot has passed yet.
     pub(super) decided: BTreeMap<Slot, (Digest, Option<Arc<Batch>>)>,
     /// A decided place that waits to be named, since when, and since which slot.
-    pub(super) owed: Option<(Slot, Time, Slot)>,
+    pub(super) unreferenced_since: Option<(Slot, Time, Slot)>,
     /// When the last large proposal came, and its bytes.
     large: Option<(Time, usize)>,
-    pub(super) wishes: Wishes,
+    pub(super) votes: ReinstateVotes,
     /// Where the log stood when the oldest record that is needed was written: of what concerns no
     /// place, and by place.
     slotless: Slot,
@@ -90,9 +93,9 @@ impl<D> Lane<D> {
             changed: (View(0), Time(0)),
             proposed: BTreeMap::new(),
             decided: BTreeMap::new(),
-            owed: None,
+            unreferenced_since: None,
             large: None,
-            wishes: Wishes::default(),
+            votes: ReinstateVotes::default(),
             slotless: Slot(0),
             numbered: BTreeMap::new(),
             earlier: Slot(0),
@@ -100,7 +103,7 @@ impl<D> Lane<D> {
     }
 
     /// The log has passed this place, or got a state that has.
-    pub(super) fn passed(&mut self, number: Slot) {
+    pub(super) fn drop_through(&mut self, number: Slot) {
         self.decided = self.decided.split_off(&number.next());
         self.proposed = self.proposed.split_off(&number.next());
     }
@@ -120,18 +123,23 @@ impl<D> Lane<D> {
             if kept.len() >= PROPOSALS_MAX {
                 kept.remove(0);
             }
-            kept.push(Proposed { view, digest, batch, is_good: false });
+            kept.push(Proposed { view, digest, batch, is_accepted: false });
         }
     }
 
-    fn lacks(&self, named: &Reference) -> bool {
-        self.proposed.get(&named.number).into_iter().flatten().all(|it| it.digest != named.digest)
+    fn lacks(&self, referenced: &Reference) -> bool {
+        self.proposed
+            .get(&referenced.number)
+            .into_iter()
+            .flatten()
+            .all(|it| it.digest != referenced.digest)
     }
 
     /// The replica found nothing wrong with a proposal.
     pub(super) fn approve(&mut self, number: Slot, view: View, digest: Digest) {
         let kept = self.proposed.get_mut(&number).into_iter().flatten();
-        kept.filter(|it| (it.view, it.digest) == (view, digest)).for_each(|it| it.is_good = true);
+        kept.filter(|it| (it.view, it.digest) == (view, digest))
+            .for_each(|it| it.is_accepted = true);
     }
 
     /// What has this digest, if the lane ever had it for this place: proposed, or decided.
@@ -142,12 +150,12 @@ impl<D> Lane<D> {
             return Some(batch.as_ref());
         }
         let mut proposed = self.proposed.get(&number)?.iter();
-        proposed.find(|it| it.is_good && it.digest == *digest).map(|it| Some(&it.batch))
+        proposed.find(|it| it.is_accepted && it.digest == *digest).map(|it| Some(&it.batch))
     }
 
     /// What to name for a place: the lane's decision, or what its owner proposed, which a lane that
     /// works will decide.
-    pub(super) fn to_name(
+    pub(super) fn reference_for(
         &self,
         now: Time,
         number: Slot,
@@ -159,12 +167,12 @@ impl<D> Lane<D> {
         // A lane that is given more time must not keep the order waiting for as long.
         let works = self.primary == Some(self.owner) && self.large(now).is_none() && !is_late;
         let newest = self.proposed.get(&number).filter(|_| works)?.last()?;
-        newest.is_good.then_some((newest.digest, Some(&newest.batch)))
+        newest.is_accepted.then_some((newest.digest, Some(&newest.batch)))
     }
 
     /// The bytes of a large proposal that came just now.
     pub(super) fn large(&self, now: Time) -> Option<usize> {
-        self.large.filter(|(at, _)| now.since(*at) < LARGE_LASTS).map(|(_, bytes)| bytes)
+        self.large.filter(|(at, _)| now.since(*at) < LARGE_PROPOSAL_TIME).map(|(_, bytes)| bytes)
     }
 
     /// Whether there may be anything to name.
@@ -182,7 +190,7 @@ impl<D> Lane<D> {
     }
 }
 
-impl<D: Instances> Lane<D> {
+impl<D: LaneEngine> Lane<D> {
     fn enter(&mut self, now: Time, view: View, primary: ReplicaId) {
         (self.view, self.primary) = (view, Some(primary));
         if view > self.engine.first_view() {
@@ -198,7 +206,7 @@ impl<D: Instances> Lane<D> {
     }
 }
 
-impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     /// How each lane is.
     #[must_use]
     pub fn lanes(&self) -> Vec<LaneStatus> {
@@ -218,10 +226,10 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
 
     /// The proposal in a message, if a slot waits for it and it is not here.
     pub(super) fn awaited_in(&self, message: &D::Message) -> Option<(Reference, View, Arc<Batch>)> {
-        let question = self.asked.values().next()?;
+        let pending = self.pending_verdicts.values().next()?;
         let lane = self.lanes.get(self.state.owner(D::instance_of(message))?.position())?;
         lane.engine.proposal_in(message).filter(|(reference, ..)| {
-            references(Some(&question.batch)).any(|(named, _)| named == reference)
+            references(Some(&pending.batch)).any(|(referenced, _)| referenced == reference)
                 && lane.lacks(reference)
         })
     }
@@ -245,7 +253,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         }
     }
 
-    pub(super) fn lift_of_lane(
+    pub(super) fn on_lane_effect(
         &mut self,
         now: Time,
         (instance, effect): (u32, Effect<D>),
@@ -253,19 +261,19 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         out: &mut Out<D, O>,
     ) {
         let Some(owner) = self.state.owner(instance) else { return };
-        let (me, passed) = (self.config.me, self.passed);
+        let (me, committed) = (self.config.me, self.committed);
         let Some(lane) = self.lanes.get_mut(owner.position()) else { return };
         match effect {
             // Records are kept by how far the log was: that is what drops them.
             Effect::Persist { slot, record } => {
-                slot.map(|number| lane.numbered.entry(number).or_insert(passed));
+                slot.map(|number| lane.numbered.entry(number).or_insert(committed));
                 let record = Tagged { instance, record };
-                out.push(Effect::Persist { slot: Some(passed), record });
+                out.push(Effect::Persist { slot: Some(committed), record });
             }
             Effect::Note { slot, record } => {
-                slot.map(|number| lane.numbered.entry(number).or_insert(passed));
+                slot.map(|number| lane.numbered.entry(number).or_insert(committed));
                 let record = Tagged { instance, record };
-                out.push(Effect::Note { slot: Some(passed), record });
+                out.push(Effect::Note { slot: Some(committed), record });
             }
             Effect::Forget { below } => {
                 let position = self.state.positions.get(owner.position()).copied();
@@ -273,17 +281,17 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 let executed = position.unwrap_or_default().0.saturating_sub(far);
                 let below = below.min(Slot(executed).next());
                 lane.numbered = lane.numbered.split_off(&below);
-                lane.slotless = passed;
+                lane.slotless = committed;
                 if below > lane.earlier {
                     lane.earlier = Slot(0);
                 }
             }
             Effect::Judge { slot, view, digest, proposal, fresh, .. } => {
                 let committee = self.config.committee.led_first_by(owner);
-                let acts = committee.primary(view) != owner;
+                let is_substitute = committee.primary(view) != owner;
                 let verdict = match proposal {
                     None => Verdict::Accepted,
-                    Some(_) if fresh && acts => Verdict::Refused,
+                    Some(_) if fresh && is_substitute => Verdict::Refused,
                     // A lane's batch gets its time from the order.
                     Some(batch) => {
                         lane.keep_proposal(now, (slot, view, digest), batch.clone());
@@ -301,7 +309,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             }
             Effect::Enter { view, primary, .. } => {
                 lane.enter(now, view, primary);
-                self.anew |= owner == me;
+                self.must_repropose |= owner == me;
                 // The new leader has all its time for what a slot waits for.
                 self.blocked.take_if(|(of, ..)| *of == owner);
             }
@@ -316,7 +324,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 let certificate = stable.certificate.map(Stable::certified);
                 out.extend(certificate.map(|stable| Effect::Behind { stable }));
             }
-            other => out.push(lifted(instance, other)),
+            other => out.push(tag_effect(instance, other)),
         }
     }
 
@@ -336,10 +344,10 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             self.past.pop_front();
         }
         let past = self.past.front().filter(|(slot, _)| *slot < below).cloned();
-        self.past.push_back((self.passed, self.state.positions.clone()));
+        self.past.push_back((self.committed, self.state.positions.clone()));
         let far = self.order.window().saturating_mul(RECORDS_WINDOWS);
         let executed = self.order.window().saturating_mul(EXECUTED_WINDOWS);
-        let mut oldest = below.min(Slot(self.passed.0.saturating_sub(executed)).next());
+        let mut oldest = below.min(Slot(self.committed.0.saturating_sub(executed)).next());
         for lane in &mut self.lanes {
             let since = lane.oldest_record();
             oldest = oldest.min(since);

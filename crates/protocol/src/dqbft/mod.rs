@@ -73,8 +73,8 @@
 //! | [`record`] | records with the name of their instance |
 
 mod lane;
+mod lane_engine;
 mod order;
-mod parts;
 mod reinstate;
 mod status;
 #[cfg(test)]
@@ -82,17 +82,17 @@ mod tests;
 mod watch;
 
 pub use lane::LaneStatus;
-pub use parts::{Instances, Order, Orders};
+pub use lane_engine::{LaneEngine, Order, OrderEngine};
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
     adversary::Equivocates,
     engine::delegate,
-    ordering::{Patience, padding},
+    ordering::{ViewTimeout, padding},
     wire::Tagged,
 };
 use lane::Lane;
-use order::{Decided, Question, is_outcome};
+use order::{Decided, PendingVerdict, is_outcome};
 use quorate_crypto::Verified;
 use quorate_types::{
     Batch, Committee, Lanes, Moment, QueueUsage, ReplicaId, Slot, Time, View,
@@ -125,10 +125,10 @@ pub struct DqbftConfig {
     /// How long references are gathered at most.
     pub linger: Duration,
     /// How long a decided place may wait to be named, at first.
-    pub patience: Duration,
+    pub view_timeout: Duration,
     /// Whether the service runs outside. Execution then waits for outcomes, which the order's
     /// primary proposes by themselves, and for which it leaves the upper half of its window.
-    pub instances: bool,
+    pub external_service: bool,
 }
 
 impl DqbftConfig {
@@ -145,8 +145,8 @@ impl DqbftConfig {
             clock_skew_max: Duration::from_secs(2),
             pipeline: 2,
             linger: Duration::from_millis(linger_ms),
-            patience: Duration::from_secs(1),
-            instances: false,
+            view_timeout: Duration::from_secs(1),
+            external_service: false,
         }
     }
 
@@ -154,10 +154,10 @@ impl DqbftConfig {
     /// others' cosignatures, and takes several batches; where the service runs outside, its
     /// instances answer as many requests at a time as one batch has.
     #[must_use]
-    pub fn with_batches(self, items: usize, bytes: usize, instances: bool) -> Self {
-        let batches = if instances { 1 } else { BATCHES };
+    pub fn with_batches(self, items: usize, bytes: usize, external_service: bool) -> Self {
+        let batches = if external_service { 1 } else { BATCHES };
         let (items_max, bytes_max) = (items.saturating_mul(batches), bytes.saturating_mul(batches));
-        Self { items_max, bytes_max, instances, ..self }
+        Self { items_max, bytes_max, external_service, ..self }
     }
 }
 
@@ -181,7 +181,7 @@ type Out<D, O> = Outbox<Dqbft<D, O>>;
 
 /// A cluster survives no lost disk before its lanes have begun, and does not look ready until then.
 /// It waits so long at most: a Byzantine replica can keep a lane from beginning.
-const FOUNDING: Duration = Duration::from_secs(15);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How many generations of lanes are kept beside the present one.
 const RETIRED_MAX: usize = 4;
@@ -194,11 +194,11 @@ struct Retired<D> {
 }
 
 /// One replica's engine: `D` spreads batches in each lane, and `O` orders them.
-pub struct Dqbft<D: Instances, O> {
+pub struct Dqbft<D: LaneEngine, O> {
     config: DqbftConfig,
     order: O,
     /// Never started: each lane is a sibling of it.
-    pattern: D,
+    template: D,
     /// By owner; empty before the start.
     lanes: Vec<Lane<D>>,
     /// Lanes of earlier generations, for those who have not got beyond them.
@@ -208,20 +208,20 @@ pub struct Dqbft<D: Instances, O> {
 
     /// Where the lanes stand after the last slot that was passed on.
     state: Lanes,
-    passed: Slot,
-    passed_at: Time,
+    committed: Slot,
+    committed_at: Time,
     /// Decided slots that wait for lanes.
     decided: BTreeMap<Slot, Decided<D::Message>>,
     /// What was proposed in the order's view.
     proposed: BTreeMap<Slot, Option<Arc<Batch>>>,
     /// When the last slot was proposed here.
-    named_at: Time,
+    proposed_at: Time,
     /// Whether the timer runs that ends the gathering for the next.
-    gathers: bool,
+    gather_is_armed: bool,
     /// The place that the next slot waits for, in whose lane, and since when.
     blocked: Option<(ReplicaId, Slot, Time)>,
     /// Proposals that wait for an answer.
-    asked: BTreeMap<Slot, Question>,
+    pending_verdicts: BTreeMap<Slot, PendingVerdict>,
     /// Where the lanes stood when records of the order were forgotten last.
     past: VecDeque<(Slot, Vec<Slot>)>,
 
@@ -230,56 +230,56 @@ pub struct Dqbft<D: Instances, O> {
     /// How many more slots the order takes, and how many places the own lane.
     room: u32,
     own_room: u32,
-    patience: Patience,
-    watches: bool,
+    view_timeout: ViewTimeout,
+    watch_is_armed: bool,
     /// When each replica was heard of last, and since when without a longer pause.
     heard: Vec<(Time, Time)>,
     /// How often another proposer was chosen, where the own lane has another leader.
     turn: usize,
-    told: Option<(View, ReplicaId, ReplicaId)>,
+    announced: Option<(View, ReplicaId, ReplicaId)>,
     /// Whether everything that waits must be proposed again.
-    anew: bool,
+    must_repropose: bool,
     /// Until when it waits for every lane to have had a view, where the log was empty at the start.
-    founding: Option<Time>,
+    bootstrap_deadline: Option<Time>,
     statuses: Statuses<D::Message>,
     /// Whether an instance did anything that others may wait for. Most votes lead to nothing.
-    stirred: bool,
+    had_effects: bool,
 }
 
-impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     /// An engine that waits for [`Input::Start`], of a pattern for lanes and of the order.
     #[must_use]
-    pub fn new(config: DqbftConfig, pattern: D, order: O) -> Self {
-        let (committee, patience) = (config.committee, Patience::new(config.patience));
+    pub fn new(config: DqbftConfig, template: D, order: O) -> Self {
+        let (committee, view_timeout) = (config.committee, ViewTimeout::new(config.view_timeout));
         Self {
             order,
-            pattern,
+            template,
             lanes: Vec::new(),
             retired: VecDeque::new(),
             saved: BTreeMap::new(),
             state: Lanes::new(committee),
-            passed: Slot(0),
-            passed_at: Time(0),
+            committed: Slot(0),
+            committed_at: Time(0),
             decided: BTreeMap::new(),
             proposed: BTreeMap::new(),
-            named_at: Time(0),
-            gathers: false,
+            proposed_at: Time(0),
+            gather_is_armed: false,
             blocked: None,
-            asked: BTreeMap::new(),
+            pending_verdicts: BTreeMap::new(),
             past: VecDeque::new(),
             view: View(0),
             primary: None,
             room: 0,
             own_room: 0,
-            patience,
-            watches: false,
+            view_timeout,
+            watch_is_armed: false,
             heard: vec![(Time(0), Time(0)); committee.n()],
             turn: 0,
-            told: None,
-            anew: false,
-            founding: None,
+            announced: None,
+            must_repropose: false,
+            bootstrap_deadline: None,
             statuses: Statuses::default(),
-            stirred: false,
+            had_effects: false,
             config,
         }
     }
@@ -292,8 +292,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
 
     /// The last slot that was passed on.
     #[must_use]
-    pub fn passed(&self) -> Slot {
-        self.passed
+    pub fn committed(&self) -> Slot {
+        self.committed
     }
 
     /// How much is kept, with its bounds; of the lanes, what the fullest one has.
@@ -332,7 +332,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     }
 
     /// Hands an input to an instance, and carries its effects up, until it asks for nothing more.
-    fn tell(&mut self, at: Moment, instance: u32, input: Input<D>, out: &mut Out<D, O>) {
+    fn dispatch(&mut self, at: Moment, instance: u32, input: Input<D>, out: &mut Out<D, O>) {
         let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
         let mut outbox = Outbox::new();
         while let Some((instance, input)) = next {
@@ -342,14 +342,14 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 engine.handle(at, input, &mut outbox);
             }
             for effect in outbox.drain() {
-                let Some(effect) = self.hold_status(at.now, (instance, effect), out) else {
+                let Some(effect) = self.intercept_status(at.now, (instance, effect), out) else {
                     continue;
                 };
-                self.stirred = true;
+                self.had_effects = true;
                 match effect {
-                    effect if instance == 0 => self.lift_of_order(at, effect, &mut inputs, out),
+                    effect if instance == 0 => self.on_order_effect(at, effect, &mut inputs, out),
                     effect if self.state.owner(instance).is_some() => {
-                        self.lift_of_lane(at.now, (instance, effect), &mut inputs, out);
+                        self.on_lane_effect(at.now, (instance, effect), &mut inputs, out);
                     }
                     Effect::Send { to, message } => out.push(Effect::Send { to, message }),
                     Effect::Attest(request) => out.push(Effect::Attest(request)),
@@ -363,10 +363,10 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// Proposes in the own lane, with the no-ops that follow a large request.
     fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<D, O>) {
         let noops: u64 = batch.items.iter().map(|item| padding(item.bytes())).sum();
-        self.tell(at, instance, Input::Propose(batch), out);
+        self.dispatch(at, instance, Input::Propose(batch), out);
         if let Some(lane) = self.engine(instance).filter(|_| noops > 0) {
             let through = Slot(lane.assigned().0.saturating_add(noops));
-            self.tell(at, instance, Input::Fill { through }, out);
+            self.dispatch(at, instance, Input::Fill { through }, out);
         }
     }
 
@@ -378,23 +378,25 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         message: Verified<D::Message>,
         out: &mut Out<D, O>,
     ) -> bool {
-        self.hear_of(at.now, via);
-        self.stirred = false;
+        self.note_heard(at.now, via);
+        self.had_effects = false;
         let high = self.order.high();
-        D::wishes_in(message.get()).iter().for_each(|wish| self.on_wish(at, *wish, out));
+        D::reinstate_votes_in(message.get())
+            .iter()
+            .for_each(|vote| self.on_reinstate_vote(at, *vote, out));
         let awaited = self.awaited_in(message.get());
-        let mut tell = |message: Verified<D::Message>| {
+        let mut dispatch = |message: Verified<D::Message>| {
             let instance = D::instance_of(message.get());
-            self.tell(at, instance, Input::Message { signer, via, message }, out);
+            self.dispatch(at, instance, Input::Message { signer, via, message }, out);
         };
         match D::unbundle(&message) {
-            Some(statuses) => statuses.into_iter().for_each(tell),
-            None => tell(message),
+            Some(statuses) => statuses.into_iter().for_each(dispatch),
+            None => dispatch(message),
         }
         if let Some(awaited) = awaited.filter(|_| !seeded(Bug::ReferenceNeedsLaneVote)) {
             self.take_awaited(at.now, awaited, out);
         }
-        self.stirred || high != self.order.high()
+        self.had_effects || high != self.order.high()
     }
 
     /// Starts all instances from their records, where the replica's own state stands.
@@ -408,19 +410,19 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         for Tagged { instance, record } in records {
             self.saved.entry(instance).or_default().push(record);
         }
-        self.founding = (stable.slot == Slot(0)).then(|| at.now.plus(FOUNDING));
+        self.bootstrap_deadline = (stable.slot == Slot(0)).then(|| at.now.plus(BOOTSTRAP_TIMEOUT));
         self.heard.fill((at.now, at.now));
-        self.stand_at(&stable);
+        self.adopt_state(&stable);
         let records = self.saved.remove(&0).unwrap_or_default();
-        self.tell(at, 0, Input::Start { records, stable: stable.clone() }, out);
+        self.dispatch(at, 0, Input::Start { records, stable: stable.clone() }, out);
         self.start_lanes(at, &stable, out);
     }
 
     /// Takes over the state after a slot.
-    fn stand_at(&mut self, stable: &Stable) {
+    fn adopt_state(&mut self, stable: &Stable) {
         let lanes = stable.certificate.as_ref().and_then(|certificate| certificate.lanes());
         self.state = lanes.unwrap_or_else(|| Lanes::new(self.config.committee));
-        self.passed = stable.slot;
+        self.committed = stable.slot;
         self.decided = self.decided.split_off(&stable.slot.next());
     }
 
@@ -429,14 +431,14 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         let names =
             self.config.committee.replicas().map(|owner| (self.state.instance(owner), owner));
         let names: Vec<_> = names.collect();
-        let lane = |&(instance, owner)| Lane::new(self.pattern.sibling(instance, owner), owner);
+        let lane = |&(instance, owner)| Lane::new(self.template.for_lane(instance, owner), owner);
         self.lanes = names.iter().map(lane).collect();
-        let of_lane = of_lanes(stable);
+        let of_lane = lane_positions(stable);
         for (instance, _) in names {
             let records = self.saved.remove(&instance).unwrap_or_default();
             let stable = of_lane(instance);
             let had_records = !records.is_empty();
-            self.tell(at, instance, Input::Start { records, stable }, out);
+            self.dispatch(at, instance, Input::Start { records, stable }, out);
             let owner = self.state.owner(instance).map(ReplicaId::position);
             if let Some(lane) = owner.and_then(|at| self.lanes.get_mut(at)).filter(|_| had_records)
             {
@@ -446,50 +448,51 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         // Those of earlier generations are of no use any more.
         let first = self.state.instance(ReplicaId(0));
         self.saved = self.saved.split_off(&first);
-        self.anew = true;
+        self.must_repropose = true;
     }
 
     /// A slot is certified, or the replica's state was replaced by that of a certified one.
-    fn stabilised(&mut self, at: Moment, stable: &Stable, installed: bool, out: &mut Out<D, O>) {
+    fn on_stable(&mut self, at: Moment, stable: &Stable, installed: bool, out: &mut Out<D, O>) {
         let input = |stable| match installed {
             true => Input::Installed(stable),
             false => Input::Stable(stable),
         };
-        self.tell(at, 0, input(stable.clone()), out);
+        self.dispatch(at, 0, input(stable.clone()), out);
         // Who has not got so far needs the state, not what led to it.
         self.retired.retain(|it| it.last > stable.slot);
-        if installed && stable.slot > self.passed {
+        if installed && stable.slot > self.committed {
             let generation = self.state.generation;
-            self.stand_at(stable);
+            self.adopt_state(stable);
             if generation != self.state.generation {
                 return self.start_lanes(at, stable, out);
             }
         }
-        let of_lane = of_lanes(stable);
+        let of_lane = lane_positions(stable);
         for owner in self.config.committee.replicas() {
             let instance = self.state.instance(owner);
             let stable = of_lane(instance);
             if let Some(lane) = self.lanes.get_mut(owner.position()).filter(|_| installed) {
-                lane.passed(stable.slot);
+                lane.drop_through(stable.slot);
             }
             if stable.certificate.is_some() {
-                self.tell(at, instance, input(stable), out);
+                self.dispatch(at, instance, input(stable), out);
             }
         }
     }
 
     /// Says who takes this replica's requests, and who leads the order.
     fn announce(&mut self, out: &mut Out<D, O>) {
-        let now = match (self.primary.filter(|_| self.founding.is_none()), self.proposer()) {
-            (Some(primary), Some(proposer)) => Some((self.view, primary, proposer)),
-            _ => None,
-        };
-        let anew = now.is_some() && std::mem::take(&mut self.anew);
-        if now == self.told && !anew {
+        let now =
+            match (self.primary.filter(|_| self.bootstrap_deadline.is_none()), self.proposer()) {
+                (Some(primary), Some(proposer)) => Some((self.view, primary, proposer)),
+                _ => None,
+            };
+        let must_repropose = now.is_some() && std::mem::take(&mut self.must_repropose);
+        if now == self.announced && !must_repropose {
             return;
         }
-        if anew || now.is_none() {
-            let proposer = self.proposer().filter(|_| !anew);
+        if must_repropose || now.is_none() {
+            let proposer = self.proposer().filter(|_| !must_repropose);
             out.push(Effect::Leave { to: self.view, proposer });
         }
         if let Some((view, primary, proposer)) = now {
@@ -498,7 +501,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 out.push(Effect::Room(self.own_room));
             }
         }
-        self.told = now;
+        self.announced = now;
     }
 
     /// This replica where it leads its lane, and else one of those that lead theirs.
@@ -516,31 +519,35 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     }
 
     fn settle(&mut self, at: Moment, out: &mut Out<D, O>) {
-        while self.pass_on(at, out) || self.answer(at, out) || self.name(at, out) {}
-        self.fill_named(at, out);
-        self.keep_watch(out);
-        let has_begun = |lane: &Lane<D>| lane.engine.has_begun();
-        self.founding.take_if(|until| at.now >= *until || self.lanes.iter().all(has_begun));
+        while self.commit_next(at, out)
+            || self.give_next_verdict(at, out)
+            || self.propose_references(at, out)
+        {}
+        self.fill_referenced(at, out);
+        self.arm_watch_timer(out);
+        let has_entered_view = |lane: &Lane<D>| lane.engine.has_entered_view();
+        self.bootstrap_deadline
+            .take_if(|until| at.now >= *until || self.lanes.iter().all(has_entered_view));
         self.announce(out);
         self.send_statuses(out);
     }
 }
 
-impl<D: Instances + Clone> Dqbft<D, D> {
+impl<D: LaneEngine + Clone> Dqbft<D, D> {
     /// [`Self::new`], where the lanes are like the order.
     #[must_use]
-    pub fn of_one(config: DqbftConfig, order: D) -> Self {
+    pub fn from_engine(config: DqbftConfig, order: D) -> Self {
         Self::new(config, order.clone(), order)
     }
 }
 
-impl<D: Instances + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
+impl<D: LaneEngine + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lanes = self.lanes.iter().map(|lane| &lane.engine);
         f.debug_struct("Dqbft")
             .field("state", &self.state.to_string())
-            .field("passed", &self.passed)
-            .field("told", &self.told)
+            .field("passed", &self.committed)
+            .field("told", &self.announced)
             .field("order", &self.order)
             .field("lanes", &lanes.collect::<Vec<_>>())
             .finish_non_exhaustive()
@@ -548,12 +555,15 @@ impl<D: Instances + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
 }
 
 /// An instance's effect as one of the whole engine.
-fn lifted<D: Instances, O: Orders<D>>(instance: u32, effect: Effect<D>) -> Effect<Dqbft<D, O>> {
+fn tag_effect<D: LaneEngine, O: OrderEngine<D>>(
+    instance: u32,
+    effect: Effect<D>,
+) -> Effect<Dqbft<D, O>> {
     effect.map(|record| Tagged { instance, record }, |timer| Timer::Of(instance, timer))
 }
 
 /// The place of a lane that a certified slot proves; its beginning where that tells nothing of it.
-fn of_lanes(stable: &Stable) -> impl Fn(u32) -> Stable {
+fn lane_positions(stable: &Stable) -> impl Fn(u32) -> Stable {
     let lanes = stable.certificate.as_ref().and_then(|certificate| certificate.lanes());
     move |instance| match lanes.as_ref().and_then(|lanes| lanes.position(instance)) {
         None | Some(Slot(0)) => Stable::genesis(),
@@ -561,7 +571,7 @@ fn of_lanes(stable: &Stable) -> impl Fn(u32) -> Stable {
     }
 }
 
-impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
+impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
     type Command = Batch;
     type Message = D::Message;
     type Record = Tagged<D::Record>;
@@ -570,9 +580,9 @@ impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
     fn wants(&self, from: ReplicaId, message: &D::Message) -> bool {
         match D::instance_of(message) {
             0 => {
-                let wishes = D::wishes_in(message);
+                let votes = D::reinstate_votes_in(message);
                 self.order.wants(from, message)
-                    && (wishes.is_empty() || wishes.iter().any(|wish| self.is_news(wish)))
+                    && (votes.is_empty() || votes.iter().any(|vote| self.is_new(vote)))
             }
             lane => {
                 self.engine(lane).is_some_and(|engine| engine.wants(from, message))
@@ -597,17 +607,19 @@ impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
                 }
             }
             Input::Timer(Timer::Of(instance, timer)) => {
-                let carriage = self.carriage(at.now);
-                self.order.allow(carriage);
-                self.engine_mut(instance).into_iter().for_each(|engine| engine.allow(carriage));
-                self.tell(at, instance, Input::Timer(timer), out);
+                let transfer_time = self.transfer_time(at.now);
+                self.order.extend_timeout(transfer_time);
+                self.engine_mut(instance)
+                    .into_iter()
+                    .for_each(|engine| engine.extend_timeout(transfer_time));
+                self.dispatch(at, instance, Input::Timer(timer), out);
             }
             Input::Timer(Timer::Status) => self.on_status_timer(at, out),
-            Input::Timer(Timer::Gather) => self.gathers = false,
-            Input::Timer(Timer::Watch) => self.watch(at, out),
+            Input::Timer(Timer::Gather) => self.gather_is_armed = false,
+            Input::Timer(Timer::Watch) => self.on_watch_timer(at, out),
             Input::Propose(batch) if is_outcome(&batch) => {
                 match self.primary == Some(self.config.me) && self.room > 0 {
-                    true => self.tell(at, 0, Input::Propose(batch), out),
+                    true => self.dispatch(at, 0, Input::Propose(batch), out),
                     false => out.push(Effect::Returned(batch)),
                 }
             }
@@ -623,25 +635,25 @@ impl<D: Instances, O: Orders<D>> Protocol for Dqbft<D, O> {
                     lane.approve(slot, view, digest);
                 }
                 let input = Input::Verdict { instance, slot, view, digest, verdict };
-                self.tell(at, instance, input, out);
+                self.dispatch(at, instance, input, out);
             }
             Input::Attested { request, answer } => {
                 let instance = request.instance;
-                self.tell(at, instance, Input::Attested { request, answer }, out);
+                self.dispatch(at, instance, Input::Attested { request, answer }, out);
             }
-            Input::Stable(stable) => self.stabilised(at, &stable, false, out),
-            Input::Installed(stable) => self.stabilised(at, &stable, true, out),
+            Input::Stable(stable) => self.on_stable(at, &stable, false, out),
+            Input::Installed(stable) => self.on_stable(at, &stable, true, out),
             // Who takes the requests of a lane that another replica leads keeps them waiting.
             Input::Suspect => self.turn = self.turn.wrapping_add(1),
-            Input::SuspectPrimary => self.tell(at, 0, Input::SuspectPrimary, out),
-            Input::Change { to } => self.tell(at, 0, Input::Change { to }, out),
-            Input::Fill { through } => self.tell(at, 0, Input::Fill { through }, out),
+            Input::SuspectPrimary => self.dispatch(at, 0, Input::SuspectPrimary, out),
+            Input::Change { to } => self.dispatch(at, 0, Input::Change { to }, out),
+            Input::Fill { through } => self.dispatch(at, 0, Input::Fill { through }, out),
         }
         self.settle(at, out);
     }
 }
 
-impl<D: Instances + Equivocates, O: Orders<D> + Equivocates> Equivocates for Dqbft<D, O> {
+impl<D: LaneEngine + Equivocates, O: OrderEngine<D> + Equivocates> Equivocates for Dqbft<D, O> {
     fn contradiction(&self, message: &D::Message) -> Option<D::Message> {
         match D::instance_of(message) {
             0 => self.order.contradiction(message),

@@ -1,6 +1,6 @@
 //! What the order names, votes for, and passes on.
 
-use super::{Dqbft, Instances, Orders, Out, RETIRED_MAX, Retired, Timer, lifted};
+use super::{Dqbft, LaneEngine, OrderEngine, Out, RETIRED_MAX, Retired, Timer, tag_effect};
 use crate::{Effect, Input, Stable, Verdict};
 use quorate_types::{
     Batch, Digest, FaultModel, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis,
@@ -23,7 +23,7 @@ pub(super) struct Decided<M> {
 
 /// Whether a proposal of the order may be voted for.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct PendingVerdict {
     pub(super) view: View,
     pub(super) digest: Digest,
     pub(super) batch: Arc<Batch>,
@@ -32,15 +32,15 @@ pub(super) struct Question {
 }
 
 /// A slot with the batches that it names.
-pub(super) struct Joined {
+pub(super) struct AssembledSlot {
     pub(super) command: Option<Arc<Batch>>,
     pub(super) lanes: Lanes,
     /// Whether it passes over a batch of this replica, because it names another.
-    misses_own: bool,
+    skips_own_batch: bool,
 }
 
-impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
-    pub(super) fn lift_of_order(
+impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+    pub(super) fn on_order_effect(
         &mut self,
         at: Moment,
         effect: Effect<D>,
@@ -53,7 +53,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             Effect::Judge { slot, view, digest, proposal, fresh, .. } => {
                 self.proposed.insert(slot, proposal.clone());
                 // The replica keeps room for outcomes, which no-ops must not take either.
-                if proposal.as_deref().map_or(self.config.instances, is_outcome) {
+                if proposal.as_deref().map_or(self.config.external_service, is_outcome) {
                     let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
                     return out.push(judge);
                 }
@@ -65,7 +65,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                     return inputs.push_back((instance, input));
                 };
                 let timely = batch.time.distance(at.clock) <= self.config.clock_skew_max;
-                self.asked.insert(slot, Question { view, digest, batch, timely, arrived: at.now });
+                self.pending_verdicts
+                    .insert(slot, PendingVerdict { view, digest, batch, timely, arrived: at.now });
             }
             Effect::Vet { slot, view, digest, proposal: Some(batch), .. }
                 if !is_outcome(&batch) =>
@@ -79,28 +80,29 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             Effect::Enter { view, primary, .. } => {
                 (self.view, self.primary) = (view, Some(primary));
                 self.proposed.clear();
-                self.asked.clear();
+                self.pending_verdicts.clear();
                 // The new primary has all its time, however long the view took to come.
-                self.lanes.iter_mut().for_each(|lane| lane.owed = None);
+                self.lanes.iter_mut().for_each(|lane| lane.unreferenced_since = None);
             }
             Effect::Leave { to, .. } => {
                 (self.view, self.primary) = (to, None);
-                self.patience.left();
-                self.asked.clear();
+                self.view_timeout.left();
+                self.pending_verdicts.clear();
             }
             Effect::Room(room) => self.room = room,
             Effect::Returned(batch) if is_outcome(&batch) => out.push(Effect::Returned(batch)),
             // What it named is decided, and will be named again.
             Effect::Returned(_) => {}
-            other => out.push(lifted(instance, other)),
+            other => out.push(tag_effect(instance, other)),
         }
     }
 
     /// Passes on the next slot, once all that it names is here; `false` if there is none.
-    pub(super) fn pass_on(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
-        let slot = self.passed.next();
+    pub(super) fn commit_next(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
+        let slot = self.committed.next();
         let Some(decided) = self.decided.get(&slot) else { return false };
-        let Some(Joined { command, lanes, misses_own }) = self.join(decided.command.as_deref())
+        let Some(AssembledSlot { command, lanes, skips_own_batch }) =
+            self.assemble(decided.command.as_deref())
         else {
             return false;
         };
@@ -111,12 +113,12 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         out.push(Effect::Commit { slot, digest, command, state, own, decided: proof });
         let before = std::mem::replace(&mut self.state, lanes);
         // What was passed over is proposed again.
-        self.anew |= misses_own;
-        (self.passed, self.passed_at) = (slot, at.now);
+        self.must_repropose |= skips_own_batch;
+        (self.committed, self.committed_at) = (slot, at.now);
         self.proposed = self.proposed.split_off(&slot.next());
-        self.patience.worked();
+        self.view_timeout.worked();
         for (lane, position) in self.lanes.iter_mut().zip(&self.state.positions) {
-            lane.passed(*position);
+            lane.drop_through(*position);
         }
         if before.generation != self.state.generation {
             self.retire(&before);
@@ -130,20 +132,21 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     pub(super) fn retire(&mut self, before: &Lanes) {
         let lanes = std::mem::take(&mut self.lanes).into_iter();
         let engines = lanes.map(|lane| (before.instance(lane.owner), lane.engine)).collect();
-        self.retired.push_back(Retired { last: self.passed, engines });
+        self.retired.push_back(Retired { last: self.committed, engines });
         if self.retired.len() > RETIRED_MAX {
             self.retired.pop_front();
         }
     }
 
     /// The slot that names these; `None` as long as a lane's decision is missing (R1).
-    pub(super) fn join(&self, named: Option<&Batch>) -> Option<Joined> {
-        let (mut lanes, mut batches, mut misses_own) = (self.state.clone(), Vec::new(), false);
+    pub(super) fn assemble(&self, referenced: Option<&Batch>) -> Option<AssembledSlot> {
+        let (mut lanes, mut batches, mut skips_own_batch) = (self.state.clone(), Vec::new(), false);
         // With trusted counters no correct replica may have seen a slot's size (`vet`), and
         // instances of a service cannot report on more calls.
-        let is_cut = self.config.instances && self.config.committee.model() == FaultModel::Hybrid;
+        let is_cut =
+            self.config.external_service && self.config.committee.model() == FaultModel::Hybrid;
         let mut room = if is_cut { self.config.items_max } else { usize::MAX };
-        for (reference, view) in references(named) {
+        for (reference, view) in references(referenced) {
             let Some(owner) = lanes.pass(reference, view) else { continue };
             let lane = self.lanes.get(owner.position())?;
             if seeded(Bug::LaneDecisionNotAwaited)
@@ -158,10 +161,10 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 room = room.saturating_sub(count);
                 batches.extend(batch);
             } else {
-                misses_own |= owner == self.config.me && batch.is_some();
+                skips_own_batch |= owner == self.config.me && batch.is_some();
             }
         }
-        let outcome = named.filter(|named| is_outcome(named));
+        let outcome = referenced.filter(|referenced| is_outcome(referenced));
         let batches = batches.into_iter().map(|batch| &**batch);
         let items = outcome.into_iter().chain(batches).flat_map(|batch| &batch.items);
         let mut items: Vec<Item> = items.cloned().collect();
@@ -169,7 +172,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         items.retain(|item| match item {
             Item::Rejoin(rejoin) if lanes.knows(rejoin.replica, &rejoin.nonce) => false,
             Item::Rejoin(rejoin) => {
-                match self.pattern.outlives_disks() || seeded(Bug::LanesOutliveLostDisk) {
+                match self.template.survives_disk_loss() || seeded(Bug::LanesOutliveLostDisk) {
                     true => lanes.let_in(rejoin.replica, &rejoin.nonce),
                     false => lanes.begin_anew(rejoin.replica, &rejoin.nonce),
                 }
@@ -177,14 +180,14 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             }
             _ => true,
         });
-        let time = named.map_or(UnixMillis(0), |named| named.time);
+        let time = referenced.map_or(UnixMillis(0), |referenced| referenced.time);
         let command = (!items.is_empty()).then(|| Arc::new(Batch { time, items }));
-        Some(Joined { command, lanes, misses_own })
+        Some(AssembledSlot { command, lanes, skips_own_batch })
     }
 
     /// The first place that the next slot names and that its lane has not decided.
     pub(super) fn waits_for(&self) -> Option<(ReplicaId, Slot)> {
-        let decided = self.decided.get(&self.passed.next())?;
+        let decided = self.decided.get(&self.committed.next())?;
         let mut lanes = self.state.clone();
         references(decided.command.as_deref()).find_map(|(reference, view)| {
             let owner = lanes.pass(reference, view)?;
@@ -195,22 +198,22 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
 
     /// R7: whoever leads a lane has it decide on every place that a decided slot names, also what
     /// it learns after its view began.
-    pub(super) fn fill_named(&mut self, at: Moment, out: &mut Out<D, O>) {
+    pub(super) fn fill_referenced(&mut self, at: Moment, out: &mut Out<D, O>) {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
         if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
-            self.tell(at, self.state.instance(owner), Input::Fill { through }, out);
+            self.dispatch(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }
 
     /// Where the lanes stand before a slot, if all lower slots of this view are known.
-    fn stands_before(&self, slot: Slot) -> Option<Lanes> {
+    fn lanes_before(&self, slot: Slot) -> Option<Lanes> {
         let mut lanes = self.state.clone();
-        for lower in (self.passed.next().0..slot.0).map(Slot) {
+        for lower in (self.committed.next().0..slot.0).map(Slot) {
             let decided = self.decided.get(&lower).map(|decided| &decided.command);
-            let named = decided.or_else(|| self.proposed.get(&lower))?;
-            for (reference, view) in references(named.as_deref()) {
+            let referenced = decided.or_else(|| self.proposed.get(&lower))?;
+            for (reference, view) in references(referenced.as_deref()) {
                 lanes.pass(reference, view);
             }
         }
@@ -218,31 +221,33 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     }
 
     /// Answers the lowest question that can be answered; `false` if there is none.
-    pub(super) fn answer(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
-        let answers =
-            self.asked.iter().map(|(slot, question)| (*slot, self.verdict(*slot, question)));
+    pub(super) fn give_next_verdict(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
+        let answers = self
+            .pending_verdicts
+            .iter()
+            .map(|(slot, pending)| (*slot, self.verdict(*slot, pending)));
         let Some((slot, verdict)) = answers.filter_map(|(slot, it)| Some((slot, it?))).next()
         else {
             return false;
         };
-        if let Some(Question { view, digest, .. }) = self.asked.remove(&slot) {
+        if let Some(PendingVerdict { view, digest, .. }) = self.pending_verdicts.remove(&slot) {
             let input = Input::Verdict { instance: 0, slot, view, digest, verdict };
-            self.tell(at, 0, input, out);
+            self.dispatch(at, 0, input, out);
         }
         true
     }
 
     /// R3, R6 and R8, for a fresh proposal; `None` as long as something is missing that may come.
-    pub(super) fn verdict(&self, slot: Slot, question: &Question) -> Option<Verdict> {
-        let Batch { items, .. } = &*question.batch;
+    pub(super) fn verdict(&self, slot: Slot, pending: &PendingVerdict) -> Option<Verdict> {
+        let Batch { items, .. } = &*pending.batch;
         if items.len() > self.lanes.len() {
             return Some(Verdict::Refused);
         }
         if slot > self.last_for_references() {
             return None;
         }
-        let mut lanes = self.stands_before(slot)?;
-        let (mut count, mut bytes, mut named) = (0_usize, 0_usize, Vec::new());
+        let mut lanes = self.lanes_before(slot)?;
+        let (mut count, mut bytes, mut referenced) = (0_usize, 0_usize, Vec::new());
         for item in items {
             let Some((reference, view)) = reference_in(item) else { return Some(Verdict::Refused) };
             let generation = generation_of(reference.instance);
@@ -253,10 +258,11 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             if generation > lanes.generation {
                 return None;
             }
-            let Some(owner) = lanes.pass(reference, view).filter(|it| !named.contains(it)) else {
+            let Some(owner) = lanes.pass(reference, view).filter(|it| !referenced.contains(it))
+            else {
                 return Some(Verdict::Refused);
             };
-            named.push(owner);
+            referenced.push(owner);
             // R6: it need not be what the lane decides, but its leader must have asked for it.
             let lane = self.lanes.get(owner.position())?;
             let batch = lane.known(reference.number, &reference.digest)?;
@@ -265,7 +271,8 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             }
             // R8: a primary can neither invent a change of the lane's view, nor hide one for long.
             let (probation, (changed, since)) = (lanes.probation_of(owner), lane.changed);
-            let had_time = question.arrived.since(since).saturating_mul(2) > self.config.patience;
+            let had_time =
+                pending.arrived.since(since).saturating_mul(2) > self.config.view_timeout;
             let is_late =
                 reference.number <= probation.through || changed > probation.view && had_time;
             if view > lane.view || is_late && !lane.decided.contains_key(&reference.number) {
@@ -279,7 +286,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         let fits = count <= self.config.items_max && bytes <= self.config.bytes_max;
         Some(match !items.is_empty() && (fits || items.len() == 1) {
             false => Verdict::Refused,
-            true if question.timely => Verdict::Accepted,
+            true if pending.timely => Verdict::Accepted,
             true => Verdict::Untimely,
         })
     }
@@ -293,7 +300,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             return Verdict::Refused;
         }
         let is_early = batch.time.distance(at.clock.min(batch.time)) > self.config.clock_skew_max;
-        let is_crowded = self.config.instances && slot > self.last_for_references();
+        let is_crowded = self.config.external_service && slot > self.last_for_references();
         let turn = u64::try_from(self.lanes.len()).unwrap_or(u64::MAX);
         let is_invented = references(Some(batch)).any(|(it, view)| {
             let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
@@ -304,31 +311,31 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
 
     /// As the order's primary, names what lanes decided; `false` if there is nothing to name, or no
     /// room for it.
-    pub(super) fn name(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
+    pub(super) fn propose_references(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let assigned = self.order.assigned();
-        let decided = self.decided.last_key_value().map_or(self.passed, |(slot, _)| *slot);
+        let decided = self.decided.last_key_value().map_or(self.committed, |(slot, _)| *slot);
         let open = assigned.0.saturating_sub(decided.0);
         let crowded = assigned.next() > self.last_for_references();
         if self.primary != Some(self.config.me) || self.room == 0 || crowded {
             return false;
         }
         let waits = self.lanes.iter().any(super::Lane::has_any);
-        let Some(lanes) = waits.then(|| self.stands_before(assigned.next())).flatten() else {
+        let Some(lanes) = waits.then(|| self.lanes_before(assigned.next())).flatten() else {
             return false;
         };
         let (items, count) = self.next_references(at.now, &lanes, assigned);
         if items.is_empty() {
             return false;
         }
-        let left = self.config.linger.saturating_sub(at.now.since(self.named_at));
+        let left = self.config.linger.saturating_sub(at.now.since(self.proposed_at));
         if open >= self.config.pipeline && count < self.config.items_max && !left.is_zero() {
-            if !std::mem::replace(&mut self.gathers, true) {
+            if !std::mem::replace(&mut self.gather_is_armed, true) {
                 out.push(Effect::Timer { timer: Timer::Gather, after: Some(left) });
             }
             return false;
         }
-        self.named_at = at.now;
-        self.tell(at, 0, Input::Propose(Batch { time: at.clock, items }), out);
+        self.proposed_at = at.now;
+        self.dispatch(at, 0, Input::Propose(Batch { time: at.clock, items }), out);
         true
     }
 
@@ -336,7 +343,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// without them nothing is executed, and the window never moves.
     pub(super) fn last_for_references(&self) -> Slot {
         let high = self.order.high();
-        let for_outcomes = if self.config.instances { self.order.window() / 2 } else { 0 };
+        let for_outcomes = if self.config.external_service { self.order.window() / 2 } else { 0 };
         Slot(high.0.saturating_sub(for_outcomes))
     }
 
@@ -352,7 +359,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             let probation = lanes.probation_of(lane.owner);
             let strike = Some(lane.changed.0).filter(|view| *view > probation.view);
             let is_late = strike.is_some() || number <= probation.through;
-            let Some((digest, batch)) = lane.to_name(now, number, is_late) else { continue };
+            let Some((digest, batch)) = lane.reference_for(now, number, is_late) else { continue };
             if let Some(batch) = batch {
                 count = count.saturating_add(batch.items.len());
                 bytes = bytes.saturating_add(batch.bytes());
@@ -369,13 +376,15 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
 
     /// The next place of each lane that is decided and that no slot names; `None` where it is not
     /// known what the slots name.
-    pub(super) fn unnamed(&self) -> Option<Vec<Option<Slot>>> {
-        let decided = self.decided.last_key_value().map_or(self.passed, |(slot, _)| *slot);
+    pub(super) fn unreferenced(&self) -> Option<Vec<Option<Slot>>> {
+        let decided = self.decided.last_key_value().map_or(self.committed, |(slot, _)| *slot);
         let last = self.proposed.last_key_value().map_or(decided, |(slot, _)| decided.max(*slot));
-        let lanes = self.stands_before(last.next())?;
+        let lanes = self.lanes_before(last.next())?;
         let next = lanes.positions.iter().map(|position| position.next());
-        let of_lanes = self.lanes.iter().zip(next);
-        Some(of_lanes.map(|(lane, it)| lane.decided.contains_key(&it).then_some(it)).collect())
+        let lane_positions = self.lanes.iter().zip(next);
+        Some(
+            lane_positions.map(|(lane, it)| lane.decided.contains_key(&it).then_some(it)).collect(),
+        )
     }
 }
 
@@ -385,8 +394,8 @@ pub(super) fn is_outcome(batch: &Batch) -> bool {
 }
 
 /// The references of a slot, each with the view of its lane that it names.
-pub(super) fn references(named: Option<&Batch>) -> impl Iterator<Item = (&Reference, View)> {
-    named.map_or(&[][..], |named| &named.items).iter().filter_map(reference_in)
+pub(super) fn references(referenced: Option<&Batch>) -> impl Iterator<Item = (&Reference, View)> {
+    referenced.map_or(&[][..], |referenced| &referenced.items).iter().filter_map(reference_in)
 }
 
 fn reference_in(item: &Item) -> Option<(&Reference, View)> {

@@ -13,35 +13,35 @@
 //! of its quorum may be Byzantine, and tell nobody else. The owner counts as any other: of 2f + 1
 //! replicas only f others may be alive.
 
-use super::{Dqbft, Instances, Lane, Orders, Out};
-use crate::{Input, To, wire::Wish};
+use super::{Dqbft, Lane, LaneEngine, OrderEngine, Out};
+use crate::{Input, To, wire::ReinstateVote};
 use quorate_types::{Committee, Moment, ReplicaId, Tally, Time, View};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A replica that was not heard of for so long was away.
-const PAUSE: Duration = Duration::from_secs(3);
+const ABSENT_AFTER: Duration = Duration::from_secs(3);
 /// An owner gets its lane back after so long, at first.
-const RETURN: Duration = Duration::from_secs(2);
+const REINSTATE_AFTER: Duration = Duration::from_secs(2);
 /// Each time within an hour it takes twice as long, at most so often.
-const RETURN_DOUBLINGS_MAX: u32 = 7;
+const REINSTATE_DOUBLINGS_MAX: u32 = 7;
 /// Wishes are repeated after 1, 2, 4 .. looks, and then after so many each time: where links are so
 /// full that a view does not come, more would keep them full.
-const REPEAT_LOOKS_MAX: u32 = 32;
+const RESEND_CHECKS_MAX: u32 = 32;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Who wants one lane's owner back.
 #[derive(Debug, Default)]
-pub(super) struct Wishes {
+pub(super) struct ReinstateVotes {
     /// The highest of each replica, this one included.
-    highest: BTreeMap<ReplicaId, Wish>,
+    highest: BTreeMap<ReplicaId, ReinstateVote>,
     /// How often this replica wished, and when last.
     times: u32,
     last: Time,
     /// How often the lane was looked at since this replica last wished or left.
-    looks: u32,
+    checks: u32,
 }
 
-impl Wishes {
+impl ReinstateVotes {
     fn times(&self, now: Time) -> u32 {
         if now.since(self.last) > HOUR { 0 } else { self.times }
     }
@@ -50,21 +50,21 @@ impl Wishes {
         self.highest.get(&replica).is_some_and(|known| known.view >= view)
     }
 
-    fn from(&self, view: View) -> impl Iterator<Item = Wish> {
-        self.highest.values().filter(move |wish| wish.view >= view).copied()
+    fn from(&self, view: View) -> impl Iterator<Item = ReinstateVote> {
+        self.highest.values().filter(move |vote| vote.view >= view).copied()
     }
 
     fn tally(&self, committee: Committee, view: View) -> Tally {
         let mut tally = Tally::new(committee);
-        tally.extend(self.from(view).map(|wish| wish.signer));
+        tally.extend(self.from(view).map(|vote| vote.signer));
         tally
     }
 }
 
-impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
-    pub(super) fn hear_of(&mut self, now: Time, peer: ReplicaId) {
+impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+    pub(super) fn note_heard(&mut self, now: Time, peer: ReplicaId) {
         if let Some((last, since)) = self.heard.get_mut(peer.position()) {
-            if now.since(*last) > PAUSE {
+            if now.since(*last) > ABSENT_AFTER {
                 *since = now;
             }
             *last = now;
@@ -72,68 +72,74 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     }
 
     /// Whether a wish may bring this replica further.
-    pub(super) fn is_news(&self, wish: &Wish) -> bool {
-        let lane = self.state.owner(wish.instance).and_then(|it| self.lanes.get(it.position()));
-        lane.is_some_and(|lane| wish.view > lane.view && !lane.wishes.has(wish.signer, wish.view))
+    pub(super) fn is_new(&self, vote: &ReinstateVote) -> bool {
+        let lane = self.state.owner(vote.instance).and_then(|it| self.lanes.get(it.position()));
+        lane.is_some_and(|lane| vote.view > lane.view && !lane.votes.has(vote.signer, vote.view))
     }
 
-    pub(super) fn on_wish(&mut self, at: Moment, wish: Wish, out: &mut Out<D, O>) {
-        let owner = self.state.owner(wish.instance).filter(|_| self.is_news(&wish));
+    pub(super) fn on_reinstate_vote(
+        &mut self,
+        at: Moment,
+        vote: ReinstateVote,
+        out: &mut Out<D, O>,
+    ) {
+        let owner = self.state.owner(vote.instance).filter(|_| self.is_new(&vote));
         let Some(lane) = owner.and_then(|it| self.lanes.get_mut(it.position())) else { return };
-        lane.wishes.highest.insert(wish.signer, wish);
+        lane.votes.highest.insert(vote.signer, vote);
         let owner = lane.owner;
-        self.give_back(at, owner, out);
+        self.try_reinstate(at, owner, out);
     }
 
     /// Wishes, and leaves, as the module's table says.
-    pub(super) fn give_back(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<D, O>) {
+    pub(super) fn try_reinstate(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<D, O>) {
         let (me, committee) = (self.config.me, self.config.committee);
-        let is_due = self.lanes.get(owner.position()).is_some_and(|it| self.is_back(at.now, it));
+        let is_due =
+            self.lanes.get(owner.position()).is_some_and(|it| self.owner_has_returned(at.now, it));
         let Some(lane) = self.lanes.get_mut(owner.position()) else { return };
         let n = u64::try_from(committee.n()).unwrap_or(u64::MAX);
         let Some(to) = lane.view.next().0.checked_next_multiple_of(n).map(View) else { return };
-        let (instance, wishes) = (self.state.instance(owner), &mut lane.wishes);
-        if (is_due || wishes.tally(committee, to).has_one_correct()) && !wishes.has(me, to) {
-            (wishes.times, wishes.last) = (wishes.times(at.now).saturating_add(1), at.now);
-            let wish = lane.engine.wish(to);
-            wishes.highest.insert(me, wish);
-            wishes.looks = 0;
-            out.send(To::All, D::of_wishes(vec![wish]));
+        let (instance, votes) = (self.state.instance(owner), &mut lane.votes);
+        if (is_due || votes.tally(committee, to).has_one_correct()) && !votes.has(me, to) {
+            (votes.times, votes.last) = (votes.times(at.now).saturating_add(1), at.now);
+            let vote = lane.engine.sign_reinstate_vote(to);
+            votes.highest.insert(me, vote);
+            votes.checks = 0;
+            out.send(To::All, D::bundle_reinstate_votes(vec![vote]));
         }
-        if wishes.tally(committee, to).is_quorum() {
-            wishes.looks = 0;
-            out.send(To::All, D::of_wishes(wishes.from(to).collect()));
-            self.tell(at, instance, Input::Change { to }, out);
+        if votes.tally(committee, to).is_quorum() {
+            votes.checks = 0;
+            out.send(To::All, D::bundle_reinstate_votes(votes.from(to).collect()));
+            self.dispatch(at, instance, Input::Change { to }, out);
         }
     }
 
     /// Says again what this replica wishes, and on the way to an owner's view who else did. A
     /// restart keeps that it is on its way, and no wish.
-    pub(super) fn repeat_wishes(&mut self, out: &mut Out<D, O>) {
+    pub(super) fn resend_reinstate_votes(&mut self, out: &mut Out<D, O>) {
         let (me, committee) = (self.config.me, self.config.committee);
-        for lane in self.lanes.iter_mut().filter(|lane| lane.engine.has_begun()) {
-            let looks = lane.wishes.looks.wrapping_add(1);
-            lane.wishes.looks = looks;
-            if !looks.is_power_of_two() && !looks.is_multiple_of(REPEAT_LOOKS_MAX) {
+        for lane in self.lanes.iter_mut().filter(|lane| lane.engine.has_entered_view()) {
+            let checks = lane.votes.checks.wrapping_add(1);
+            lane.votes.checks = checks;
+            if !checks.is_power_of_two() && !checks.is_multiple_of(RESEND_CHECKS_MAX) {
                 continue;
             }
             let leader = committee.led_first_by(lane.owner).primary(lane.view);
-            let wishes: Vec<Wish> = if lane.primary.is_none() && leader == lane.owner {
-                if !lane.wishes.has(me, lane.view) {
-                    lane.wishes.highest.insert(me, lane.engine.wish(lane.view));
+            let votes: Vec<ReinstateVote> = if lane.primary.is_none() && leader == lane.owner {
+                if !lane.votes.has(me, lane.view) {
+                    lane.votes.highest.insert(me, lane.engine.sign_reinstate_vote(lane.view));
                 }
-                lane.wishes.from(lane.view).collect()
+                lane.votes.from(lane.view).collect()
             } else {
-                lane.wishes.from(lane.view.next()).filter(|wish| wish.signer == me).collect()
+                lane.votes.from(lane.view.next()).filter(|vote| vote.signer == me).collect()
             };
-            if !wishes.is_empty() {
-                out.send(To::All, D::of_wishes(wishes));
+            if !votes.is_empty() {
+                out.send(To::All, D::bundle_reinstate_votes(votes));
             }
         }
     }
 
     /// Whether another replica leads a lane whose owner has been there for long enough.
-    fn is_back(&self, now: Time, lane: &Lane<D>) -> bool {
+    fn owner_has_returned(&self, now: Time, lane: &Lane<D>) -> bool {
         if lane.primary.is_none_or(|primary| primary == lane.owner) {
             return false;
         }
@@ -142,10 +148,10 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             return false;
         }
         // Where nobody can propose, waiting protects nothing.
-        let times = self.proposer().map_or(0, |_| lane.wishes.times(now));
-        let wait = RETURN.saturating_mul(1 << times.min(RETURN_DOUBLINGS_MAX));
+        let times = self.proposer().map_or(0, |_| lane.votes.times(now));
+        let wait = REINSTATE_AFTER.saturating_mul(1 << times.min(REINSTATE_DOUBLINGS_MAX));
         let (last, since) = self.heard.get(lane.owner.position()).copied().unwrap_or_default();
-        let is_there = now.since(last) <= PAUSE && now.since(since) >= wait;
-        (is_there || lane.owner == self.config.me) && now.since(lane.wishes.last) >= wait
+        let is_there = now.since(last) <= ABSENT_AFTER && now.since(since) >= wait;
+        (is_there || lane.owner == self.config.me) && now.since(lane.votes.last) >= wait
     }
 }

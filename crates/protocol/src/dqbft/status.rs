@@ -4,7 +4,7 @@
 //! common beat, and what they then say to the same replicas leaves as one message: n(n-1) messages
 //! a beat instead of n(n-1)(n+1).
 
-use super::{Dqbft, Instances, Orders, Out, Timer};
+use super::{Dqbft, LaneEngine, OrderEngine, Out, Timer};
 use crate::{Effect, Input, To};
 use quorate_types::{Moment, Time};
 use std::{collections::BTreeMap, time::Duration};
@@ -13,18 +13,18 @@ use std::{collections::BTreeMap, time::Duration};
 pub(super) struct Statuses<M> {
     due: BTreeMap<u32, Time>,
     armed: Option<Time>,
-    leaving: Vec<(To, Vec<M>)>,
+    outgoing: Vec<(To, Vec<M>)>,
 }
 
 impl<M> Default for Statuses<M> {
     fn default() -> Self {
-        Self { due: BTreeMap::new(), armed: None, leaving: Vec::new() }
+        Self { due: BTreeMap::new(), armed: None, outgoing: Vec::new() }
     }
 }
 
-impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     /// Keeps an instance's status, or the timer for its next; gives back every other effect.
-    pub(super) fn hold_status(
+    pub(super) fn intercept_status(
         &mut self,
         now: Time,
         (instance, effect): (u32, Effect<D>),
@@ -40,9 +40,9 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
                 }
             }
             Effect::Send { to, message } if D::is_status(&message) => {
-                match self.statuses.leaving.iter_mut().find(|(known, _)| *known == to) {
+                match self.statuses.outgoing.iter_mut().find(|(known, _)| *known == to) {
                     Some((_, statuses)) => statuses.push(message),
-                    None => self.statuses.leaving.push((to, vec![message])),
+                    None => self.statuses.outgoing.push((to, vec![message])),
                 }
             }
             other => return Some(other),
@@ -67,13 +67,13 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             self.arm_status(at.now, next, out);
         }
         for instance in due.into_keys() {
-            self.tell(at, instance, Input::Timer(D::STATUS), out);
+            self.dispatch(at, instance, Input::Timer(D::STATUS), out);
         }
     }
 
     /// Sends what the instances said during one input.
     pub(super) fn send_statuses(&mut self, out: &mut Out<D, O>) {
-        for (to, statuses) in std::mem::take(&mut self.statuses.leaving) {
+        for (to, statuses) in std::mem::take(&mut self.statuses.outgoing) {
             out.send(to, D::bundle(statuses));
         }
     }

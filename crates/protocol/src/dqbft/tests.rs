@@ -6,8 +6,8 @@ use crate::{
     adversary::{Behaviour, Byzantine},
     conformance::{self, Network, Random, Subject, Weather, certificate_with},
     engine::DqPbft,
-    pbft::{Pbft, PbftConfig},
-    wire::{Body, Header, Message, Phase, PrePrepare, Vote, Wish, digest_of},
+    pbft::{OrderingConfig, Pbft},
+    wire::{Body, Header, Message, Phase, PrePrepare, ReinstateVote, Vote, digest_of},
 };
 
 use quorate_crypto::{
@@ -69,8 +69,10 @@ impl Cluster {
     }
 
     fn dqbft(&self, me: ReplicaId) -> DqPbft {
-        let order =
-            PbftConfig { window: 8, ..PbftConfig::new(me, self.committee, self.domain.clone()) };
+        let order = OrderingConfig {
+            window: 8,
+            ..OrderingConfig::new(me, self.committee, self.domain.clone())
+        };
         let config = DqbftConfig {
             me,
             committee: self.committee,
@@ -79,10 +81,10 @@ impl Cluster {
             clock_skew_max: Duration::from_secs(2),
             pipeline: 2,
             linger: Duration::from_millis(10),
-            instances: false,
-            patience: Duration::from_secs(1),
+            external_service: false,
+            view_timeout: Duration::from_secs(1),
         };
-        Dqbft::of_one(config, Pbft::new(order, self.key(me)))
+        Dqbft::from_engine(config, Pbft::new(order, self.key(me)))
     }
 
     fn holds(&self, claims: &[Claim]) -> bool {
@@ -127,7 +129,7 @@ impl Subject for Cluster {
 
     fn word(&self, message: &Message<Batch>) -> &'static str {
         match message.body {
-            Body::Status(_) | Body::Statuses(_) | Body::Wishes(_) => "status",
+            Body::Status(_) | Body::Statuses(_) | Body::ReinstateVotes(_) => "status",
             _ if message.instance == 0 => "order",
             _ => "lane",
         }
@@ -176,8 +178,16 @@ impl Subject for Cluster {
         let vote = |phase| Vote::sign(header, phase, from, &self.key(from), &self.domain, instance);
         let body = match random.below(4) {
             3 => {
-                let wish = Wish::sign((instance, header.view), from, &self.key(from), &self.domain);
-                return Pbft::of_wishes(vec![wish; usize::try_from(random.below(9)).unwrap()]);
+                let vote = ReinstateVote::sign(
+                    (instance, header.view),
+                    from,
+                    &self.key(from),
+                    &self.domain,
+                );
+                return Pbft::bundle_reinstate_votes(vec![
+                    vote;
+                    usize::try_from(random.below(9)).unwrap()
+                ]);
             }
             0 => Body::PrePrepare(PrePrepare {
                 vote: vote(Phase::PrePrepare),

@@ -1,68 +1,70 @@
 //! Who keeps others waiting.
 
-use super::{Dqbft, Instances, Orders, Out, Timer, order::references};
-use crate::{Effect, Input, To, ordering::carriage};
+use super::{Dqbft, LaneEngine, OrderEngine, Out, Timer, order::references};
+use crate::{Effect, Input, To, ordering::transfer_time};
 use quorate_types::{
     Moment, ReplicaId, Slot, Time,
     bug::{Bug, seeded},
 };
 use std::time::Duration;
 
-impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
+impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     /// How much longer than usual anything may take, because lanes had large proposals just now.
-    pub(super) fn carriage(&self, now: Time) -> Duration {
-        carriage(self.lanes.iter().filter_map(|lane| lane.large(now)))
+    pub(super) fn transfer_time(&self, now: Time) -> Duration {
+        transfer_time(self.lanes.iter().filter_map(|lane| lane.large(now)))
     }
 
     /// Whether anything has to be looked at after a while.
     fn is_due(&self) -> bool {
         let is_open = |lane: &super::Lane<D>| lane.has_any() || lane.primary != Some(lane.owner);
-        !self.asked.is_empty() || !self.decided.is_empty() || self.lanes.iter().any(is_open)
+        !self.pending_verdicts.is_empty()
+            || !self.decided.is_empty()
+            || self.lanes.iter().any(is_open)
     }
 
-    pub(super) fn keep_watch(&mut self, out: &mut Out<D, O>) {
-        if !self.watches && self.is_due() {
-            self.watches = true;
-            let after = self.config.patience.checked_div(4);
+    pub(super) fn arm_watch_timer(&mut self, out: &mut Out<D, O>) {
+        if !self.watch_is_armed && self.is_due() {
+            self.watch_is_armed = true;
+            let after = self.config.view_timeout.checked_div(4);
             out.push(Effect::Timer { timer: Timer::Watch, after });
         }
     }
 
-    pub(super) fn watch(&mut self, at: Moment, out: &mut Out<D, O>) {
-        self.watches = false;
+    pub(super) fn on_watch_timer(&mut self, at: Moment, out: &mut Out<D, O>) {
+        self.watch_is_armed = false;
         if self.is_order_ignored(at.now) && !seeded(Bug::IgnoredLaneUnnoticed) {
-            self.tell(at, 0, Input::Suspect, out);
+            self.dispatch(at, 0, Input::Suspect, out);
         }
-        self.press(at, out);
+        self.suspect_blocking_lane(at, out);
         self.fill_proposed(at, out);
         if !seeded(Bug::ProposalNotPulled) {
             self.ask_for_proposals(out);
         }
-        self.repeat_wishes(out);
-        self.config.committee.replicas().for_each(|owner| self.give_back(at, owner, out));
+        self.resend_reinstate_votes(out);
+        self.config.committee.replicas().for_each(|owner| self.try_reinstate(at, owner, out));
     }
 
     /// A slot waits for a lane for too long: the lane's leader is to be replaced.
-    fn press(&mut self, at: Moment, out: &mut Out<D, O>) {
+    fn suspect_blocking_lane(&mut self, at: Moment, out: &mut Out<D, O>) {
         let known = self.blocked.take();
         let Some((owner, number)) = self.waits_for() else { return };
         let known = known.filter(|it| (it.0, it.1) == (owner, number));
         let since = known.map_or(at.now, |(.., since)| since);
-        let patience = self.config.patience.saturating_add(self.carriage(at.now));
-        let is_late = at.now.since(since) >= patience;
+        let view_timeout = self.config.view_timeout.saturating_add(self.transfer_time(at.now));
+        let is_late = at.now.since(since) >= view_timeout;
         self.blocked = Some((owner, number, if is_late { at.now } else { since }));
         let leads =
             self.lanes.get(owner.position()).is_some_and(|it| it.primary == Some(self.config.me));
         if is_late && !leads {
-            self.tell(at, self.state.instance(owner), Input::Suspect, out);
+            self.dispatch(at, self.state.instance(owner), Input::Suspect, out);
         }
     }
 
     /// A slot that arrives long after a lane's change of view waits for the lane's decision (R8).
     /// The lane's leader brings one about, so that a lost message costs the order no primary.
     fn fill_proposed(&mut self, at: Moment, out: &mut Out<D, O>) {
-        let named = self.proposed.values().flat_map(|it| references(it.as_deref()));
-        let free = named.map(|(reference, _)| *reference).filter(|it| {
+        let referenced = self.proposed.values().flat_map(|it| references(it.as_deref()));
+        let free = referenced.map(|(reference, _)| *reference).filter(|it| {
             let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
             lane.is_some_and(|lane| {
                 lane.engine.assigned() < it.number
@@ -72,7 +74,7 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
             })
         });
         for reference in free.collect::<Vec<_>>() {
-            self.tell(at, reference.instance, Input::Fill { through: reference.number }, out);
+            self.dispatch(at, reference.instance, Input::Fill { through: reference.number }, out);
         }
     }
 
@@ -82,16 +84,16 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
         let Some(primary) = self.primary.filter(|primary| *primary != self.config.me) else {
             return;
         };
-        let Some(question) = self.asked.values().next() else { return };
-        for (reference, view) in references(Some(&question.batch)) {
+        let Some(pending) = self.pending_verdicts.values().next() else { return };
+        for (reference, view) in references(Some(&pending.batch)) {
             let owner = self.state.owner(reference.instance).map(ReplicaId::position);
             let Some(lane) = owner.and_then(|at| self.lanes.get(at)) else { continue };
             let probation = self.state.probation_of(lane.owner);
             if reference.number <= probation.through || view.max(lane.changed.0) > probation.view {
-                out.send(To::One(primary), lane.engine.pull());
+                out.send(To::One(primary), lane.engine.pull_message());
             }
             if lane.known(reference.number, &reference.digest).is_none() {
-                let message = lane.engine.question(reference.number, reference.digest);
+                let message = lane.engine.fetch_message(reference.number, reference.digest);
                 out.push(Effect::Send { to: To::One(primary), message });
             }
         }
@@ -101,27 +103,30 @@ impl<D: Instances, O: Orders<D>> Dqbft<D, O> {
     /// that is busy names the lanes in turn: then it is so many slots that count.
     fn is_order_ignored(&mut self, now: Time) -> bool {
         // A full window waits for certificates, not for the primary.
-        let last = self.proposed.last_key_value().map_or(self.passed, |(slot, _)| *slot);
-        let unnamed = self.unnamed().filter(|_| last < self.last_for_references());
-        let timeout = self.patience.timeout().saturating_add(self.carriage(now));
+        let last = self.proposed.last_key_value().map_or(self.committed, |(slot, _)| *slot);
+        let unreferenced = self.unreferenced().filter(|_| last < self.last_for_references());
+        let timeout = self.view_timeout.timeout().saturating_add(self.transfer_time(now));
         let leads = self.primary.is_none_or(|primary| primary == self.config.me);
-        let (passed, turns) = (self.passed, self.lanes.len().saturating_mul(2));
+        let (committed, turns) = (self.committed, self.lanes.len().saturating_mul(2));
         let turns = u64::try_from(turns).unwrap_or(u64::MAX);
-        let idle = now.since(self.passed_at) >= timeout;
+        let idle = now.since(self.committed_at) >= timeout;
         let mut ignored = false;
         for (at, lane) in self.lanes.iter_mut().enumerate() {
-            let next: Option<Slot> =
-                unnamed.as_ref().and_then(|unnamed| unnamed.get(at)).copied().flatten();
-            lane.owed = next.map(|next| match lane.owed {
-                Some(owed) if owed.0 == next => owed,
-                _ => (next, now, passed),
+            let next: Option<Slot> = unreferenced
+                .as_ref()
+                .and_then(|unreferenced| unreferenced.get(at))
+                .copied()
+                .flatten();
+            lane.unreferenced_since = next.map(|next| match lane.unreferenced_since {
+                Some(unreferenced_since) if unreferenced_since.0 == next => unreferenced_since,
+                _ => (next, now, committed),
             });
             let is_ignored = |(_, since, then): (Slot, Time, Slot)| {
-                let passed_over = passed.0.saturating_sub(then.0) > turns;
+                let passed_over = committed.0.saturating_sub(then.0) > turns;
                 now.since(since) >= timeout && (idle || passed_over)
             };
-            if !leads && lane.owed.is_some_and(is_ignored) {
-                (ignored, lane.owed) = (true, None);
+            if !leads && lane.unreferenced_since.is_some_and(is_ignored) {
+                (ignored, lane.unreferenced_since) = (true, None);
             }
         }
         ignored

@@ -4,6 +4,6 @@ mod timeout;
 mod view_changes;
 mod window;
 
-pub use timeout::{Patience, carriage};
-pub use view_changes::Reports;
+pub use timeout::{ViewTimeout, transfer_time};
+pub use view_changes::ViewChanges;
 pub use window::{Window, padding};

@@ -5,13 +5,13 @@ use std::time::Duration;
 /// How long to wait for a primary: doubles with each view that failed, back to the base after one
 /// that worked.
 #[derive(Clone, Debug)]
-pub struct Patience {
+pub struct ViewTimeout {
     base: Duration,
     failed: u32,
     worked: bool,
 }
 
-impl Patience {
+impl ViewTimeout {
     /// At most 64 times the base: a partition of an hour must not cost another hour.
     const DOUBLINGS_MAX: u32 = 6;
 
@@ -42,7 +42,7 @@ impl Patience {
 
 /// How much longer than usual proposals of these sizes may take: the large ones at 8 MiB a second,
 /// and two of the largest at most.
-pub fn carriage(sizes: impl Iterator<Item = usize>) -> Duration {
+pub fn transfer_time(sizes: impl Iterator<Item = usize>) -> Duration {
     let mebibytes: u64 = sizes.map(super::padding).sum();
     Duration::from_millis(mebibytes.min(64).saturating_mul(125))
 }
@@ -53,16 +53,16 @@ mod tests {
 
     #[test]
     fn patience_doubles_with_each_failed_view_and_is_restored_by_one_that_works() {
-        let mut patience = Patience::new(Duration::from_secs(1));
+        let mut view_timeout = ViewTimeout::new(Duration::from_secs(1));
         let mut waits = Vec::new();
         for _ in 0..4 {
-            patience.left();
-            waits.push(patience.timeout().as_secs());
+            view_timeout.left();
+            waits.push(view_timeout.timeout().as_secs());
         }
         assert_eq!(waits, [1, 2, 4, 8]);
-        patience.worked();
-        assert_eq!(patience.timeout().as_secs(), 1);
-        (0..100).for_each(|_| patience.left());
-        assert_eq!(patience.timeout().as_secs(), 64);
+        view_timeout.worked();
+        assert_eq!(view_timeout.timeout().as_secs(), 1);
+        (0..100).for_each(|_| view_timeout.left());
+        assert_eq!(view_timeout.timeout().as_secs(), 64);
     }
 }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 /// The newest report of every replica on its way to a view. One a replica: a newer replaces an
 /// older one, so that its size is bounded by the committee's.
 #[derive(Clone, Debug)]
-pub struct Reports<R> {
+pub struct ViewChanges<R> {
     committee: Committee,
     newest: BTreeMap<ReplicaId, (View, R)>,
 }
 
-impl<R> Reports<R> {
+impl<R> ViewChanges<R> {
     /// No reports yet.
     #[must_use]
     pub fn new(committee: Committee) -> Self {
@@ -20,18 +20,18 @@ impl<R> Reports<R> {
 
     /// Whether a report for this view would be news.
     #[must_use]
-    pub fn is_news(&self, from: ReplicaId, view: View) -> bool {
+    pub fn is_new(&self, from: ReplicaId, view: View) -> bool {
         self.committee.contains(from)
             && self.newest.get(&from).is_none_or(|(known, _)| *known < view)
     }
 
     /// Keeps a report if it is newer than what its sender reported before.
-    pub fn insert(&mut self, from: ReplicaId, view: View, report: R) -> bool {
-        let news = self.is_news(from, view);
-        if news {
-            self.newest.insert(from, (view, report));
+    pub fn insert(&mut self, from: ReplicaId, view: View, view_change: R) -> bool {
+        let is_new = self.is_new(from, view);
+        if is_new {
+            self.newest.insert(from, (view, view_change));
         }
-        news
+        is_new
     }
 
     /// How many replicas' reports are kept.
@@ -49,19 +49,19 @@ impl<R> Reports<R> {
     /// A replica's newest report.
     #[must_use]
     pub fn of(&self, replica: ReplicaId) -> Option<&R> {
-        self.newest.get(&replica).map(|(_, report)| report)
+        self.newest.get(&replica).map(|(_, view_change)| view_change)
     }
 
     /// The reports for this view and higher ones, by ascending replica.
     pub fn from(&self, view: View) -> impl Iterator<Item = (ReplicaId, &R)> {
         let there = self.newest.iter().filter(move |(_, (to, _))| *to >= view);
-        there.map(|(replica, (_, report))| (*replica, report))
+        there.map(|(replica, (_, view_change))| (*replica, view_change))
     }
 
     /// The reports for exactly this view, by ascending replica, however many.
     pub fn exactly(&self, view: View) -> impl Iterator<Item = &R> {
         let exact = self.newest.values().filter(move |(to, _)| *to == view);
-        exact.map(|(_, report)| report)
+        exact.map(|(_, view_change)| view_change)
     }
 
     /// Who is on the way to a view above this one.
@@ -95,7 +95,7 @@ impl<R> Reports<R> {
     pub fn quorum_for(&self, view: View) -> Option<Vec<&R>> {
         let exact = || self.newest.iter().filter(move |(_, (to, _))| *to == view);
         let quorum = self.tally(exact().map(|(replica, _)| *replica)).is_quorum();
-        quorum.then(|| exact().map(|(_, (_, report))| report).collect())
+        quorum.then(|| exact().map(|(_, (_, view_change))| view_change).collect())
     }
 
     /// Drops the reports for this view and earlier ones.
@@ -115,41 +115,42 @@ mod tests {
     use super::*;
     use quorate_types::FaultModel;
 
-    fn reports(views: &[(u16, u64)]) -> Reports<u64> {
-        let mut reports = Reports::new(Committee::new(7, FaultModel::Bft).unwrap());
+    fn view_changes(views: &[(u16, u64)]) -> ViewChanges<u64> {
+        let mut view_changes = ViewChanges::new(Committee::new(7, FaultModel::Bft).unwrap());
         for &(replica, view) in views {
-            reports.insert(ReplicaId(replica), View(view), view);
+            view_changes.insert(ReplicaId(replica), View(view), view);
         }
-        reports
+        view_changes
     }
 
     #[test]
     fn f_plus_one_reports_above_mine_name_the_smallest_view_to_join() {
         assert_eq!(
-            reports(&[(1, 4), (2, 9)]).join(View(0)),
+            view_changes(&[(1, 4), (2, 9)]).join(View(0)),
             None,
             "f = 2: two may be Byzantine replicas"
         );
-        assert_eq!(reports(&[(1, 4), (2, 9), (3, 5)]).join(View(0)), Some(View(4)));
-        assert_eq!(reports(&[(1, 4), (2, 9), (3, 5), (4, 9)]).join(View(0)), Some(View(5)));
-        assert_eq!(reports(&[(1, 4), (2, 9), (3, 5)]).join(View(4)), None);
+        assert_eq!(view_changes(&[(1, 4), (2, 9), (3, 5)]).join(View(0)), Some(View(4)));
+        assert_eq!(view_changes(&[(1, 4), (2, 9), (3, 5), (4, 9)]).join(View(0)), Some(View(5)));
+        assert_eq!(view_changes(&[(1, 4), (2, 9), (3, 5)]).join(View(4)), None);
     }
 
     #[test]
     fn a_newer_report_replaces_the_older_one_and_an_older_is_no_news() {
-        let mut reports = reports(&[(1, 4)]);
+        let mut view_changes = view_changes(&[(1, 4)]);
         assert!(
-            !reports.insert(ReplicaId(1), View(4), 4) && !reports.insert(ReplicaId(1), View(3), 3)
+            !view_changes.insert(ReplicaId(1), View(4), 4)
+                && !view_changes.insert(ReplicaId(1), View(3), 3)
         );
-        assert!(reports.insert(ReplicaId(1), View(5), 5));
-        assert!(!reports.insert(ReplicaId(7), View(5), 5), "no member");
-        assert_eq!(reports.of(ReplicaId(1)), Some(&5));
+        assert!(view_changes.insert(ReplicaId(1), View(5), 5));
+        assert!(!view_changes.insert(ReplicaId(7), View(5), 5), "no member");
+        assert_eq!(view_changes.of(ReplicaId(1)), Some(&5));
     }
 
     #[test]
     fn a_new_view_needs_a_quorum_of_reports_for_exactly_it() {
-        let reports = reports(&[(0, 2), (1, 2), (2, 2), (3, 2), (4, 3)]);
-        assert!(reports.quorum_for(View(2)).is_none());
-        assert!(reports.quorum_reached(View(2)) && !reports.quorum_reached(View(3)));
+        let view_changes = view_changes(&[(0, 2), (1, 2), (2, 2), (3, 2), (4, 3)]);
+        assert!(view_changes.quorum_for(View(2)).is_none());
+        assert!(view_changes.quorum_reached(View(2)) && !view_changes.quorum_reached(View(3)));
     }
 }

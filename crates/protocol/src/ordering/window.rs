@@ -127,7 +127,7 @@ impl Window {
     /// Whether a replica that committed this far is beyond what others keep for it, when `stable`
     /// is their stable slot.
     #[must_use]
-    pub fn is_beyond_help(&self, committed: Slot, stable: Slot) -> bool {
+    pub fn needs_state_transfer(&self, committed: Slot, stable: Slot) -> bool {
         committed.0.saturating_add(self.size) < stable.0
     }
 
@@ -136,7 +136,8 @@ impl Window {
         let is_held = stable.slot <= self.committed;
         let news = stable.slot > self.known.slot || (stable.slot > self.stable.slot && is_held);
         let jumped = self.stable.slot > self.committed;
-        let comes_back = jumped && is_held && !self.is_beyond_help(stable.slot, self.known.slot);
+        let comes_back =
+            jumped && is_held && !self.needs_state_transfer(stable.slot, self.known.slot);
         if !(news || comes_back) || stable.certificate.is_none() {
             return false;
         }
@@ -166,7 +167,7 @@ impl Window {
             self.stable = if self.known.slot <= self.committed { self.known.clone() } else { next };
             self.next = Some(self.known.clone()).filter(|known| known.slot > self.committed);
         }
-        if self.is_beyond_help(self.stable.slot, self.known.slot) {
+        if self.needs_state_transfer(self.stable.slot, self.known.slot) {
             self.stable = self.known.clone();
             self.next = None;
         }
@@ -300,7 +301,8 @@ mod tests {
         assert_eq!(window.lowest_kept(), Slot(31));
         assert!(!window.is_known(Slot(30)) && window.is_known(Slot(31)));
         assert!(
-            window.is_beyond_help(Slot(2), Slot(40)) && !window.is_beyond_help(Slot(32), Slot(40))
+            window.needs_state_transfer(Slot(2), Slot(40))
+                && !window.needs_state_transfer(Slot(32), Slot(40))
         );
     }
 }

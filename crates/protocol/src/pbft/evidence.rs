@@ -53,11 +53,11 @@ pub fn evidence_holds(
         .map(|bytes| SignedVote::from_wire(bytes, SignedVote::BYTES_MAX))
         .collect();
     let Ok([first, second]) = votes.as_deref() else { return false };
-    let place = |it: &SignedVote| {
+    let position = |it: &SignedVote| {
         (it.instance, it.phase, it.vote.header.view, it.vote.header.slot, it.vote.signer)
     };
     let claims = [first, second].map(|it| it.vote.claim(domain, it.instance, it.phase));
-    place(first) == place(second)
+    position(first) == position(second)
         && first.vote.header.digest != second.vote.header.digest
         && first.vote.signer == accusation.replica
         && accusation.charge == charge_of(first.phase)

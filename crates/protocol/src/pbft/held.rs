@@ -1,6 +1,6 @@
 //! How much the engine keeps, and how much it may (invariant 6).
 
-use super::{Command, Pbft, slot::SlotState, status, view_change::REPORT_WINDOWS};
+use super::{Command, Pbft, slot::SlotState, status, view_change::VIEW_CHANGE_WINDOWS};
 use quorate_types::QueueUsage;
 
 /// Views that can be left in vain, one after the other: they end by themselves before that, since
@@ -32,7 +32,7 @@ impl<C: Command> Pbft<C> {
             QueueUsage::new(
                 "engine.implied",
                 self.implied.len(),
-                window.saturating_mul(REPORT_WINDOWS),
+                window.saturating_mul(VIEW_CHANGE_WINDOWS),
             ),
             QueueUsage::new("engine.reports", self.reports.len(), n),
             QueueUsage::new("engine.early-of-a-peer", early, early_most),

@@ -101,9 +101,9 @@ pub use held::SLOTS_WINDOWS;
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, To,
     adversary::Equivocates,
-    dqbft::Instances,
-    ordering::{Patience, Reports, Window},
-    wire::{self as message, Body, Command, Message, Record, Wish},
+    dqbft::LaneEngine,
+    ordering::{ViewChanges, ViewTimeout, Window},
+    wire::{self as message, Body, Command, Message, Record, ReinstateVote},
 };
 use hybster::{Trusted, vote::UNSIGNED};
 use message::{Fetch, Header, NewView, Phase, PrePrepare, ViewChange, Vote};
@@ -126,7 +126,7 @@ const STATUSES_MAX: usize = 16;
 
 /// What one replica of one instance is told once.
 #[derive(Clone, Debug)]
-pub struct PbftConfig {
+pub struct OrderingConfig {
     /// Which replica this is.
     pub me: ReplicaId,
     /// Who takes part.
@@ -153,7 +153,7 @@ pub struct PbftConfig {
     pub linear: bool,
 }
 
-impl PbftConfig {
+impl OrderingConfig {
     /// The usual values: instance 0, a window of 64, 1 s of patience, Statuses every 200 ms or 1 s.
     #[must_use]
     pub fn new(me: ReplicaId, committee: Committee, domain: Domain) -> Self {
@@ -213,7 +213,7 @@ type Out<C> = Outbox<Pbft<C>>;
 /// One replica's engine.
 #[derive(Clone)]
 pub struct Pbft<C: Clone> {
-    config: PbftConfig,
+    config: OrderingConfig,
     key: VoteSigner,
     noop: Digest,
     now: Time,
@@ -229,7 +229,7 @@ pub struct Pbft<C: Clone> {
     implied: BTreeMap<Slot, Digest>,
     opening: Option<Arc<NewView>>,
     own_report: Option<ViewChange>,
-    reports: Reports<ViewChange>,
+    reports: ViewChanges<ViewChange>,
     early: Early<C>,
     accused: BTreeSet<(ReplicaId, Phase)>,
 
@@ -238,8 +238,8 @@ pub struct Pbft<C: Clone> {
     fill: Slot,
     room: Option<u32>,
 
-    patience: Patience,
-    /// See [`Instances::allow`].
+    view_timeout: ViewTimeout,
+    /// See [`LaneEngine::allow`].
     allowed: Duration,
     waiting_since: Option<Time>,
     progress_is_armed: bool,
@@ -260,7 +260,7 @@ pub struct Pbft<C: Clone> {
 impl<C: Command> Pbft<C> {
     /// An engine that waits for [`Input::Start`].
     #[must_use]
-    pub fn new(config: PbftConfig, key: VoteSigner) -> Self {
+    pub fn new(config: OrderingConfig, key: VoteSigner) -> Self {
         Self {
             noop: message::digest_of::<C>(None),
             now: Time(0),
@@ -272,13 +272,13 @@ impl<C: Command> Pbft<C> {
             implied: BTreeMap::new(),
             opening: None,
             own_report: None,
-            reports: Reports::new(config.committee),
+            reports: ViewChanges::new(config.committee),
             early: Early::default(),
             accused: BTreeSet::new(),
             assigned: Slot(0),
             fill: Slot(0),
             room: None,
-            patience: Patience::new(config.view_timeout),
+            view_timeout: ViewTimeout::new(config.view_timeout),
             allowed: Duration::ZERO,
             waiting_since: None,
             progress_is_armed: false,
@@ -348,7 +348,7 @@ impl<C: Command> Pbft<C> {
     }
 
     fn sign(&self, phase: Phase, header: Header) -> Vote {
-        let PbftConfig { me, domain, instance, counter, .. } = &self.config;
+        let OrderingConfig { me, domain, instance, counter, .. } = &self.config;
         if counter.is_some() {
             // The counter certifies it later.
             return Vote { header, signer: *me, signature: UNSIGNED };
@@ -371,8 +371,8 @@ impl<C: Command> Pbft<C> {
             Body::Commit(vote) => self.on_vote(Phase::Commit, vote, out),
             Body::Decided(decided) => self.on_decided(via, decided, out),
             // Section 4.4.
-            Body::Leave(leave) => self.on_leave(leave, out),
-            Body::Opening(opening) => self.on_opening(opening, out),
+            Body::HybsterViewChange(leave) => self.on_leave(leave, out),
+            Body::HybsterNewView(opening) => self.on_opening(opening, out),
             Body::Ack(ack) => self.on_ack(ack, out),
             Body::Collected(collected) => self.on_collected(via, collected, out),
             Body::Established(established) => self.on_established(established, out),
@@ -381,7 +381,7 @@ impl<C: Command> Pbft<C> {
             Body::NewView(opening) => self.on_new_view(opening, out),
             Body::Status(status) => self.on_status(via, status, out),
             // Who owns the instances takes them apart.
-            Body::Statuses(_) | Body::Wishes(_) => {}
+            Body::Statuses(_) | Body::ReinstateVotes(_) => {}
             Body::Fetch(fetch) => self.on_fetch(via, fetch, out),
             Body::Payload(payload) => self.on_payload(payload, out),
             Body::Stable(certificate) => {
@@ -448,21 +448,21 @@ impl<C: Command> Protocol for Pbft<C> {
                 Body::Prepare(vote) => self.wants_vote(Phase::Prepare, vote),
                 Body::Commit(vote) => self.wants_vote(Phase::Commit, vote),
                 Body::Decided(decided) => self.wants_decided(decided),
-                Body::Leave(leave) => self.wants_leave(leave),
-                Body::Opening(opening) => self.wants_open(opening),
+                Body::HybsterViewChange(leave) => self.wants_leave(leave),
+                Body::HybsterNewView(opening) => self.wants_hybster_new_view(opening),
                 Body::Ack(ack) => self.wants_ack(ack),
                 Body::Collected(collected) => self.wants_collected(collected),
                 Body::Established(established) => self.wants_established(established),
                 Body::ViewChange(_) | Body::NewView(_) if self.trusted.is_some() => false,
                 Body::ViewChange(report) => self.wants_report(report),
-                Body::NewView(opening) => self.wants_opening(opening),
+                Body::NewView(opening) => self.wants_new_view(opening),
                 Body::Payload(payload) => self.lacks(payload.slot, &payload.digest),
                 Body::Stable(certificate) => {
                     certificate.position(self.config.instance) > Some(self.window.known().slot)
                 }
                 Body::Status(_) | Body::Fetch(_) => true,
                 Body::Statuses(all) => all.len() <= committee.n().saturating_mul(STATUSES_MAX),
-                Body::Wishes(wishes) => wishes.len() <= committee.n(),
+                Body::ReinstateVotes(votes) => votes.len() <= committee.n(),
             }
     }
 
@@ -497,7 +497,7 @@ impl<C: Command> Protocol for Pbft<C> {
     }
 }
 
-impl Instances for Pbft<Batch> {
+impl LaneEngine for Pbft<Batch> {
     const STATUS: Timer = Timer::Status;
 
     fn is_status(message: &Message<Batch>) -> bool {
@@ -512,17 +512,17 @@ impl Instances for Pbft<Batch> {
         Message { instance: 0, body: Body::Statuses(Arc::new(named.collect())) }
     }
 
-    fn wish(&self, view: View) -> Wish {
-        let PbftConfig { me, domain, instance, .. } = &self.config;
-        Wish::sign((*instance, view), *me, &self.key, domain)
+    fn sign_reinstate_vote(&self, view: View) -> ReinstateVote {
+        let OrderingConfig { me, domain, instance, .. } = &self.config;
+        ReinstateVote::sign((*instance, view), *me, &self.key, domain)
     }
 
-    fn of_wishes(wishes: Vec<Wish>) -> Message<Batch> {
-        Message { instance: 0, body: Body::Wishes(wishes.into()) }
+    fn bundle_reinstate_votes(votes: Vec<ReinstateVote>) -> Message<Batch> {
+        Message { instance: 0, body: Body::ReinstateVotes(votes.into()) }
     }
 
-    fn wishes_in(message: &Message<Batch>) -> &[Wish] {
-        if let Body::Wishes(wishes) = &message.body { wishes } else { &[] }
+    fn reinstate_votes_in(message: &Message<Batch>) -> &[ReinstateVote] {
+        if let Body::ReinstateVotes(votes) = &message.body { votes } else { &[] }
     }
 
     fn unbundle(message: &Verified<Message<Batch>>) -> Option<Vec<Verified<Message<Batch>>>> {
@@ -537,7 +537,7 @@ impl Instances for Pbft<Batch> {
         message.instance
     }
 
-    fn sibling(&self, instance: u32, owner: ReplicaId) -> Self {
+    fn for_lane(&self, instance: u32, owner: ReplicaId) -> Self {
         Self::new(self.config.of_lane(instance, owner), self.key.clone())
     }
 
@@ -553,7 +553,7 @@ impl Instances for Pbft<Batch> {
         self.window.size()
     }
 
-    fn question(&self, slot: Slot, digest: Digest) -> Message<Batch> {
+    fn fetch_message(&self, slot: Slot, digest: Digest) -> Message<Batch> {
         self.message(Body::Fetch(Fetch { slot, digest }))
     }
 
@@ -565,7 +565,7 @@ impl Instances for Pbft<Batch> {
         Some((reference, view, command.clone().filter(|_| counts)?))
     }
 
-    fn pull(&self) -> Message<Batch> {
+    fn pull_message(&self) -> Message<Batch> {
         self.message(Body::Status(self.status(true)))
     }
 
@@ -573,7 +573,7 @@ impl Instances for Pbft<Batch> {
         self.held()
     }
 
-    fn allow(&mut self, carriage: Duration) {
-        self.allowed = carriage;
+    fn extend_timeout(&mut self, transfer_time: Duration) {
+        self.allowed = transfer_time;
     }
 }

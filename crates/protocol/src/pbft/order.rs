@@ -280,15 +280,15 @@ impl<C: Command> Pbft<C> {
         let Some(state) = self.slots.get(&slot) else { return true };
         match phase {
             // Also to learn the payload of what others' Commits decided.
-            Phase::PrePrepare => state.prepares.is_news(vote),
+            Phase::PrePrepare => state.prepares.is_new(vote),
             Phase::Prepare if state.is_prepared_in(view) || state.decided.is_some() => {
                 state.prepares.conflicts(vote)
             }
-            Phase::Prepare => state.prepares.is_news(vote),
+            Phase::Prepare => state.prepares.is_new(vote),
             Phase::Commit if state.commits.is_quorum(&digest) || self.is_done(slot) => {
                 state.commits.conflicts(vote)
             }
-            Phase::Commit => state.commits.is_news(vote),
+            Phase::Commit => state.commits.is_new(vote),
         }
     }
 
@@ -386,7 +386,7 @@ impl<C: Command> Pbft<C> {
             state.decided = Some((Header { view, slot, digest }, commits));
             self.show_collected(slot, digest, out);
         }
-        self.patience.worked();
+        self.view_timeout.worked();
         self.want_decided_payload(slot, out);
         self.advance(out);
     }
@@ -486,7 +486,7 @@ impl<C: Command> Pbft<C> {
         }
         let known = self.window.known().clone();
         self.assigned = self.assigned.max(known.slot);
-        if self.window.is_beyond_help(self.window.committed(), known.slot) {
+        if self.window.needs_state_transfer(self.window.committed(), known.slot) {
             out.push(Effect::Behind { stable: known });
         }
         self.move_window(out);

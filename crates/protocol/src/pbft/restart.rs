@@ -95,10 +95,10 @@ impl<C: Command> Pbft<C> {
                 }
                 record @ (Record::Established(_)
                 | Record::AckedV1(..)
-                | Record::LeaveV1(_)
+                | Record::HybsterViewChangeV1(_)
                 | Record::Acked(..)
                 | Record::Leaving(_)
-                | Record::Leave(_)) => self.recall(record),
+                | Record::HybsterViewChange(_)) => self.recall(record),
                 Record::ViewChange(report) => {
                     if found.report.as_ref().is_none_or(|known| known.view < report.view) {
                         found.report = Some(report);
@@ -176,7 +176,7 @@ impl<C: Command> Pbft<C> {
             out.push(Effect::Leave { to: self.view, proposer: None });
         }
         self.advance(out);
-        if self.window.is_beyond_help(self.window.committed(), self.window.known().slot) {
+        if self.window.needs_state_transfer(self.window.committed(), self.window.known().slot) {
             out.push(Effect::Behind { stable: self.window.known().clone() });
         }
         let noop = self.noop;

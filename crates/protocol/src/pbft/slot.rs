@@ -80,7 +80,7 @@ impl Ballots {
     }
 
     /// Whether this would be the signer's first vote, or one that conflicts with its first.
-    pub(super) fn is_news(&self, vote: &Vote) -> bool {
+    pub(super) fn is_new(&self, vote: &Vote) -> bool {
         let known = self.first(vote.signer).filter(|_| !seeded(Bug::DuplicateSignerCounted));
         known.is_none_or(|(known, _)| known != vote.header.digest)
     }

@@ -5,7 +5,7 @@ use super::{
     Body, Command, Out, Pbft, Timer,
     message::{Fetch, Payload, Stage, Status},
 };
-use crate::{Effect, To, ordering::carriage, ordering::padding};
+use crate::{Effect, To, ordering::padding, ordering::transfer_time};
 use quorate_types::{
     Digest, ReplicaId, Slot, Tally, Time, View,
     bug::{Bug, seeded},
@@ -56,14 +56,14 @@ pub(super) struct Peer {
     /// The highest slot of which it had a proposal, and when it was seen to get there.
     reached: Option<Slot>,
     reached_at: Time,
-    opening: Opening,
+    opening: ViewRetransmission,
     quota: u64,
     quota_at: Option<Time>,
 }
 
 /// How a peer was told to come into this replica's view.
 #[derive(Clone, Copy, Debug, Default)]
-struct Opening {
+struct ViewRetransmission {
     /// Which view that was.
     view: View,
     /// When it was told last.
@@ -163,7 +163,7 @@ impl<C: Command> Pbft<C> {
             (true, None) => {
                 self.waiting_since = Some(self.now);
                 if !self.progress_is_armed {
-                    self.arm_progress(self.patience.timeout(), out);
+                    self.arm_progress(self.view_timeout.timeout(), out);
                 }
             }
             (false, Some(_)) => self.waiting_since = None,
@@ -214,8 +214,8 @@ impl<C: Command> Pbft<C> {
     pub(super) fn on_progress_timer(&mut self, out: &mut Out<C>) {
         self.progress_is_armed = false;
         let Some(since) = self.waiting_since else { return };
-        let carriage = carriage(self.open_sizes()).max(self.allowed);
-        let timeout = self.patience.timeout().saturating_add(carriage);
+        let transfer_time = transfer_time(self.open_sizes()).max(self.allowed);
+        let timeout = self.view_timeout.timeout().saturating_add(transfer_time);
         let waited = self.now.since(since);
         if waited < timeout {
             self.arm_progress(timeout.saturating_sub(waited), out);
@@ -249,7 +249,7 @@ impl<C: Command> Pbft<C> {
             return;
         }
         let known = self.suspects();
-        let lasts = self.patience.timeout().saturating_mul(SUSPICION_TIMEOUTS);
+        let lasts = self.view_timeout.timeout().saturating_mul(SUSPICION_TIMEOUTS);
         self.suspects_until = Some(self.now.plus(lasts));
         if !known {
             self.tell_status(To::All, false, out);
@@ -261,7 +261,7 @@ impl<C: Command> Pbft<C> {
         if !self.active {
             return;
         }
-        let lasts = self.patience.timeout().saturating_mul(SUSPICION_TIMEOUTS);
+        let lasts = self.view_timeout.timeout().saturating_mul(SUSPICION_TIMEOUTS);
         let mut tally = Tally::new(self.config.committee);
         if self.suspects() {
             tally.add(self.config.me);
@@ -382,17 +382,17 @@ impl<C: Command> Pbft<C> {
     /// left: once a view, since reports are large.
     fn pass_on_leaves(&mut self, out: &mut Out<C>) {
         let waited = self.waiting_since.map_or(Duration::ZERO, |since| self.now.since(since));
-        let waits = waited.saturating_mul(3) >= self.patience.timeout();
+        let waits = waited.saturating_mul(3) >= self.view_timeout.timeout();
         let (view, primary, committee) =
             (self.view, self.primary(self.view), self.config.committee);
         let Some(trusted) = self.trusted.as_deref_mut().filter(|_| waits && !self.active) else {
             return;
         };
         let leaves = trusted.leaves_to_pass_on(view, committee.quorum());
-        let lags = |it: &ReplicaId| trusted.leaves.is_news(*it, view) || *it == primary;
+        let lags = |it: &ReplicaId| trusted.leaves.is_new(*it, view) || *it == primary;
         let to: Arc<[ReplicaId]> = committee.replicas().filter(lags).collect();
         for leave in leaves {
-            self.send(To::Group(Arc::clone(&to)), Body::Leave(leave), out);
+            self.send(To::Group(Arc::clone(&to)), Body::HybsterViewChange(leave), out);
         }
     }
 
@@ -515,7 +515,7 @@ impl<C: Command> Pbft<C> {
         let (now, view, pause) = (self.now, self.view, self.config.pause());
         let opening = &mut self.peers.entry(peer).or_default().opening;
         if opening.view != view {
-            *opening = Opening { view, ..Opening::default() };
+            *opening = ViewRetransmission { view, ..ViewRetransmission::default() };
         }
         let doublings = opening.times.saturating_sub(1).min(OPENING_DOUBLINGS_MAX);
         let wait = pause.saturating_mul(1 << doublings);

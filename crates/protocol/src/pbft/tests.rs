@@ -80,10 +80,10 @@ impl Macs {
     }
 
     pub(super) fn pbft(&self, me: ReplicaId) -> Pbft<Word> {
-        let config = PbftConfig {
+        let config = OrderingConfig {
             instance: self.instance,
             window: self.window,
-            ..PbftConfig::new(me, self.committee, self.domain.clone())
+            ..OrderingConfig::new(me, self.committee, self.domain.clone())
         };
         Pbft::new(config, self.key(me))
     }

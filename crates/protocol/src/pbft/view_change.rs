@@ -1,7 +1,7 @@
 //! Leaving a view and opening the next (section 4.4 of the paper).
 
 use super::{
-    Body, Command, Out, Pbft, PbftConfig, Record,
+    Body, Command, OrderingConfig, Out, Pbft, Record,
     message::{NewView, ViewChange},
 };
 use crate::{Effect, Stable, To};
@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How far above its stable slot a report may reach. Votes are cast two windows above it at most
 /// (`Window::high`); a loss of power may have taken the newest one and a half from the log.
-pub const REPORT_WINDOWS: u64 = 4;
+pub const VIEW_CHANGE_WINDOWS: u64 = 4;
 
 /// What a quorum of reports implies for the view that they open.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -54,13 +54,13 @@ pub fn choose(reports: &[ViewChange], noop: Digest) -> Chosen {
 /// Whether a report is one that a correct replica can make: certificates of earlier views, one a
 /// slot, ascending, within four windows above its stable slot (which bounds its size, rule 19).
 #[must_use]
-pub fn report_is_sound(
+pub fn is_valid_view_change(
     report: &ViewChange,
     instance: u32,
     committee: Committee,
     window: u64,
 ) -> bool {
-    let far = report.stable.0.saturating_add(window.saturating_mul(REPORT_WINDOWS));
+    let far = report.stable.0.saturating_add(window.saturating_mul(VIEW_CHANGE_WINDOWS));
     let certificate = report.certificate.as_ref().map(|it| it.position(instance));
     let mut last = report.stable;
     certificate.unwrap_or(Some(Slot(0))) == Some(report.stable)
@@ -75,7 +75,7 @@ pub fn report_is_sound(
 
 /// Whether a NewView is signed by its view's primary and holds sound reports for it from a quorum.
 #[must_use]
-pub fn opening_is_sound(
+pub fn is_valid_new_view(
     opening: &NewView,
     instance: u32,
     committee: Committee,
@@ -87,7 +87,7 @@ pub fn opening_is_sound(
         && opening.view_changes.iter().all(|report| {
             report.view == opening.view
                 && tally.add(report.signer)
-                && report_is_sound(report, instance, committee, window)
+                && is_valid_view_change(report, instance, committee, window)
         })
         && tally.is_quorum()
 }
@@ -122,10 +122,10 @@ impl<C: Command> Pbft<C> {
         // Otherwise a faulty replica that stays ahead of an idle view would drive the timeout to
         // its maximum, and then hold everybody up for that long in a view that it leads.
         if self.is_left_for_a_peer() {
-            self.patience.worked();
+            self.view_timeout.worked();
         }
         self.complained = false;
-        self.patience.left();
+        self.view_timeout.left();
         self.joined(to);
         self.suspects_until = None;
         self.waiting_since = None;
@@ -165,24 +165,24 @@ impl<C: Command> Pbft<C> {
         report
     }
 
-    fn is_sound(&self, report: &ViewChange) -> bool {
-        let PbftConfig { instance, committee, window, .. } = self.config;
-        report_is_sound(report, instance, committee, window)
+    fn is_valid(&self, report: &ViewChange) -> bool {
+        let OrderingConfig { instance, committee, window, .. } = self.config;
+        is_valid_view_change(report, instance, committee, window)
     }
 
     fn opens_soundly(&self, opening: &NewView) -> bool {
-        let PbftConfig { instance, committee, window, .. } = self.config;
-        opening_is_sound(opening, instance, committee, window)
+        let OrderingConfig { instance, committee, window, .. } = self.config;
+        is_valid_new_view(opening, instance, committee, window)
     }
 
     pub(super) fn wants_report(&self, report: &ViewChange) -> bool {
         self.is_ahead(report.view)
-            && self.reports.is_news(report.signer, report.view)
-            && self.is_sound(report)
+            && self.reports.is_new(report.signer, report.view)
+            && self.is_valid(report)
     }
 
     pub(super) fn on_view_change(&mut self, report: ViewChange, out: &mut Out<C>) {
-        if !self.is_sound(&report) {
+        if !self.is_valid(&report) {
             self.malformed(report.signer, out);
             return;
         }
@@ -210,7 +210,7 @@ impl<C: Command> Pbft<C> {
         if self.stuck > 0 {
             let waited = self.waiting_since.map_or(Duration::ZERO, |since| self.now.since(since));
             let all = reports.len() == self.config.committee.n();
-            if !all && waited.saturating_mul(2) < self.patience.timeout() {
+            if !all && waited.saturating_mul(2) < self.view_timeout.timeout() {
                 return;
             }
             reports.sort_by_key(|report| report.stable);
@@ -227,7 +227,7 @@ impl<C: Command> Pbft<C> {
         self.install(opening, out);
     }
 
-    pub(super) fn wants_opening(&self, opening: &NewView) -> bool {
+    pub(super) fn wants_new_view(&self, opening: &NewView) -> bool {
         self.is_ahead(opening.view) && self.opens_soundly(opening)
     }
 

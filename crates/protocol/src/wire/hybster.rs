@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// A move of a counter from where it stood to the beginning of a view.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Link {
+pub struct CounterMove {
     /// The last value before.
     pub from: Value,
     /// The view.
@@ -26,7 +26,7 @@ pub struct Link {
 
 /// What is to be known of a view to vote in it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Summary {
+pub struct ViewSummary {
     /// The view.
     pub view: View,
     /// The slot below which everything is certified.
@@ -41,7 +41,7 @@ pub struct Summary {
     pub all: bool,
 }
 
-impl Summary {
+impl ViewSummary {
     /// What an acknowledgement names.
     #[must_use]
     pub fn digest(&self) -> Digest {
@@ -70,7 +70,7 @@ impl Summary {
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Established {
     /// What they found.
-    pub summary: Summary,
+    pub summary: ViewSummary,
     /// What proves its stable slot; absent for genesis alone.
     pub certificate: Option<Arc<StableCertificate>>,
     /// Their acknowledgements.
@@ -79,7 +79,7 @@ pub struct Established {
 
 /// "I left for this view; here is what I certified, and that it is all."
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Leave {
+pub struct HybsterViewChange {
     /// The view that its maker wants to enter.
     pub view: View,
     /// A stable slot, at or above that of `base`.
@@ -96,25 +96,25 @@ pub struct Leave {
     /// The last view in which it could vote; none if it knows of none.
     pub base: Option<Arc<Established>>,
     /// All moves of its counter since.
-    pub links: Vec<Link>,
+    pub moves: Vec<CounterMove>,
     /// The keys that it acknowledged since, without hearing whether everybody did.
-    pub doubts: Vec<Announcement>,
+    pub pending_keys: Vec<KeyAnnouncement>,
     /// Who reports.
     pub signer: ReplicaId,
     /// With its vote key, over everything above.
     pub signature: Signature,
 }
 
-/// A [`Leave`] as it was written while doubts had no signatures. A restart reads its moves alone.
-pub type LeaveV1 = (
+/// A [`HybsterViewChange`] as it was written while doubts had no signatures. A restart reads its moves alone.
+pub type HybsterViewChangeV1 = (
     (View, Slot, Option<Arc<StableCertificate>>, Vec<Prepared>, PublicKey, Option<Established>),
-    Vec<Link>,
+    Vec<CounterMove>,
     (Vec<(View, ReplicaId)>, ReplicaId, Signature),
 );
 
 /// "For this view my counter has this key": what is signed of a report.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Announcement {
+pub struct KeyAnnouncement {
     /// The view.
     pub view: View,
     /// The key.
@@ -127,7 +127,7 @@ pub struct Announcement {
     pub signature: Signature,
 }
 
-impl Announcement {
+impl KeyAnnouncement {
     /// What its maker signs.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
@@ -142,13 +142,13 @@ impl Announcement {
     }
 }
 
-/// The opening of a view: everyone computes the same [`Summary`] from it.
+/// The opening of a view: everyone computes the same [`ViewSummary`] from it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Opening {
+pub struct HybsterNewView {
     /// The view.
     pub view: View,
     /// Reports for it, by ascending replica.
-    pub leaves: Vec<Arc<Leave>>,
+    pub view_changes: Vec<Arc<HybsterViewChange>>,
     /// Its primary.
     pub signer: ReplicaId,
     /// With its vote key, over everything above.
@@ -186,8 +186,8 @@ impl Collected {
 
 /// Whether an entry is its reporter's own proposal, without a certificate.
 #[must_use]
-pub fn is_bare(entry: &Prepared, reporter: ReplicaId) -> bool {
-    entry.proposal == Ballot { signer: reporter, signature: UNSIGNED } && entry.prepares.is_empty()
+pub fn is_uncertified(entry: &Prepared, sender: ReplicaId) -> bool {
+    entry.proposal == Ballot { signer: sender, signature: UNSIGNED } && entry.prepares.is_empty()
 }
 
 /// What a counter is asked to certify as a vote.
@@ -267,7 +267,7 @@ impl Established {
     }
 }
 
-impl Leave {
+impl HybsterViewChange {
     /// What its maker signs.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
@@ -276,24 +276,24 @@ impl Leave {
 
     /// Its view and key, with the hash of the rest.
     #[must_use]
-    pub fn announcement(&self) -> Announcement {
+    pub fn announcement(&self) -> KeyAnnouncement {
         let Self { view, key, signer, signature, .. } = *self;
-        let content = (&self.stable, &self.certificate, &self.entries, &self.base);
-        let rest = (&self.endorsement, &self.links, &self.doubts, &self.signer);
+        let fields = (&self.stable, &self.certificate, &self.entries, &self.base);
+        let rest = (&self.endorsement, &self.moves, &self.pending_keys, &self.signer);
         let mut bytes = Vec::new();
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
-        let _ = (content, rest).serialize(&mut bytes);
+        let _ = (fields, rest).serialize(&mut bytes);
         let digest = Digest(Sha256::digest(&bytes).into());
-        Announcement { view, key, digest, signer, signature }
+        KeyAnnouncement { view, key, digest, signer, signature }
     }
 
     /// What it claims.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
         out.push(self.announcement().claim(domain, instance));
         out.extend(domain.endorsement_claim(self.signer, &self.key, self.endorsement));
-        out.extend(self.doubts.iter().map(|it| it.claim(domain, instance)));
+        out.extend(self.pending_keys.iter().map(|it| it.claim(domain, instance)));
         stable_claim(instance, self.stable, self.certificate.as_ref(), out);
-        for link in &self.links {
+        for link in &self.moves {
             let request = move_request(instance, Value::begin(link.to));
             let bytes = statement(domain.origin(), &request, link.from);
             let (signer, key, signature) = (self.signer, self.key, link.signature);
@@ -301,23 +301,23 @@ impl Leave {
         }
         let Some(base) = &self.base else { return };
         base.claims(domain, instance, out);
-        for entry in self.entries.iter().filter(|entry| !is_bare(entry, self.signer)) {
+        for entry in self.entries.iter().filter(|entry| !is_uncertified(entry, self.signer)) {
             let votes = std::iter::once(&entry.proposal).chain(&entry.prepares);
             out.extend(votes.map(|vote| {
-                let who = (vote.signer, base.summary.key(vote.signer));
-                vote_claim(domain, instance, entry.header, who, vote.signature)
+                let voter = (vote.signer, base.summary.key(vote.signer));
+                vote_claim(domain, instance, entry.header, voter, vote.signature)
             }));
         }
     }
 }
 
-impl Opening {
+impl HybsterNewView {
     /// What its maker signs: the view, and the hash of the reports.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
-        let _ = (&self.leaves, &self.signer).serialize(&mut bytes);
+        let _ = (&self.view_changes, &self.signer).serialize(&mut bytes);
         let digest = Digest(Sha256::digest(&bytes).into());
         domain.statement("quorate-hybster-opening/1", &(instance, self.view, digest))
     }
@@ -326,6 +326,6 @@ impl Opening {
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
         let bytes = self.statement(domain, instance);
         out.push(Claim::Vote { signer: self.signer, bytes, signature: self.signature });
-        self.leaves.iter().for_each(|leave| leave.claims(domain, instance, out));
+        self.view_changes.iter().for_each(|view_change| view_change.claims(domain, instance, out));
     }
 }

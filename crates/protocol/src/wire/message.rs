@@ -1,6 +1,9 @@
 //! What PBFT replicas say to each other, what of it is signed, and what they persist.
 
-use super::{Ack, Collected, Command, Established, Leave, Opening, Wish, vote_claim};
+use super::{
+    Ack, Collected, Command, Established, HybsterNewView, HybsterViewChange, ReinstateVote,
+    vote_claim,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner};
 use quorate_types::{
@@ -43,9 +46,9 @@ pub enum Body<C: Clone> {
     /// The newest stable slot, for a replica that lags.
     Stable(Arc<StableCertificate>),
     /// With trusted counters: a replica left for a view.
-    Leave(Arc<Leave>),
+    HybsterViewChange(Arc<HybsterViewChange>),
     /// With trusted counters: the primary of a view opens it.
-    Opening(Arc<Opening>),
+    HybsterNewView(Arc<HybsterNewView>),
     /// With trusted counters: a replica checked an opening.
     Ack(Ack),
     /// With trusted counters: a view in which replicas vote.
@@ -55,7 +58,7 @@ pub enum Body<C: Clone> {
     /// Where there are lanes: the statuses of several instances, each with its name.
     Statuses(Arc<Vec<(u32, Status)>>),
     /// Where there are lanes: who wants one to go back to its owner.
-    Wishes(Arc<[Wish]>),
+    ReinstateVotes(Arc<[ReinstateVote]>),
 }
 
 /// The three votes on a slot.
@@ -255,8 +258,8 @@ impl ViewChange {
     /// What its maker signs: the view, and the hash of the rest.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
-        let content = (&self.stable, &self.certificate, &self.prepared, &self.signer);
-        domain.statement(Self::KIND, &(instance, self.view, hash_of(&content)))
+        let fields = (&self.stable, &self.certificate, &self.prepared, &self.signer);
+        domain.statement(Self::KIND, &(instance, self.view, hash_of(&fields)))
     }
 
     fn votes(&self, votes: &mut BTreeSet<(Phase, Vote)>) {
@@ -296,8 +299,8 @@ impl NewView {
     /// What the primary signs: the view, and the hash of the reports.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
-        let content = (&self.view_changes, &self.signer);
-        domain.statement(Self::KIND, &(instance, self.view, hash_of(&content)))
+        let fields = (&self.view_changes, &self.signer);
+        domain.statement(Self::KIND, &(instance, self.view, hash_of(&fields)))
     }
 }
 
@@ -355,14 +358,14 @@ pub struct Payload<C: Clone> {
     pub digest: Digest,
 }
 
-fn hash_of(content: &impl BorshSerialize) -> Digest {
+fn hash_of(fields: &impl BorshSerialize) -> Digest {
     let mut bytes = Vec::new();
     // Appending to a Vec cannot fail; see `Wire::to_wire`.
-    let _ = content.serialize(&mut bytes);
+    let _ = fields.serialize(&mut bytes);
     Digest(Sha256::digest(&bytes).into())
 }
 
-fn matching<C: Wire>(command: Option<&C>, digest: Digest, out: &mut Vec<Claim>) {
+fn claim_digest_matches<C: Wire>(command: Option<&C>, digest: Digest, out: &mut Vec<Claim>) {
     if digest_of(command) != digest && !seeded(Bug::DigestUnchecked) {
         out.push(Claim::Broken("the command is not the one that the digest names"));
     }
@@ -373,14 +376,14 @@ impl<C: Command> Claims for Message<C> {
         match &self.body {
             Body::PrePrepare(proposal) => Some(proposal.vote.signer),
             Body::Prepare(vote) | Body::Commit(vote) => Some(vote.signer),
-            Body::ViewChange(report) => Some(report.signer),
-            Body::NewView(opening) => Some(opening.signer),
-            Body::Leave(leave) => Some(leave.signer),
-            Body::Opening(opening) => Some(opening.signer),
+            Body::ViewChange(view_change) => Some(view_change.signer),
+            Body::NewView(new_view) => Some(new_view.signer),
+            Body::HybsterViewChange(view_change) => Some(view_change.signer),
+            Body::HybsterNewView(new_view) => Some(new_view.signer),
             Body::Ack(ack) => Some(ack.signer),
             Body::Established(_) | Body::Collected(_) => None,
             Body::Decided(_) | Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => None,
-            Body::Payload(_) | Body::Stable(_) | Body::Wishes(_) => None,
+            Body::Payload(_) | Body::Stable(_) | Body::ReinstateVotes(_) => None,
         }
     }
 
@@ -388,7 +391,7 @@ impl<C: Command> Claims for Message<C> {
         let instance = self.instance;
         match &self.body {
             Body::PrePrepare(PrePrepare { vote, command }) => {
-                matching(command.as_deref(), vote.header.digest, out);
+                claim_digest_matches(command.as_deref(), vote.header.digest, out);
                 out.push(vote.claim(domain, instance, Phase::PrePrepare));
                 if let Some(command) = command {
                     command.claims(domain, out);
@@ -398,33 +401,33 @@ impl<C: Command> Claims for Message<C> {
             Body::Commit(vote) => out.push(vote.claim(domain, instance, Phase::Commit)),
             // A quorum checked the command's own signatures before it voted.
             Body::Decided(Decided { header, command, commits }) => {
-                matching(command.as_deref(), header.digest, out);
+                claim_digest_matches(command.as_deref(), header.digest, out);
                 let votes = commits.iter().map(|ballot| ballot.vote(*header));
                 out.extend(votes.map(|vote| vote.claim(domain, instance, Phase::Commit)));
             }
-            Body::ViewChange(report) => {
-                report.own_claims(domain, instance, out);
+            Body::ViewChange(view_change) => {
+                view_change.own_claims(domain, instance, out);
                 let mut votes = BTreeSet::new();
-                report.votes(&mut votes);
+                view_change.votes(&mut votes);
                 out.extend(votes.iter().map(|(phase, vote)| vote.claim(domain, instance, *phase)));
             }
-            Body::NewView(opening) => {
-                let bytes = opening.statement(domain, instance);
+            Body::NewView(new_view) => {
+                let bytes = new_view.statement(domain, instance);
                 out.push(Claim::Vote {
-                    signer: opening.signer,
+                    signer: new_view.signer,
                     bytes,
-                    signature: opening.signature,
+                    signature: new_view.signature,
                 });
                 // Reports share most of their votes; each is checked once.
                 let mut votes = BTreeSet::new();
-                for report in &opening.view_changes {
-                    report.own_claims(domain, instance, out);
-                    report.votes(&mut votes);
+                for view_change in &new_view.view_changes {
+                    view_change.own_claims(domain, instance, out);
+                    view_change.votes(&mut votes);
                 }
                 out.extend(votes.iter().map(|(phase, vote)| vote.claim(domain, instance, *phase)));
             }
-            Body::Leave(leave) => leave.claims(domain, instance, out),
-            Body::Opening(opening) => opening.claims(domain, instance, out),
+            Body::HybsterViewChange(view_change) => view_change.claims(domain, instance, out),
+            Body::HybsterNewView(new_view) => new_view.claims(domain, instance, out),
             Body::Ack(ack) => out.push(ack.claim(domain, instance)),
             Body::Established(established) => established.claims(domain, instance, out),
             Body::Collected(collected) => {
@@ -434,7 +437,7 @@ impl<C: Command> Claims for Message<C> {
             // Its digest was prepared or decided by a quorum, which checked its own signatures.
             // With trusted counters one report is enough to have it fetched.
             Body::Payload(Payload { command, digest, .. }) => {
-                matching(Some(&**command), *digest, out);
+                claim_digest_matches(Some(&**command), *digest, out);
                 if domain.counters().is_some() {
                     command.claims(domain, out);
                 }
@@ -442,7 +445,7 @@ impl<C: Command> Claims for Message<C> {
             Body::Stable(certificate) => {
                 out.push(Claim::Stable(Arc::clone(certificate)));
             }
-            Body::Wishes(wishes) => out.extend(wishes.iter().map(|wish| wish.claim(domain))),
+            Body::ReinstateVotes(votes) => out.extend(votes.iter().map(|vote| vote.claim(domain))),
             Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => {}
         }
     }

@@ -19,15 +19,16 @@ mod reinstate;
 mod tagged;
 
 pub use hybster::{
-    Ack, Announcement, Collected, Established, Leave, LeaveV1, Link, Opening, Summary, is_bare,
-    move_request, vote_claim, vote_request,
+    Ack, Collected, CounterMove, Established, HybsterNewView, HybsterViewChange,
+    HybsterViewChangeV1, KeyAnnouncement, ViewSummary, is_uncertified, move_request, vote_claim,
+    vote_request,
 };
 pub use message::{
     Ballot, Body, Decided, Fetch, Header, Message, NewView, Payload, Phase, PrePrepare, Prepared,
     Stage, Status, ViewChange, Vote, digest_of,
 };
 pub use record::Record;
-pub use reinstate::Wish;
+pub use reinstate::ReinstateVote;
 pub use tagged::Tagged;
 
 use quorate_crypto::Claims;

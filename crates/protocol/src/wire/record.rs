@@ -1,8 +1,8 @@
 //! The records that engines write to the vote log.
 
 use super::{
-    Announcement, Ballot, Established, Header, Leave, LeaveV1, NewView, Payload, PrePrepare,
-    Prepared, ViewChange,
+    Ballot, Established, Header, HybsterViewChange, HybsterViewChangeV1, KeyAnnouncement, NewView,
+    Payload, PrePrepare, Prepared, ViewChange,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, ReplicaId, StableCertificate, View};
@@ -34,10 +34,10 @@ pub enum Record<C: Clone> {
     /// With trusted counters: its counter is about to be moved to this view.
     Leaving(View),
     /// An earlier form of `Leave`, which is only read.
-    LeaveV1(Box<LeaveV1>),
+    HybsterViewChangeV1(Box<HybsterViewChangeV1>),
     /// With trusted counters: it acknowledged the opening of a view with this summary, and doubts
     /// these keys.
-    Acked(View, Digest, Vec<Announcement>),
+    Acked(View, Digest, Vec<KeyAnnouncement>),
     /// With trusted counters: its report, which holds all moves of its counter.
-    Leave(Arc<Leave>),
+    HybsterViewChange(Arc<HybsterViewChange>),
 }

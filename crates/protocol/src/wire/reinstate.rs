@@ -6,7 +6,7 @@ use quorate_types::{ReplicaId, Signature, View};
 
 /// "This lane's owner is to lead it again."
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Wish {
+pub struct ReinstateVote {
     /// The lane's name.
     pub instance: u32,
     /// In which view.
@@ -17,7 +17,7 @@ pub struct Wish {
     pub signature: Signature,
 }
 
-impl Wish {
+impl ReinstateVote {
     /// Signs a wish.
     #[must_use]
     pub fn sign(

@@ -9,7 +9,7 @@ use crate::{
 use quorate_crypto::{Inbound, VoteSigner, verify_batch};
 use quorate_protocol::{
     To,
-    pbft::{Pbft, PbftConfig},
+    pbft::{OrderingConfig, Pbft},
 };
 use quorate_types::{Slot, Time, View};
 use std::{collections::BTreeSet, time::Duration};
@@ -28,7 +28,7 @@ fn started() -> Replica<Engine> {
 pub(super) fn started_on(log: &[LogItem]) -> Replica<Engine> {
     let config = Config { me: ReplicaId(1), ..config() };
     let signer = VoteSigner::Mac { keyring: keyring(), replica: config.me };
-    let engine = PbftConfig::new(config.me, config.committee, config.domain.clone());
+    let engine = OrderingConfig::new(config.me, config.committee, config.domain.clone());
     let engine = Pbft::new(engine, signer.clone());
     let (service, cosigner) = (Box::new(Kv), cosigner(1));
     let mut replica = Replica::new(config, engine, service, signer, cosigner, verifier());

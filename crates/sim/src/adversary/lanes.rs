@@ -3,7 +3,7 @@
 
 use super::{Adversary, Behaviour};
 use crate::process::{Engine, Sent};
-use quorate_protocol::wire::{Body, Message as Order, Wish};
+use quorate_protocol::wire::{Body, Message as Order, ReinstateVote};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, View, lanes::owner_of};
 
@@ -24,8 +24,9 @@ impl Adversary {
         }
         let (me, key, domain) = (self.me, self.key(), &self.cluster.domain);
         let lanes = self.newest.keys().rev().take(self.cluster.committee.n());
-        let wishes = lanes.map(|lane| Wish::sign((*lane, View(u64::MAX)), me, &key, domain));
-        Some(Message::Engine(Order { instance: 0, body: Body::Wishes(wishes.collect()) }))
+        let wishes =
+            lanes.map(|lane| ReinstateVote::sign((*lane, View(u64::MAX)), me, &key, domain));
+        Some(Message::Engine(Order { instance: 0, body: Body::ReinstateVotes(wishes.collect()) }))
     }
 
     /// Whether a lane's batch is kept from this receiver.

@@ -3,7 +3,7 @@
 use super::{Adversary, Behaviour, forge::unsigned};
 use crate::process::Sent;
 use quorate_protocol::wire::{
-    Ballot, Body, Fetch, Header, Leave, Message as Order, Payload, Prepared, digest_of,
+    Ballot, Body, Fetch, Header, HybsterViewChange, Message as Order, Payload, Prepared, digest_of,
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Signature, UnixMillis};
@@ -11,7 +11,11 @@ use std::sync::Arc;
 
 impl Adversary {
     /// Its own report, without its votes or with one more.
-    pub(super) fn misreported(&mut self, instance: u32, mut report: Arc<Leave>) -> Arc<Leave> {
+    pub(super) fn misreported(
+        &mut self,
+        instance: u32,
+        mut report: Arc<HybsterViewChange>,
+    ) -> Arc<HybsterViewChange> {
         let leave = Arc::make_mut(&mut report);
         if !leave.entries.is_empty() && self.tempted(Behaviour::Forget, 800) {
             leave.entries.clear();
@@ -24,7 +28,7 @@ impl Adversary {
     }
 
     /// As the last primary a proposal that nobody votes for, otherwise a decision without votes.
-    fn invented_entry(&self, instance: u32, leave: &Leave) -> Option<Prepared> {
+    fn invented_entry(&self, instance: u32, leave: &HybsterViewChange) -> Option<Prepared> {
         let (committee, view) = (self.cluster.committee, leave.base.as_ref()?.summary.view);
         let slot = leave.entries.last().map_or(leave.stable, |it| it.header.slot).next();
         let others = committee.replicas().filter(|it| *it != self.me).map(unsigned);

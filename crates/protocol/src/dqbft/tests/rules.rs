@@ -101,14 +101,14 @@ fn r1_only_the_lanes_decision_says_what_a_reference_stands_for() {
     let (mut engine, reference) = told_of_a_proposal();
     approve(&mut engine, reference);
     let named = question(reference).batch;
-    assert!(engine.join(Some(&named)).is_none(), "a proposal is no decision");
+    assert!(engine.assemble(Some(&named)).is_none(), "a proposal is no decision");
     let batch = Some(Arc::new(Cluster::new(4).command(1)));
     engine.lanes[2].decided.insert(Slot(1), (reference.digest, batch.clone()));
-    assert_eq!(engine.join(Some(&named)).unwrap().command, batch);
+    assert_eq!(engine.assemble(Some(&named)).unwrap().command, batch);
     // Another batch, or a no-op.
     for decided in [batch, None] {
         engine.lanes[2].decided.insert(Slot(1), (Digest([3; 32]), decided));
-        let joined = engine.join(Some(&named)).unwrap();
+        let joined = engine.assemble(Some(&named)).unwrap();
         assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
     }
 }
@@ -118,9 +118,10 @@ fn r2_a_place_that_is_named_twice_or_behind_a_hole_executes_as_nothing() {
     let (mut engine, reference) = told_of_a_proposal();
     let decided = (reference.digest, Some(Arc::new(Cluster::new(4).command(1))));
     engine.lanes[2].decided.extend([1, 3].map(|number| (Slot(number), decided.clone())));
-    engine.state = engine.join(Some(&question(reference).batch)).unwrap().lanes;
+    engine.state = engine.assemble(Some(&question(reference).batch)).unwrap().lanes;
     for number in [Slot(1), Slot(3)] {
-        let joined = engine.join(Some(&question(Reference { number, ..reference }).batch)).unwrap();
+        let joined =
+            engine.assemble(Some(&question(Reference { number, ..reference }).batch)).unwrap();
         assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
     }
 }
@@ -142,12 +143,12 @@ fn r3_a_fresh_slot_that_names_something_out_of_turn_is_refused() {
 fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
     for fresh in [true, false] {
         let (mut engine, reference) = told_of_a_proposal();
-        let Question { view, digest, batch, .. } =
+        let PendingVerdict { view, digest, batch, .. } =
             question(Reference { number: Slot(5), ..reference });
         let (instance, slot, proposal) = (0, Slot(3), Some(batch));
         let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
         let (late, mut inputs) = (Time(0).plus(Duration::from_secs(60)), VecDeque::new());
-        engine.lift_of_order(late.into(), judge, &mut inputs, &mut Outbox::new());
+        engine.on_order_effect(late.into(), judge, &mut inputs, &mut Outbox::new());
         let accepted =
             matches!(inputs.front(), Some((0, Input::Verdict { verdict: Verdict::Accepted, .. })));
         assert_eq!(accepted, !fresh);
@@ -178,17 +179,18 @@ fn with_counters_a_slot_has_no_more_calls_than_instances_can_report_on() {
         engine.lanes[owner.position()].decided.insert(Slot(1), (reference.digest, batch.clone()));
         Item::Reference(Reference { instance: engine.state.instance(owner), ..reference })
     });
-    let joined = engine.join(Some(&Batch { time: UnixMillis(0), items: items.into() })).unwrap();
+    let joined =
+        engine.assemble(Some(&Batch { time: UnixMillis(0), items: items.into() })).unwrap();
     assert_eq!((joined.command, joined.lanes.positions[3]), (batch, Slot(1)));
 }
 
 #[test]
 fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
     let (mut engine, Reference { digest, .. }) = told_of_a_proposal();
-    engine.config.instances = true;
+    engine.config.external_service = true;
     let (slot, view, mut out) = (Slot(8), View(0), Outbox::new());
     let judge = Effect::Judge { instance: 0, slot, view, digest, proposal: None, fresh: true };
-    engine.lift_of_order(Time(0).into(), judge, &mut VecDeque::new(), &mut out);
+    engine.on_order_effect(Time(0).into(), judge, &mut VecDeque::new(), &mut out);
     assert!(out.drain().any(|effect| matches!(effect, Effect::Judge { .. })));
 }
 
@@ -198,13 +200,18 @@ fn r8_probation_follows_from_the_log_and_binds_votes() {
     approve(&mut engine, reference);
     let striking = |view| {
         let items = vec![Item::Strike(reference, View(view))];
-        Question { batch: Arc::new(Batch { time: UnixMillis(0), items }), ..question(reference) }
+        PendingVerdict {
+            batch: Arc::new(Batch { time: UnixMillis(0), items }),
+            ..question(reference)
+        }
     };
-    let hiding =
-        |ms| Question { arrived: Time(0).plus(Duration::from_millis(ms)), ..question(reference) };
+    let hiding = |ms| PendingVerdict {
+        arrived: Time(0).plus(Duration::from_millis(ms)),
+        ..question(reference)
+    };
     let (primary, view) = (ReplicaId(2), View(4));
     let entered = (reference.instance, Effect::Enter { view, primary, proposer: primary });
-    engine.lift_of_lane(Time(0), entered, &mut VecDeque::new(), &mut Outbox::new());
+    engine.on_lane_effect(Time(0), entered, &mut VecDeque::new(), &mut Outbox::new());
     let asked = [hiding(400), hiding(600), striking(4), striking(5)];
     let votes = |engine: &DqPbft| {
         asked.each_ref().map(|it| engine.verdict(Slot(1), it) == Some(Verdict::Accepted))
@@ -212,7 +219,7 @@ fn r8_probation_follows_from_the_log_and_binds_votes() {
     assert_eq!(votes(&engine), [true, false, false, false]);
     engine.lanes[2].decided.insert(Slot(1), (reference.digest, None));
     assert_eq!(votes(&engine), [true, true, true, false]);
-    let after = engine.join(Some(&striking(4).batch)).unwrap().lanes;
+    let after = engine.assemble(Some(&striking(4).batch)).unwrap().lanes;
     assert_eq!(after.to_string(), "lanes 0 0 0 1 0 p2=4,1,64");
 }
 
@@ -242,9 +249,9 @@ fn told_of_a_proposal() -> (DqPbft, Reference) {
     (engine, Reference { instance, number: Slot(1), digest })
 }
 
-fn question(reference: Reference) -> Question {
+fn question(reference: Reference) -> PendingVerdict {
     let batch = Arc::new(Batch { time: UnixMillis(0), items: vec![Item::Reference(reference)] });
-    Question { view: View(0), digest: Digest([1; 32]), batch, timely: true, arrived: Time(0) }
+    PendingVerdict { view: View(0), digest: Digest([1; 32]), batch, timely: true, arrived: Time(0) }
 }
 
 #[test]
@@ -258,7 +265,7 @@ fn r6_and_r9_a_proposal_is_ordered_once_it_was_judged_whatever_its_lane_decides(
     // The lane changed its view and decided on nothing: the vote stands, the entry is void.
     engine.lanes[2].decided.insert(reference.number, (Digest([9; 32]), None));
     assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
-    let joined = engine.join(Some(&question(reference).batch)).unwrap();
+    let joined = engine.assemble(Some(&question(reference).batch)).unwrap();
     assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
 }
 
@@ -271,7 +278,7 @@ fn r7_who_leads_a_lane_fills_the_places_that_decided_slots_name() {
     let decided = Decided { digest: own.digest, command, proof: Message { instance: 0, body } };
     engine.decided.insert(Slot(1), decided);
     let mut out = Outbox::new();
-    engine.fill_named(Time(0).into(), &mut out);
+    engine.fill_referenced(Time(0).into(), &mut out);
     let fills = |effect: &Effect<_>| match effect {
         Effect::Send { message: Message { instance, body: Body::PrePrepare(it) }, .. } => {
             *instance == own.instance && it.vote.header.slot == Slot(1) && it.command.is_none()
@@ -285,15 +292,15 @@ fn r7_who_leads_a_lane_fills_the_places_that_decided_slots_name() {
 fn who_lags_behind_a_lost_disk_still_learns_what_the_earlier_lanes_decided() {
     let (mut engine, reference) = told_of_a_proposal();
     let before = engine.state.clone();
-    engine.passed = Slot(3);
+    engine.committed = Slot(3);
     engine.state.begin_anew(ReplicaId(3), &Digest([5; 32]));
     engine.retire(&before);
     engine.start_lanes(Time(0).into(), &Stable::genesis(), &mut Outbox::new());
     assert!(engine.engine(reference.instance).is_some());
     let certificate = |slot| Stable::certified(Arc::new(certificate_with(Slot(slot), "")));
-    engine.stabilised(Time(0).into(), &certificate(2), false, &mut Outbox::new());
+    engine.on_stable(Time(0).into(), &certificate(2), false, &mut Outbox::new());
     assert!(engine.engine(reference.instance).is_some());
-    engine.stabilised(Time(0).into(), &certificate(3), false, &mut Outbox::new());
+    engine.on_stable(Time(0).into(), &certificate(3), false, &mut Outbox::new());
     assert!(engine.engine(reference.instance).is_none(), "others have the state by now");
 }
 
@@ -335,13 +342,13 @@ fn a_lane_keeps_its_view_over_a_restart_after_the_order_forgot_its_records() {
 fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
     let (mut engine, reference) = told_of_a_proposal();
     let (view, primary, owner) = (View(1), ReplicaId(3), ReplicaId(2));
-    engine.lanes[2].owed = Some((Slot(1), Time(0), Slot(0)));
+    engine.lanes[2].unreferenced_since = Some((Slot(1), Time(0), Slot(0)));
     engine.blocked = Some((owner, Slot(1), Time(0)));
     let (inputs, out) = (&mut VecDeque::new(), &mut Outbox::new());
     let entered = || Effect::Enter { view, primary, proposer: primary };
-    engine.lift_of_order(Time(0).into(), entered(), inputs, out);
-    assert_eq!((engine.lanes[2].owed, engine.blocked.is_some()), (None, true));
-    engine.lift_of_lane(Time(0), (reference.instance, entered()), inputs, out);
+    engine.on_order_effect(Time(0).into(), entered(), inputs, out);
+    assert_eq!((engine.lanes[2].unreferenced_since, engine.blocked.is_some()), (None, true));
+    engine.on_lane_effect(Time(0), (reference.instance, entered()), inputs, out);
     assert_eq!(engine.blocked, None);
 }
 
@@ -354,7 +361,7 @@ fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
     for blocked in [Some((owner, Slot(1), now)), None] {
         let mut out = Outbox::new();
         engine.blocked = blocked;
-        engine.give_back(now.into(), owner, &mut out);
+        engine.try_reinstate(now.into(), owner, &mut out);
         assert_eq!(out.effects().is_empty(), blocked.is_some());
     }
 }
@@ -378,19 +385,21 @@ fn last_of_seven() -> (Cluster, DqPbft) {
 }
 
 /// That r5 get its lane back.
-fn wish_of(cluster: &Cluster, signer: u16) -> Wish {
+fn wish_of(cluster: &Cluster, signer: u16) -> ReinstateVote {
     let (signer, lane) = (ReplicaId(signer), Lanes::new(cluster.committee).instance(ReplicaId(5)));
-    Wish::sign((lane, View(7)), signer, &cluster.key(signer), &cluster.domain)
+    ReinstateVote::sign((lane, View(7)), signer, &cluster.key(signer), &cluster.domain)
 }
 
 /// Has r0 show wishes; gives those that the engine sent last.
-fn show(cluster: &Cluster, engine: &mut DqPbft, wishes: Vec<Wish>) -> Vec<Wish> {
+fn show(cluster: &Cluster, engine: &mut DqPbft, votes: Vec<ReinstateVote>) -> Vec<ReinstateVote> {
     let Delivery { signer, via, message } =
-        cluster.verify(ReplicaId(0), Pbft::of_wishes(wishes)).unwrap();
+        cluster.verify(ReplicaId(0), Pbft::bundle_reinstate_votes(votes)).unwrap();
     let mut out = Outbox::new();
     engine.handle(Time(0).into(), Input::Message { signer, via, message }, &mut out);
     let mut sent = out.drain().filter_map(|effect| match effect {
-        Effect::Send { message: Message { body: Body::Wishes(all), .. }, .. } => Some(all.to_vec()),
+        Effect::Send { message: Message { body: Body::ReinstateVotes(all), .. }, .. } => {
+            Some(all.to_vec())
+        }
         _ => None,
     });
     sent.next_back().unwrap_or_default()
@@ -411,6 +420,6 @@ fn who_alone_heard_a_quorum_wish_takes_the_others_along() {
     let shown = show(&cluster, &mut first, (0..4).map(|it| wish_of(&cluster, it)).collect());
     show(&cluster, &mut other, shown);
     assert_eq!(other.lanes[5].view, View(7));
-    let forged = Wish { signer: ReplicaId(1), ..wish_of(&cluster, 0) };
-    assert!(cluster.verify(ReplicaId(0), Pbft::of_wishes(vec![forged])).is_none());
+    let forged = ReinstateVote { signer: ReplicaId(1), ..wish_of(&cluster, 0) };
+    assert!(cluster.verify(ReplicaId(0), Pbft::bundle_reinstate_votes(vec![forged])).is_none());
 }

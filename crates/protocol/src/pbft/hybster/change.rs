@@ -2,14 +2,14 @@
 
 use super::{
     Trusted,
-    history::{Frame, Opened},
-    message::{Ack, Established, Leave, Opening, move_request},
+    history::{HistoryRules, OpenedView},
+    message::{Ack, Established, HybsterNewView, HybsterViewChange, move_request},
     vote::UNSIGNED,
 };
 use crate::{
     Effect, Stable, To,
     pbft::{
-        Body, Command, Out, Pbft, PbftConfig, Record,
+        Body, Command, OrderingConfig, Out, Pbft, Record,
         message::{Ballot, Payload},
     },
 };
@@ -18,25 +18,25 @@ use quorate_types::{ReplicaId, Tally, View};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl<C: Command> Pbft<C> {
-    pub(super) fn frame(&self) -> Frame {
-        let PbftConfig { instance, committee, window, .. } = self.config;
-        Frame { instance, committee, window, noop: self.noop }
+    pub(super) fn rules(&self) -> HistoryRules {
+        let OrderingConfig { instance, committee, window, .. } = self.config;
+        HistoryRules { instance, committee, window, noop: self.noop }
     }
 
     pub(super) fn trusted(&mut self) -> Option<&mut Trusted> {
         self.trusted.as_deref_mut()
     }
 
-    pub(in crate::pbft) fn wants_leave(&self, leave: &Leave) -> bool {
+    pub(in crate::pbft) fn wants_leave(&self, leave: &HybsterViewChange) -> bool {
         let Some(trusted) = &self.trusted else { return false };
         self.is_ahead(leave.view)
-            && trusted.leaves.is_news(leave.signer, leave.view)
-            && self.frame().is_sound(leave)
+            && trusted.leaves.is_new(leave.signer, leave.view)
+            && self.rules().is_valid(leave)
     }
 
-    pub(in crate::pbft) fn on_leave(&mut self, leave: Arc<Leave>, out: &mut Out<C>) {
-        let frame = self.frame();
-        if !frame.is_sound(&leave) {
+    pub(in crate::pbft) fn on_leave(&mut self, leave: Arc<HybsterViewChange>, out: &mut Out<C>) {
+        let rules = self.rules();
+        if !rules.is_valid(&leave) {
             return self.malformed(leave.signer, out);
         }
         let (view, signer) = (leave.view, leave.signer);
@@ -77,56 +77,57 @@ impl<C: Command> Pbft<C> {
         if self.active || self.primary(self.view) != self.config.me || trusted.opened.is_some() {
             return;
         }
-        let (frame, view, n) = (self.frame(), self.view, self.config.committee.n());
+        let (rules, view, n) = (self.rules(), self.view, self.config.committee.n());
         let exact = trusted.leaves.exactly(view).map(|(_, leave)| Arc::clone(leave));
-        let leaves: Vec<Arc<Leave>> = exact.collect();
+        let leaves: Vec<Arc<HybsterViewChange>> = exact.collect();
         let tried = trusted.tried_all;
         let stable = leaves.iter().map(|leave| leave.stable).max().unwrap_or_default();
         let whole: Vec<_> =
             leaves.iter().filter(|it| self.lacking(it, stable).is_empty()).cloned().collect();
         let missing = leaves.iter().flat_map(|it| self.lacking(it, stable)).collect();
-        let complete = frame.complete_among(&whole);
+        let complete = rules.complete_among(&whole);
         let mut tally = Tally::new(self.config.committee);
         tally.extend(complete.iter().map(|leave| leave.signer));
         // A report that only lacks payloads is not waited for: its maker may keep them.
-        let renews = leaves.len() > frame.complete_among(&leaves).len();
+        let renews = leaves.len() > rules.complete_among(&leaves).len();
         let quorum = tally.is_quorum();
         self.want(missing, out);
         let waited = self.waiting_since.map_or(Duration::ZERO, |since| self.now.since(since));
         let chosen = if whole.len() == n && !(tried && quorum) {
             whole
         } else if quorum
-            && (!renews || tried || waited.saturating_mul(2) >= self.patience.timeout())
+            && (!renews || tried || waited.saturating_mul(2) >= self.view_timeout.timeout())
         {
             complete
         } else {
             return;
         };
         let signer = self.config.me;
-        let mut opening = Opening { view, leaves: chosen, signer, signature: UNSIGNED };
-        let PbftConfig { domain, instance, .. } = &self.config;
+        let mut opening =
+            HybsterNewView { view, view_changes: chosen, signer, signature: UNSIGNED };
+        let OrderingConfig { domain, instance, .. } = &self.config;
         opening.signature = self.key.sign(&opening.statement(domain, *instance));
         let opening = Arc::new(opening);
-        self.send(To::All, Body::Opening(Arc::clone(&opening)), out);
+        self.send(To::All, Body::HybsterNewView(Arc::clone(&opening)), out);
         self.on_opening(opening, out);
     }
 
-    pub(in crate::pbft) fn wants_open(&self, opening: &Opening) -> bool {
+    pub(in crate::pbft) fn wants_hybster_new_view(&self, opening: &HybsterNewView) -> bool {
         let known = self.trusted.as_ref().and_then(|trusted| trusted.opened.as_ref());
         let is_known = known.is_some_and(|(opened, _)| opened.summary.view >= opening.view);
         self.trusted.is_some() && self.is_ahead(opening.view) && !is_known
     }
 
-    pub(in crate::pbft) fn on_opening(&mut self, opening: Arc<Opening>, out: &mut Out<C>) {
-        if !self.wants_open(&opening) {
+    pub(in crate::pbft) fn on_opening(&mut self, opening: Arc<HybsterNewView>, out: &mut Out<C>) {
+        if !self.wants_hybster_new_view(&opening) {
             return;
         }
-        let Some(opened) = self.frame().open(&opening) else {
+        let Some(opened) = self.rules().open(&opening) else {
             return self.malformed(opening.signer, out);
         };
         if opening.view > self.view {
             let me = self.config.me;
-            if opening.leaves.iter().any(|leave| leave.signer == me)
+            if opening.view_changes.iter().any(|leave| leave.signer == me)
                 && self.has_log_of(opening.view)
             {
                 return self.forgot(out);
@@ -145,7 +146,7 @@ impl<C: Command> Pbft<C> {
     /// one correct replica, at least, holds it.
     pub(in crate::pbft) fn acknowledge(&mut self, out: &mut Out<C>) {
         let Some(trusted) = &self.trusted else { return };
-        let Some((Opened { summary, .. }, opening)) = trusted.opened.clone() else { return };
+        let Some((OpenedView { summary, .. }, opening)) = trusted.opened.clone() else { return };
         let (view, digest) = (summary.view, summary.digest());
         let told = trusted.acks.get(&self.config.me).is_some_and(|ack| ack.view >= view);
         // One a view; after a restart it is said again.
@@ -153,7 +154,8 @@ impl<C: Command> Pbft<C> {
         if told || other {
             return self.establish(out);
         }
-        let lacking = opening.leaves.iter().flat_map(|leave| self.lacking(leave, summary.stable));
+        let lacking =
+            opening.view_changes.iter().flat_map(|leave| self.lacking(leave, summary.stable));
         let missing: BTreeSet<_> =
             lacking.filter(|(slot, digest)| summary.implied_at(*slot) == Some(*digest)).collect();
         if !missing.is_empty() {
@@ -171,11 +173,14 @@ impl<C: Command> Pbft<C> {
             Ack::sign((&self.config.domain, self.config.instance), (view, digest), me, &self.key);
         if let Some(trusted) = self.trusted() {
             if summary.all {
-                opening.leaves.iter().for_each(|it| it.announcement().keep_in(&mut trusted.doubts));
+                opening
+                    .view_changes
+                    .iter()
+                    .for_each(|it| it.announcement().keep_in(&mut trusted.pending_keys));
             }
             trusted.acked = Some((view, digest));
             trusted.acks.insert(me, ack);
-            let record = Record::Acked(view, digest, trusted.doubts.clone());
+            let record = Record::Acked(view, digest, trusted.pending_keys.clone());
             out.push(Effect::Persist { slot: None, record });
         }
         self.send(To::All, Body::Ack(ack), out);
@@ -197,22 +202,22 @@ impl<C: Command> Pbft<C> {
 
     /// Enters the view when enough replicas acknowledged the same opening.
     fn establish(&mut self, out: &mut Out<C>) {
-        let frame = self.frame();
+        let rules = self.rules();
         let Some(trusted) = &self.trusted else { return };
-        let Some((Opened { summary, certificate }, _)) = &trusted.opened else { return };
+        let Some((OpenedView { summary, certificate }, _)) = &trusted.opened else { return };
         let named = (summary.view, summary.digest());
         let same = trusted.acks.values().filter(|ack| (ack.view, ack.digest) == named);
         let ballot = |ack: &Ack| Ballot { signer: ack.signer, signature: ack.signature };
         let acks = same.map(ballot).collect();
         let (summary, certificate) = (summary.clone(), certificate.clone());
         let established = Established { summary, certificate, acks };
-        if frame.is_established(&established) {
+        if rules.is_established(&established) {
             self.enter(Arc::new(established), out);
         }
     }
 
     pub(in crate::pbft) fn on_established(&mut self, it: Arc<Established>, out: &mut Out<C>) {
-        if !self.wants_established(&it) || !self.frame().is_established(&it) {
+        if !self.wants_established(&it) || !self.rules().is_established(&it) {
             return;
         }
         if self.is_ahead(it.summary.view) {
@@ -237,8 +242,8 @@ impl<C: Command> Pbft<C> {
         if !is_of_use || it.summary.key(me) != Some(trusted.key) {
             return;
         }
-        trusted.doubts.retain(|doubt| doubt.view > it.summary.view);
-        trusted.links.retain(|link| link.to > it.summary.view);
+        trusted.pending_keys.retain(|doubt| doubt.view > it.summary.view);
+        trusted.moves.retain(|link| link.to > it.summary.view);
         trusted.base = Some(Arc::clone(&it));
         let stable = Stable { slot: it.summary.stable, certificate: it.certificate.clone() };
         out.push(Effect::Persist { slot: None, record: Record::Established(it) });
@@ -252,8 +257,8 @@ impl<C: Command> Pbft<C> {
         let mut replicas = self.config.committee.replicas();
         let known = replicas.any(|replica| counters.key(instance, view, replica).is_some());
         let base = self.trusted.as_ref().and_then(|trusted| trusted.base.as_ref());
-        let is_news = !self.active && base.is_none_or(|base| base.summary.view < view);
-        self.trusted.is_some() && (self.is_ahead(view) || !known || is_news)
+        let is_new = !self.active && base.is_none_or(|base| base.summary.view < view);
+        self.trusted.is_some() && (self.is_ahead(view) || !known || is_new)
     }
 
     /// Enters an established view.
@@ -324,9 +329,9 @@ impl<C: Command> Pbft<C> {
         let known = report.and_then(|(_, leave)| Some(leave.base.as_ref()?.summary.view));
         let base = trusted.base.clone().filter(|base| Some(base.summary.view) > known);
         let base = base.map(Body::Established);
-        let own = trusted.own.clone().map(Body::Leave);
+        let own = trusted.own.clone().map(Body::HybsterViewChange);
         let opening = trusted.opened.as_ref().map(|(_, opening)| Arc::clone(opening));
-        let opening = opening.filter(|it| it.signer == self.config.me).map(Body::Opening);
+        let opening = opening.filter(|it| it.signer == self.config.me).map(Body::HybsterNewView);
         let ack = trusted.acks.get(&self.config.me).filter(|ack| ack.view == self.view);
         base.into_iter().chain(own).chain(opening).chain(ack.copied().map(Body::Ack)).collect()
     }

@@ -2,9 +2,9 @@
 
 use crate::{
     Input, Outbox, Protocol,
-    dqbft::Instances,
-    pbft::{Command, Message, Pbft, PbftConfig, Record, Timer},
-    wire::Wish,
+    dqbft::LaneEngine,
+    pbft::{Command, Message, OrderingConfig, Pbft, Record, Timer},
+    wire::ReinstateVote,
 };
 use quorate_crypto::{Verified, VoteSigner};
 use quorate_types::{
@@ -22,8 +22,8 @@ pub type LinearHybster<C> = Hybster<C, true>;
 impl<C: Command, const LINEAR: bool> Hybster<C, LINEAR> {
     /// An engine that waits for [`Input::Start`], beside the counter that has this key.
     #[must_use]
-    pub fn new(config: PbftConfig, key: VoteSigner, counter: PublicKey) -> Self {
-        Self(Pbft::new(PbftConfig { linear: LINEAR, ..config }.trusting(counter), key))
+    pub fn new(config: OrderingConfig, key: VoteSigner, counter: PublicKey) -> Self {
+        Self(Pbft::new(OrderingConfig { linear: LINEAR, ..config }.trusting(counter), key))
     }
 }
 
@@ -51,7 +51,7 @@ impl<C: Command, const LINEAR: bool> Protocol for Hybster<C, LINEAR> {
     }
 }
 
-impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
+impl<const LINEAR: bool> LaneEngine for Hybster<Batch, LINEAR> {
     const STATUS: Timer = Timer::Status;
 
     fn is_status(message: &Message<Batch>) -> bool {
@@ -62,16 +62,16 @@ impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
         Pbft::bundle(statuses)
     }
 
-    fn wish(&self, view: View) -> Wish {
-        self.0.wish(view)
+    fn sign_reinstate_vote(&self, view: View) -> ReinstateVote {
+        self.0.sign_reinstate_vote(view)
     }
 
-    fn of_wishes(wishes: Vec<Wish>) -> Message<Batch> {
-        Pbft::of_wishes(wishes)
+    fn bundle_reinstate_votes(votes: Vec<ReinstateVote>) -> Message<Batch> {
+        Pbft::bundle_reinstate_votes(votes)
     }
 
-    fn wishes_in(message: &Message<Batch>) -> &[Wish] {
-        Pbft::wishes_in(message)
+    fn reinstate_votes_in(message: &Message<Batch>) -> &[ReinstateVote] {
+        Pbft::reinstate_votes_in(message)
     }
 
     fn unbundle(message: &Verified<Message<Batch>>) -> Option<Vec<Verified<Message<Batch>>>> {
@@ -82,8 +82,8 @@ impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
         message.instance
     }
 
-    fn sibling(&self, instance: u32, owner: ReplicaId) -> Self {
-        Self(self.0.sibling(instance, owner))
+    fn for_lane(&self, instance: u32, owner: ReplicaId) -> Self {
+        Self(self.0.for_lane(instance, owner))
     }
 
     fn assigned(&self) -> Slot {
@@ -98,31 +98,31 @@ impl<const LINEAR: bool> Instances for Hybster<Batch, LINEAR> {
         self.0.window()
     }
 
-    fn question(&self, slot: Slot, digest: Digest) -> Message<Batch> {
-        self.0.question(slot, digest)
+    fn fetch_message(&self, slot: Slot, digest: Digest) -> Message<Batch> {
+        self.0.fetch_message(slot, digest)
     }
 
     fn proposal_in(&self, message: &Message<Batch>) -> Option<(Reference, View, Arc<Batch>)> {
         self.0.proposal_in(message)
     }
 
-    fn pull(&self) -> Message<Batch> {
-        self.0.pull()
+    fn pull_message(&self) -> Message<Batch> {
+        self.0.pull_message()
     }
 
     fn held(&self) -> Vec<QueueUsage> {
         self.0.held()
     }
 
-    fn allow(&mut self, carriage: Duration) {
-        self.0.allow(carriage);
+    fn extend_timeout(&mut self, transfer_time: Duration) {
+        self.0.extend_timeout(transfer_time);
     }
 
-    fn outlives_disks(&self) -> bool {
+    fn survives_disk_loss(&self) -> bool {
         true
     }
 
-    fn has_begun(&self) -> bool {
+    fn has_entered_view(&self) -> bool {
         self.0.trusted.as_ref().is_some_and(|trusted| trusted.base.is_some())
     }
 

@@ -7,14 +7,14 @@
 
 use crate::{
     pbft::{Command, Pbft},
-    wire::Announcement,
+    wire::KeyAnnouncement,
 };
 use quorate_types::ReplicaId;
 
 /// Kept of each replica. Whichever key a base has, one of its two newest differs from it.
 pub const ANNOUNCEMENTS_EACH: usize = 2;
 
-impl Announcement {
+impl KeyAnnouncement {
     /// Adds it to those of earlier views.
     pub(super) fn keep_in(self, kept: &mut Vec<Self>) {
         let own = kept.extract_if(.., |it| it.signer == self.signer);

@@ -87,7 +87,7 @@ impl<C: Command> Pbft<C> {
         }
         self.slot(header.slot).decided = Some((header, votes));
         if self.is_current(header.view) {
-            self.patience.worked();
+            self.view_timeout.worked();
         }
         self.want_decided_payload(header.slot, out);
         self.advance(out);

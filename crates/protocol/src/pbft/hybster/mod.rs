@@ -10,8 +10,8 @@
 //! |---|---|---|---|---|
 //! | `PrePrepare{view, slot, digest, command}` | primary -> all | its counter, at (view, slot) | persisted; it is the primary's vote | command |
 //! | `Commit{view, slot, digest}` | backup -> all | its counter, at (view, slot) | the proposal was judged good and persisted | 150 B |
-//! | [`Leave`] | each -> all | its counter, for the move; its vote key | it leaves a view; passed on where no opening follows | window x 150 B |
-//! | [`Opening`] | new primary -> all | its vote key | reports prove enough | quorum x that |
+//! | [`HybsterViewChange`] | each -> all | its counter, for the move; its vote key | it leaves a view; passed on where no opening follows | window x 150 B |
+//! | [`HybsterNewView`] | new primary -> all | its vote key | reports prove enough | quorum x that |
 //! | [`Ack`] | each -> all | its vote key | it checked an opening and holds its payloads | 100 B |
 //! | [`Established`] | anyone -> who lags | its acknowledgements | a status from a lower view | quorum x 100 B |
 //!
@@ -85,9 +85,9 @@ pub(super) mod vote;
 pub use engines::{Hybster, LinearHybster};
 
 use super::message::Record;
-use crate::ordering::Reports;
+use crate::ordering::ViewChanges;
 use crate::wire as message;
-use message::{Ack, Announcement, Established, Leave, Link, Opening};
+use message::{Ack, CounterMove, Established, HybsterNewView, HybsterViewChange, KeyAnnouncement};
 use quorate_crypto::counter::Value;
 use quorate_types::{Committee, Digest, PublicKey, ReplicaId, Slot, View};
 use std::{
@@ -107,16 +107,16 @@ pub(super) struct Trusted {
     /// The last view that this replica entered.
     pub(super) base: Option<Arc<Established>>,
     /// Moves of the own counter since.
-    links: Vec<Link>,
+    moves: Vec<CounterMove>,
     /// Views that it was asked to move to and has not.
     leaving: Vec<View>,
-    doubts: Vec<Announcement>,
+    pending_keys: Vec<KeyAnnouncement>,
     /// The last own report since, which keeps those moves on the disk.
-    pub(super) own: Option<Arc<Leave>>,
+    pub(super) own: Option<Arc<HybsterViewChange>>,
     /// The newest report of each replica, and whether it is complete.
-    pub(super) leaves: Reports<(bool, Arc<Leave>)>,
+    pub(super) leaves: ViewChanges<(bool, Arc<HybsterViewChange>)>,
     /// The opening of this view, until it is established.
-    opened: Option<(history::Opened, Arc<Opening>)>,
+    opened: Option<(history::OpenedView, Arc<HybsterNewView>)>,
     /// The last opening that this replica acknowledged.
     pub(super) acked: Option<(View, Digest)>,
     acks: BTreeMap<ReplicaId, Ack>,
@@ -137,11 +137,11 @@ impl Trusted {
             at: Value::default(),
             voted: Slot(0),
             base: None,
-            links: Vec::new(),
+            moves: Vec::new(),
             leaving: Vec::new(),
-            doubts: Vec::new(),
+            pending_keys: Vec::new(),
             own: None,
-            leaves: Reports::new(committee),
+            leaves: ViewChanges::new(committee),
             opened: None,
             acked: None,
             acks: BTreeMap::new(),
@@ -156,9 +156,9 @@ impl Trusted {
     fn begin(&mut self, base: Arc<Established>) {
         let view = base.summary.view;
         self.voted = Slot(0);
-        self.links.clear();
+        self.moves.clear();
         self.leaving.clear();
-        self.doubts.retain(|it| it.view > view);
+        self.pending_keys.retain(|it| it.view > view);
         (self.own, self.opened, self.tried_all) = (None, None, false);
         self.leaves.drop_through(view);
         self.acks.retain(|_, ack| ack.view > view);
@@ -168,7 +168,11 @@ impl Trusted {
     }
 
     /// So many complete reports for a view that is not opened; none the second time.
-    pub(super) fn leaves_to_pass_on(&mut self, view: View, most: usize) -> Vec<Arc<Leave>> {
+    pub(super) fn leaves_to_pass_on(
+        &mut self,
+        view: View,
+        most: usize,
+    ) -> Vec<Arc<HybsterViewChange>> {
         if self.opened.is_some() || std::mem::replace(&mut self.passed_on, view) == view {
             return Vec::new();
         }
@@ -183,14 +187,14 @@ impl Trusted {
     /// What of it a restart needs, after older copies were forgotten.
     pub(super) fn records<C: Clone>(&self) -> Vec<Record<C>> {
         let base = self.base.clone().map(Record::Established);
-        let acked = self.acked.map(|(view, it)| Record::Acked(view, it, self.doubts.clone()));
-        let own = self.own.clone().map(Record::Leave);
+        let acked = self.acked.map(|(view, it)| Record::Acked(view, it, self.pending_keys.clone()));
+        let own = self.own.clone().map(Record::HybsterViewChange);
         let leaving = self.leaving.iter().copied().map(Record::Leaving);
         base.into_iter().chain(acked).chain(own).chain(leaving).collect()
     }
 
     /// How many reports, acknowledgements and moves are kept.
     pub(super) fn held(&self) -> [usize; 3] {
-        [self.leaves.len(), self.acks.len(), self.links.len()]
+        [self.leaves.len(), self.acks.len(), self.moves.len()]
     }
 }

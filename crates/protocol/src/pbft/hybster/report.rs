@@ -4,13 +4,13 @@
 //! replica must be complete for as long as its counter lives, wherever it was killed.
 
 use super::{
-    history::LINKS_MAX,
-    message::{Leave, Link, Summary, move_request},
+    history::MOVES_PER_MESSAGE_MAX,
+    message::{CounterMove, HybsterViewChange, ViewSummary, move_request},
     vote::UNSIGNED,
 };
 use crate::{
     Effect, Stable, To,
-    pbft::{Body, Command, Out, Pbft, PbftConfig, Record, message::Prepared, slot::SlotState},
+    pbft::{Body, Command, OrderingConfig, Out, Pbft, Record, message::Prepared, slot::SlotState},
 };
 use quorate_crypto::counter::{Certified, Value};
 use quorate_types::{Slot, View};
@@ -35,26 +35,29 @@ impl<C: Command> Pbft<C> {
         let (view, active) = (self.view, self.active);
         let Some(trusted) = self.trusted() else { return };
         let Certified { old: from, signature } = certified;
-        if trusted.links.last().is_none_or(|last| last.to < to) {
-            trusted.links.push(Link { from, to, signature });
+        if trusted.moves.last().is_none_or(|last| last.to < to) {
+            trusted.moves.push(CounterMove { from, to, signature });
         }
         trusted.at = trusted.at.max(Value::begin(to));
         if active || view != to || trusted.has_reported(to) {
             return;
         }
         let mut leave = self.own_leave();
-        let PbftConfig { domain, instance, .. } = &self.config;
+        let OrderingConfig { domain, instance, .. } = &self.config;
         leave.signature = self.key.sign(&leave.statement(domain, *instance));
         let leave = Arc::new(leave);
-        out.push(Effect::Persist { slot: None, record: Record::Leave(Arc::clone(&leave)) });
-        let (me, frame) = (self.config.me, self.frame());
-        debug_assert!(frame.is_sound(&leave), "an own report is unsound: {leave:?}");
+        out.push(Effect::Persist {
+            slot: None,
+            record: Record::HybsterViewChange(Arc::clone(&leave)),
+        });
+        let (me, rules) = (self.config.me, self.rules());
+        debug_assert!(rules.is_valid(&leave), "an own report is unsound: {leave:?}");
         if let Some(trusted) = self.trusted() {
             trusted.own = Some(Arc::clone(&leave));
             trusted.leaving.clear();
             trusted.leaves.insert(me, to, (leave.is_complete(), Arc::clone(&leave)));
         }
-        self.send(To::All, Body::Leave(leave), out);
+        self.send(To::All, Body::HybsterViewChange(leave), out);
         self.collect_leaves(out);
     }
 
@@ -69,8 +72,8 @@ impl<C: Command> Pbft<C> {
     }
 
     /// What this replica would report now, not signed.
-    fn own_leave(&self) -> Leave {
-        let mut leave = Leave {
+    fn own_leave(&self) -> HybsterViewChange {
+        let mut leave = HybsterViewChange {
             view: self.view,
             stable: Slot(0),
             certificate: None,
@@ -78,21 +81,21 @@ impl<C: Command> Pbft<C> {
             key: quorate_types::PublicKey([0; 32]),
             endorsement: self.config.endorsement,
             base: None,
-            links: Vec::new(),
-            doubts: Vec::new(),
+            moves: Vec::new(),
+            pending_keys: Vec::new(),
             signer: self.config.me,
             signature: UNSIGNED,
         };
         if let Some(trusted) = &self.trusted {
             leave.key = trusted.key;
             leave.base = trusted.base.clone();
-            leave.links = trusted.links.clone();
-            leave.links.truncate(LINKS_MAX);
-            leave.doubts =
-                trusted.doubts.iter().filter(|it| it.view < self.view).copied().collect();
+            leave.moves = trusted.moves.clone();
+            leave.moves.truncate(MOVES_PER_MESSAGE_MAX);
+            leave.pending_keys =
+                trusted.pending_keys.iter().filter(|it| it.view < self.view).copied().collect();
         }
         let least = leave.base.as_ref().map_or(Slot(0), |base| base.summary.stable);
-        let first = leave.links.first().map(|link| link.from);
+        let first = leave.moves.first().map(|link| link.from);
         let entered = leave.base.as_ref().map(|base| base.summary.view);
         let first = first.filter(|from| Some(from.view) == entered);
         let certified = first.map_or(Slot(0), |from| from.slot);
@@ -114,7 +117,7 @@ impl<C: Command> Pbft<C> {
 
     /// What this replica voted for in the view of its base, above a slot, or what was decided
     /// there.
-    fn entries(&self, above: Slot, base: Option<&Summary>) -> Vec<Prepared> {
+    fn entries(&self, above: Slot, base: Option<&ViewSummary>) -> Vec<Prepared> {
         let Some(base) = base else { return Vec::new() };
         let slots = self.slots.range(above.next()..).map(|(_, state)| &**state);
         let entry = |state: &SlotState<C>| {

@@ -30,19 +30,21 @@ impl<C: Command> Pbft<C> {
                     trusted.base = Some(it);
                 }
             }
-            Record::Acked(view, digest, doubts)
+            Record::Acked(view, digest, pending_keys)
                 if trusted.acked.is_none_or(|(known, _)| known < view) =>
             {
-                (trusted.acked, trusted.doubts) = (Some((view, digest)), doubts);
+                (trusted.acked, trusted.pending_keys) = (Some((view, digest)), pending_keys);
             }
             Record::AckedV1(view, digest, _) => {
                 self.recall(Record::Acked(view, digest, Vec::new()))
             }
             // The counter gives the certificates out again, and the report is made anew.
-            Record::LeaveV1(leave) => trusted.leaving.extend(leave.1.iter().map(|link| link.to)),
+            Record::HybsterViewChangeV1(leave) => {
+                trusted.leaving.extend(leave.1.iter().map(|link| link.to))
+            }
             Record::Leaving(to) => trusted.leaving.push(to),
-            Record::Leave(leave) => {
-                trusted.links = leave.links.clone();
+            Record::HybsterViewChange(leave) => {
+                trusted.moves = leave.moves.clone();
                 trusted.own = Some(leave);
             }
             _ => {}
@@ -55,20 +57,20 @@ impl<C: Command> Pbft<C> {
         let Some(trusted) = self.trusted.as_deref_mut() else { return };
         let entered = trusted.base.as_ref().map_or(View(0), |base| base.summary.view);
         if trusted.own.as_ref().is_some_and(|own| own.view <= entered) {
-            (trusted.own, trusted.links) = (None, Vec::new());
+            (trusted.own, trusted.moves) = (None, Vec::new());
         }
         let reported = trusted.own.as_ref().map_or(entered, |own| own.view);
-        trusted.links.retain(|link| link.to > entered);
+        trusted.moves.retain(|link| link.to > entered);
         trusted.leaving.retain(|to| *to > reported);
         trusted.leaving.sort_unstable();
         trusted.leaving.dedup();
         if trusted.own.as_ref().is_some_and(|own| own.key != trusted.key) {
             // The counter that made these moves is gone.
-            (trusted.own, trusted.links) = (None, Vec::new());
+            (trusted.own, trusted.moves) = (None, Vec::new());
         }
         let acked = trusted.acked.map_or(View(0), |(view, _)| view);
         let last = trusted.leaving.last().copied().unwrap_or(reported);
-        trusted.doubts.retain(|it| it.view > entered);
+        trusted.pending_keys.retain(|it| it.view > entered);
         self.view = last.max(acked);
         self.active = trusted.base.is_some() && self.view == entered;
         if let Some(own) = trusted.own.clone() {

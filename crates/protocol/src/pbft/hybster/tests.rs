@@ -5,7 +5,7 @@ use crate::{
     adversary::Byzantine,
     conformance::{self, Network, Random, Subject, Weather, certificate},
     pbft::{
-        Body, Message, Pbft, PbftConfig,
+        Body, Message, OrderingConfig, Pbft,
         message::{Ballot, Decided, Fetch, Header, Payload, PrePrepare, Vote, digest_of},
         tests::Word,
     },
@@ -94,9 +94,11 @@ impl Counters {
 
     pub(super) fn hybster(&self, me: ReplicaId) -> Pbft<Word> {
         let key = self.counters.lock().unwrap()[me.position()].0.key();
-        let config =
-            PbftConfig { window: 8, ..PbftConfig::new(me, self.committee, self.domain.clone()) };
-        let config = PbftConfig { linear: self.linear, ..config };
+        let config = OrderingConfig {
+            window: 8,
+            ..OrderingConfig::new(me, self.committee, self.domain.clone())
+        };
+        let config = OrderingConfig { linear: self.linear, ..config };
         Pbft::new(config.trusting(key), self.key(me))
     }
 
@@ -146,8 +148,8 @@ impl Subject for Counters {
             Body::PrePrepare(_) => "PrePrepare",
             Body::Prepare(_) => "Prepare",
             Body::Commit(_) => "Commit",
-            Body::Leave(_) => "Leave",
-            Body::Opening(_) => "Opening",
+            Body::HybsterViewChange(_) => "Leave",
+            Body::HybsterNewView(_) => "Opening",
             Body::Ack(_) => "Ack",
             Body::Established(_) => "Established",
             Body::Collected(_) => "Collected",
@@ -216,15 +218,15 @@ fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<Word>
             Body::Decided(Decided { header, command: Some(command), commits })
         }
         3 | 4 => {
-            let leave = leave(world, from, view, random.below(3) == 0);
+            let view_change = view_change(world, from, view, random.below(3) == 0);
             if random.below(2) == 0 {
-                return Body::Leave(leave);
+                return Body::HybsterViewChange(view_change);
             }
-            let leaves = vec![leave; 3];
-            let mut opening = Opening { view, leaves, signer: from, signature };
-            let bytes = opening.statement(&world.domain, 0);
-            opening.signature = world.key(from).sign(&bytes);
-            Body::Opening(Arc::new(opening))
+            let view_changes = vec![view_change; 3];
+            let mut new_view = HybsterNewView { view, view_changes, signer: from, signature };
+            let bytes = new_view.statement(&world.domain, 0);
+            new_view.signature = world.key(from).sign(&bytes);
+            Body::HybsterNewView(Arc::new(new_view))
         }
         5 => Body::Ack(Ack::sign((&world.domain, 0), (view, digest), from, &world.key(from))),
         6 => Body::Fetch(Fetch { slot, digest }),
@@ -233,9 +235,14 @@ fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<Word>
 }
 
 /// A report that says nothing; `chained` says so with moves of a counter that never happened.
-fn leave(world: &Counters, from: ReplicaId, view: View, chained: bool) -> Arc<Leave> {
-    let link = Link { from: Value::default(), to: view, signature: Signature([9; 64]) };
-    let mut leave = Leave {
+fn view_change(
+    world: &Counters,
+    from: ReplicaId,
+    view: View,
+    chained: bool,
+) -> Arc<HybsterViewChange> {
+    let link = CounterMove { from: Value::default(), to: view, signature: Signature([9; 64]) };
+    let mut view_change = HybsterViewChange {
         view,
         stable: Slot(0),
         certificate: None,
@@ -243,13 +250,13 @@ fn leave(world: &Counters, from: ReplicaId, view: View, chained: bool) -> Arc<Le
         key: PublicKey([3; 32]),
         endorsement: None,
         base: None,
-        links: if chained { vec![link] } else { Vec::new() },
-        doubts: Vec::new(),
+        moves: if chained { vec![link] } else { Vec::new() },
+        pending_keys: Vec::new(),
         signer: from,
         signature: Signature([0; 64]),
     };
-    leave.signature = world.key(from).sign(&leave.statement(&world.domain, 0));
-    Arc::new(leave)
+    view_change.signature = world.key(from).sign(&view_change.statement(&world.domain, 0));
+    Arc::new(view_change)
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! would hand it on to every later one. So the new primary leaves such a report out, and no correct
 //! replica acknowledges an opening that takes the command over.
 
-use super::{history::candidates, message::Leave};
+use super::{history::candidates, message::HybsterViewChange};
 use crate::{
     Effect, Verdict,
     pbft::{Command, Out, Pbft, message::Header},
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 impl<C: Command> Pbft<C> {
     /// What a report names above a slot that this replica does not hold, or has not vetted.
-    pub(super) fn lacking(&self, leave: &Leave, stable: Slot) -> Vec<(Slot, Digest)> {
+    pub(super) fn lacking(&self, leave: &HybsterViewChange, stable: Slot) -> Vec<(Slot, Digest)> {
         let named = candidates(leave).map(|(slot, (_, _, digest))| (slot, digest));
         let missing = named.filter(|(slot, digest)| !self.holds(*slot, digest));
         let is_implied = |slot| leave.base.iter().any(|it| it.summary.implied_at(slot).is_some());

@@ -61,12 +61,12 @@ fn an_unsound_report_convicts_its_maker() {
     ];
     for (case, prepared) in cases.into_iter().enumerate() {
         let report = rig.report(2, 2, prepared);
-        assert!(!report_is_sound(&report, 0, rig.macs.committee, 8), "case {case}");
+        assert!(!is_valid_view_change(&report, 0, rig.macs.committee, 8), "case {case}");
         assert!(!rig.wants(2, Body::ViewChange(report)), "case {case}");
     }
     let below = rig.report_above(2, 2, 2, vec![good.clone()]);
-    assert!(!report_is_sound(&below, 0, rig.macs.committee, 8));
-    assert!(report_is_sound(&rig.report(2, 2, vec![good]), 0, rig.macs.committee, 8));
+    assert!(!is_valid_view_change(&below, 0, rig.macs.committee, 8));
+    assert!(is_valid_view_change(&rig.report(2, 2, vec![good]), 0, rig.macs.committee, 8));
     // What its signatures let through, the engine still refuses.
     let mut rig = rig;
     let doubled = vec![rig.prepared(0, 2, 5), rig.prepared(0, 2, 5)];

@@ -55,7 +55,7 @@ fn a_view_has_its_time_although_its_replicas_waited_in_vain_before() {
 /// The timeout after four idle views, as a multiple of the first.
 fn timeout_after_idle_views(peer_is_ahead: bool, request_waits: bool) -> u128 {
     let mut rig = Rig::new(4, 0);
-    let first = rig.engine.patience.timeout();
+    let first = rig.engine.view_timeout.timeout();
     for view in 1..=4 {
         if peer_is_ahead {
             rig.hear(2, Body::Status(Status { view: View(100), active: false, ..rig.status() }));
@@ -67,7 +67,7 @@ fn timeout_after_idle_views(peer_is_ahead: bool, request_waits: bool) -> u128 {
         rig.tell(Input::Change { to: View(view) });
         rig.opened(0);
     }
-    rig.engine.patience.timeout().as_millis() / first.as_millis()
+    rig.engine.view_timeout.timeout().as_millis() / first.as_millis()
 }
 
 #[test]

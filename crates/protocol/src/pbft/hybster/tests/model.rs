@@ -7,7 +7,7 @@
 use super::*;
 use crate::pbft::message::Prepared;
 use borsh::BorshSerialize;
-use history::Frame;
+use history::HistoryRules;
 
 const FIRST: u64 = 3;
 const COMMANDS: [Digest; 2] = [Digest([1; 32]), Digest([2; 32])];
@@ -16,7 +16,7 @@ const COMMANDS: [Digest; 2] = [Digest([1; 32]), Digest([2; 32])];
 struct Correct {
     base: Arc<Established>,
     vote: Option<Digest>,
-    doubts: Vec<Announcement>,
+    pending_keys: Vec<KeyAnnouncement>,
 }
 
 #[derive(BorshSerialize, Clone)]
@@ -29,11 +29,11 @@ struct State {
 }
 
 /// Whether a correct replica with this base keeps an announcement that it acknowledges.
-type Keeps = fn(&Summary, &Announcement) -> bool;
+type Keeps = fn(&ViewSummary, &KeyAnnouncement) -> bool;
 
-fn frame() -> Frame {
+fn rules() -> HistoryRules {
     let committee = Committee::new(3, FaultModel::Hybrid).unwrap();
-    Frame { instance: 0, committee, window: 8, noop: Digest([0; 32]) }
+    HistoryRules { instance: 0, committee, window: 8, noop: Digest([0; 32]) }
 }
 
 /// Counters 2 and 3 are both r2's.
@@ -45,22 +45,22 @@ fn ballot(signer: ReplicaId) -> Ballot {
     Ballot { signer, signature: Signature([1; 64]) }
 }
 
-fn establish(summary: Summary) -> Arc<Established> {
-    let acks = frame().committee.replicas().map(ballot).collect();
+fn establish(summary: ViewSummary) -> Arc<Established> {
+    let acks = rules().committee.replicas().map(ballot).collect();
     Arc::new(Established { summary, certificate: None, acks })
 }
 
 /// A report for a view, by a counter that last voted in `last`.
-fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Leave> {
+fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<HybsterViewChange> {
     let entered = told.base.summary.view;
     let voted = last.map(|view| Value { view, slot: Slot(1) });
     let from = voted.unwrap_or_default().max(Value::begin(entered));
     let entry = |digest| Prepared {
         header: Header { view: entered, slot: Slot(1), digest },
-        proposal: ballot(frame().committee.primary(entered)),
+        proposal: ballot(rules().committee.primary(entered)),
         prepares: Vec::new(),
     };
-    Arc::new(Leave {
+    Arc::new(HybsterViewChange {
         view,
         stable: Slot(0),
         certificate: None,
@@ -68,8 +68,8 @@ fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Le
         key: key(counter),
         endorsement: None,
         base: Some(Arc::clone(&told.base)),
-        links: vec![Link { from, to: view, signature: vote::UNSIGNED }],
-        doubts: told.doubts.clone(),
+        moves: vec![CounterMove { from, to: view, signature: vote::UNSIGNED }],
+        pending_keys: told.pending_keys.clone(),
         signer: ReplicaId(counter.min(2).into()),
         signature: vote::UNSIGNED,
     })
@@ -77,7 +77,7 @@ fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Le
 
 impl State {
     /// The reports of the correct replicas first, and then every set with one of r2.
-    fn openings(&self, view: View) -> Vec<Vec<Arc<Leave>>> {
+    fn openings(&self, view: View) -> Vec<Vec<Arc<HybsterViewChange>>> {
         let [a, b] = [0, 1].map(|counter| {
             let it = &self.correct[usize::from(counter)];
             report(counter, view, it, it.vote.map(|_| it.base.summary.view))
@@ -88,7 +88,7 @@ impl State {
         {
             let truth = last.filter(|it| it.0 == base.summary.view).map(|it| it.1);
             for vote in BTreeSet::from([None, truth]) {
-                let told = Correct { base: Arc::clone(base), vote, doubts: Vec::new() };
+                let told = Correct { base: Arc::clone(base), vote, pending_keys: Vec::new() };
                 let z = report(counter, view, &told, last.map(|it| it.0));
                 let sets = [vec![&a, &z], vec![&b, &z], vec![&a, &b, &z]];
                 all.extend(sets.map(|set| set.into_iter().cloned().collect()));
@@ -99,10 +99,10 @@ impl State {
 
     fn after(&self, view: View, keeps: Keeps) -> Result<Vec<Self>, &'static str> {
         let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
-        for (at, leaves) in self.openings(view).into_iter().enumerate() {
-            let signer = frame().committee.primary(view);
-            let opening = Opening { view, leaves, signer, signature: vote::UNSIGNED };
-            let Some(history::Opened { summary, .. }) = frame().open(&opening) else {
+        for (at, view_changes) in self.openings(view).into_iter().enumerate() {
+            let signer = rules().committee.primary(view);
+            let new_view = HybsterNewView { view, view_changes, signer, signature: vote::UNSIGNED };
+            let Some(history::OpenedView { summary, .. }) = rules().open(&new_view) else {
                 if at == 0 {
                     return Err("the correct replicas cannot open a view");
                 }
@@ -116,10 +116,11 @@ impl State {
             }
             let mut state = self.clone();
             for replica in (0..2).filter(|_| summary.all) {
-                let Correct { base, doubts, .. } = &mut state.correct[replica];
-                let said = opening.leaves.iter().map(|leave| leave.announcement());
-                let said = said.map(|it| Announcement { digest: Digest([0; 32]), ..it });
-                said.filter(|it| keeps(&base.summary, it)).for_each(|it| it.keep_in(doubts));
+                let Correct { base, pending_keys, .. } = &mut state.correct[replica];
+                let said =
+                    new_view.view_changes.iter().map(|view_change| view_change.announcement());
+                let said = said.map(|it| KeyAnnouncement { digest: Digest([0; 32]), ..it });
+                said.filter(|it| keeps(&base.summary, it)).for_each(|it| it.keep_in(pending_keys));
                 // Not established, since somebody's acknowledgement is missing.
                 next.push(state.clone());
             }
@@ -140,7 +141,7 @@ impl State {
                 let vote = (does == 2).then_some(digest);
                 votes += usize::from(vote.is_some());
                 if does > 0 {
-                    *replica = Correct { base: Arc::clone(base), vote, doubts: Vec::new() };
+                    *replica = Correct { base: Arc::clone(base), vote, pending_keys: Vec::new() };
                 }
             }
             if let Some(counter) = counter.filter(|_| choice >= 9) {
@@ -157,8 +158,9 @@ impl State {
 fn explore(changes: u64, keeps: Keeps) -> Result<usize, &'static str> {
     let (view, keys) = (View(FIRST), (0..3).map(|it| Some(key(it))).collect());
     let (stable, implied) = (Slot(0), Vec::new());
-    let base = establish(Summary { view, stable, implied, keys, since: view, all: true });
-    let correct = [(); 2].map(|()| Correct { base: base.clone(), vote: None, doubts: Vec::new() });
+    let base = establish(ViewSummary { view, stable, implied, keys, since: view, all: true });
+    let correct =
+        [(); 2].map(|()| Correct { base: base.clone(), vote: None, pending_keys: Vec::new() });
     let (mut states, mut count) = (Vec::new(), 0);
     State { correct, established: Vec::new(), votes: [None; 2], committed: None }
         .enter(&base, &mut states);

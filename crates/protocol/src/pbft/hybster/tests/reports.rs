@@ -74,7 +74,9 @@ impl Third {
     /// The view of the last report, and whether that was complete.
     fn reported(&self) -> Option<(u64, bool)> {
         self.sent.iter().rev().find_map(|body| match body {
-            Body::Leave(leave) => Some((leave.view.0, leave.is_complete())),
+            Body::HybsterViewChange(view_change) => {
+                Some((view_change.view.0, view_change.is_complete()))
+            }
             _ => None,
         })
     }
@@ -164,20 +166,24 @@ fn after_more_views_than_a_report_can_prove_it_still_tells_its_votes() {
     let mut third = Third::new();
     let vote = third.three.votes(0, 1, 1).vote(header(1, 1));
     third.hear(Body::PrePrepare(PrePrepare { vote, command: Some(Arc::new(Word(1))) }));
-    third.records.extend((4..).take(history::LINKS_MAX + 1).map(|to| Record::Leaving(View(to))));
+    third
+        .records
+        .extend((4..).take(history::MOVES_PER_MESSAGE_MAX + 1).map(|to| Record::Leaving(View(to))));
     third.restart();
-    let Some(Record::Leave(leave)) = third.records.last() else { panic!("no report") };
-    assert_eq!(leave.entries.len(), 1);
+    let Some(Record::HybsterViewChange(view_change)) = third.records.last() else {
+        panic!("no report")
+    };
+    assert_eq!(view_change.entries.len(), 1);
 }
 
 #[test]
 fn records_of_the_earlier_form_lead_to_a_complete_report() {
     let mut third = Third::new();
-    let (links, doubts) = (vec![third.three.moved(2, 4, 0)], vec![(View(4), ME)]);
+    let (moves, pending_keys) = (vec![third.three.moved(2, 4, 0)], vec![(View(4), ME)]);
     let head = (View(4), Slot(0), 0_u8, 0_u32, PublicKey([0; 32]), Some(third.three.base.clone()));
-    let leave = (10_u8, head, links, doubts.clone(), ME, vote::UNSIGNED).to_wire();
-    let acked = (8_u8, View(4), Digest([1; 32]), doubts).to_wire();
-    third.records.extend([leave, acked].map(|it| Record::from_wire(&it, it.len()).unwrap()));
+    let view_change = (10_u8, head, moves, pending_keys.clone(), ME, vote::UNSIGNED).to_wire();
+    let acked = (8_u8, View(4), Digest([1; 32]), pending_keys).to_wire();
+    third.records.extend([view_change, acked].map(|it| Record::from_wire(&it, it.len()).unwrap()));
     assert_eq!(third.report_after_a_restart(7), Some((7, true)));
 }
 
@@ -188,11 +194,15 @@ fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
         let mut third = Third::new();
         let (three, header) = (&third.three, header(1, word));
         let entry = Prepared { header, proposal: three.votes(0, 1, word), prepares: Vec::new() };
-        let planted = three.leave(0, view, vec![three.moved(0, view, 0)], vec![entry]);
-        let other = three.leave(1, view, vec![three.moved(1, view, 0)], Vec::new());
-        let opening = Arc::new(three.opening(view, &[&planted, &other]));
+        let planted = three.view_change(0, view, vec![three.moved(0, view, 0)], vec![entry]);
+        let other = three.view_change(1, view, vec![three.moved(1, view, 0)], Vec::new());
+        let new_view = Arc::new(three.new_view(view, &[&planted, &other]));
         third.tell(Input::Change { to: View(view) });
-        third.hear(if view == 5 { Body::Leave(planted) } else { Body::Opening(opening) });
+        third.hear(if view == 5 {
+            Body::HybsterViewChange(planted)
+        } else {
+            Body::HybsterNewView(new_view)
+        });
         let Header { slot, digest, .. } = header;
         third.hear(Body::Payload(Payload { slot, digest, command: Arc::new(Word(word)) }));
         let has_acknowledged = third.sent.iter().any(|body| matches!(body, Body::Ack(_)));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::pbft::{
-    hybster::history::Frame,
+    hybster::history::HistoryRules,
     message::{Ballot, Prepared},
 };
 use quorate_crypto::counter::{self, Operation};
@@ -12,7 +12,7 @@ const LONG: Duration = Duration::from_secs(60);
 /// Three replicas in view 3, in which r0 leads; their counters are the world's.
 pub(super) struct Three {
     pub(super) world: Counters,
-    pub(super) frame: Frame,
+    pub(super) rules: HistoryRules,
     pub(super) base: Arc<Established>,
 }
 
@@ -24,10 +24,10 @@ impl Three {
     pub(super) fn new() -> Self {
         let world = Counters::new(3);
         let (committee, noop) = (world.committee, digest_of::<Word>(None));
-        let frame = Frame { instance: 0, committee, window: 8, noop };
+        let rules = HistoryRules { instance: 0, committee, window: 8, noop };
         let keys: Vec<_> =
             world.counters.lock().unwrap().iter().map(|(it, _)| Some(it.key())).collect();
-        let summary = Summary {
+        let summary = ViewSummary {
             view: View(3),
             stable: Slot(0),
             implied: Vec::new(),
@@ -36,14 +36,14 @@ impl Three {
             all: true,
         };
         let base = Arc::new(Self::established(&world, summary));
-        let three = Self { world, frame, base };
+        let three = Self { world, rules, base };
         for replica in 0..3 {
             three.moved(replica, 3, 0);
         }
         three
     }
 
-    fn established(world: &Counters, summary: Summary) -> Established {
+    fn established(world: &Counters, summary: ViewSummary) -> Established {
         let named = (summary.view, summary.digest());
         let ack = |signer| {
             let ack = Ack::sign((&world.domain, 0), named, signer, &world.key(signer));
@@ -53,10 +53,10 @@ impl Three {
         Established { summary, certificate: None, acks }
     }
 
-    pub(super) fn moved(&self, replica: u16, view: u64, slot: u64) -> Link {
+    pub(super) fn moved(&self, replica: u16, view: u64, slot: u64) -> CounterMove {
         let request = move_request(0, at(view, slot));
         let certified = self.world.attest(ReplicaId(replica), &request).unwrap();
-        Link { from: certified.old, to: View(view), signature: certified.signature }
+        CounterMove { from: certified.old, to: View(view), signature: certified.signature }
     }
 
     pub(super) fn votes(&self, replica: u16, slot: u64, word: u64) -> Ballot {
@@ -67,15 +67,15 @@ impl Three {
         Ballot { signer: ReplicaId(replica), signature: certified.signature }
     }
 
-    pub(super) fn leave(
+    pub(super) fn view_change(
         &self,
         replica: u16,
         view: u64,
-        links: Vec<Link>,
+        moves: Vec<CounterMove>,
         entries: Vec<Prepared>,
-    ) -> Arc<Leave> {
+    ) -> Arc<HybsterViewChange> {
         let signer = ReplicaId(replica);
-        let mut leave = Leave {
+        let mut view_change = HybsterViewChange {
             view: View(view),
             stable: Slot(0),
             certificate: None,
@@ -83,31 +83,44 @@ impl Three {
             key: self.world.counters.lock().unwrap()[usize::from(replica)].0.key(),
             endorsement: None,
             base: Some(Arc::clone(&self.base)),
-            links,
-            doubts: Vec::new(),
+            moves,
+            pending_keys: Vec::new(),
             signer,
             signature: Signature([0; 64]),
         };
-        let bytes = leave.statement(&self.world.domain, 0);
-        leave.signature = self.world.key(signer).sign(&bytes);
-        Arc::new(leave)
+        let bytes = view_change.statement(&self.world.domain, 0);
+        view_change.signature = self.world.key(signer).sign(&bytes);
+        Arc::new(view_change)
     }
 
-    fn open(&self, view: u64, leaves: &[&Arc<Leave>]) -> Option<history::Opened> {
-        self.frame.open(&self.opening(view, leaves))
+    fn open(
+        &self,
+        view: u64,
+        view_changes: &[&Arc<HybsterViewChange>],
+    ) -> Option<history::OpenedView> {
+        self.rules.open(&self.new_view(view, view_changes))
     }
 
-    pub(super) fn opening(&self, view: u64, leaves: &[&Arc<Leave>]) -> Opening {
+    pub(super) fn new_view(
+        &self,
+        view: u64,
+        view_changes: &[&Arc<HybsterViewChange>],
+    ) -> HybsterNewView {
         let signer = self.world.committee.primary(View(view));
-        let leaves: Vec<_> = leaves.iter().map(|leave| Arc::clone(leave)).collect();
-        let mut opening =
-            Opening { view: View(view), leaves, signer, signature: Signature([0; 64]) };
-        let bytes = opening.statement(&self.world.domain, 0);
-        opening.signature = self.world.key(signer).sign(&bytes);
+        let view_changes: Vec<_> =
+            view_changes.iter().map(|view_change| Arc::clone(view_change)).collect();
+        let mut new_view = HybsterNewView {
+            view: View(view),
+            view_changes,
+            signer,
+            signature: Signature([0; 64]),
+        };
+        let bytes = new_view.statement(&self.world.domain, 0);
+        new_view.signature = self.world.key(signer).sign(&bytes);
         let mut claims = Vec::new();
-        opening.claims(&self.world.domain, 0, &mut claims);
+        new_view.claims(&self.world.domain, 0, &mut claims);
         assert!(self.world.holds(&claims), "the story itself is wrong");
-        opening
+        new_view
     }
 }
 
@@ -120,13 +133,13 @@ fn a_commit_survives_views_that_were_skipped() {
     three.votes(1, 1, 7);
     let first = three.moved(0, 4, 0);
     let second = three.moved(0, 5, 0);
-    let away = three.leave(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
+    let away = three.view_change(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
     assert!(away.is_complete(), "r2 certified nothing, and can prove that");
     let lies = [
-        three.leave(0, 5, vec![first, second], Vec::new()),
-        three.leave(0, 5, vec![second], Vec::new()),
-        three.leave(0, 5, vec![first], Vec::new()),
-        three.leave(0, 5, Vec::new(), Vec::new()),
+        three.view_change(0, 5, vec![first, second], Vec::new()),
+        three.view_change(0, 5, vec![second], Vec::new()),
+        three.view_change(0, 5, vec![first], Vec::new()),
+        three.view_change(0, 5, Vec::new(), Vec::new()),
     ];
     for (at, lie) in lies.iter().enumerate() {
         assert!(!lie.is_complete(), "lie {at}");
@@ -135,7 +148,7 @@ fn a_commit_survives_views_that_were_skipped() {
     let digest = digest_of(Some(&Word(7)));
     let header = Header { view: View(3), slot: Slot(1), digest };
     let entry = Prepared { header, proposal, prepares: Vec::new() };
-    let truth = three.leave(0, 5, vec![first, second], vec![entry]);
+    let truth = three.view_change(0, 5, vec![first, second], vec![entry]);
     let opened = three.open(5, &[&truth, &away]).unwrap();
     assert_eq!(opened.summary.implied, [digest]);
     assert!(opened.summary.keys == three.base.summary.keys && !opened.summary.all);
@@ -144,22 +157,27 @@ fn a_commit_survives_views_that_were_skipped() {
 #[test]
 fn new_keys_take_the_reports_and_the_acknowledgements_of_all() {
     let three = Three::new();
-    let links: Vec<_> = (0..3).map(|replica| three.moved(replica, 4, 0)).collect();
+    let moves: Vec<_> = (0..3).map(|replica| three.moved(replica, 4, 0)).collect();
     three.world.restart_counter(ReplicaId(2));
-    let leave = |replica: u16| {
-        let link = links[usize::from(replica)];
-        three.leave(replica, 4, if replica == 2 { Vec::new() } else { vec![link] }, Vec::new())
+    let view_change = |replica: u16| {
+        let link = moves[usize::from(replica)];
+        three.view_change(
+            replica,
+            4,
+            if replica == 2 { Vec::new() } else { vec![link] },
+            Vec::new(),
+        )
     };
-    let leaves = [leave(0), leave(1), leave(2)];
-    let without = three.open(4, &[&leaves[0], &leaves[1]]).unwrap();
+    let view_changes = [view_change(0), view_change(1), view_change(2)];
+    let without = three.open(4, &[&view_changes[0], &view_changes[1]]).unwrap();
     assert_eq!(without.summary.keys, three.base.summary.keys, "two do without the third");
-    assert_eq!(three.open(4, &[&leaves[0], &leaves[2]]), None);
-    let opened = three.open(4, &[&leaves[0], &leaves[1], &leaves[2]]).unwrap();
-    assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(leaves[2].key));
+    assert_eq!(three.open(4, &[&view_changes[0], &view_changes[2]]), None);
+    let opened = three.open(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
+    assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(view_changes[2].key));
     let mut established = Three::established(&three.world, opened.summary);
-    assert!(three.frame.is_established(&established));
+    assert!(three.rules.is_established(&established));
     established.acks.pop();
-    assert!(!three.frame.is_established(&established));
+    assert!(!three.rules.is_established(&established));
 }
 
 /// Its old counter lives on beside the new one. Whoever acknowledged the new key believes neither,
@@ -167,17 +185,17 @@ fn new_keys_take_the_reports_and_the_acknowledgements_of_all() {
 #[test]
 fn a_counter_that_is_kept_beside_its_successor_is_of_no_use() {
     let three = Three::new();
-    let old = three.leave(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
-    let known = three.leave(0, 5, vec![three.moved(0, 5, 0)], Vec::new());
+    let old = three.view_change(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
+    let known = three.view_change(0, 5, vec![three.moved(0, 5, 0)], Vec::new());
     assert!(three.open(5, &[&known, &old]).is_some());
-    let mut doubting = Leave::clone(&known);
+    let mut doubting = HybsterViewChange::clone(&known);
     three.world.restart_counter(ReplicaId(2));
-    doubting.doubts = vec![three.leave(2, 4, Vec::new(), Vec::new()).announcement()];
+    doubting.pending_keys = vec![three.view_change(2, 4, Vec::new(), Vec::new()).announcement()];
     doubting.signature =
         three.world.key(ReplicaId(0)).sign(&doubting.statement(&three.world.domain, 0));
     let doubting = Arc::new(doubting);
     assert_eq!(three.open(5, &[&doubting, &old]), None);
-    let other = three.leave(1, 5, vec![three.moved(1, 5, 0)], Vec::new());
+    let other = three.view_change(1, 5, vec![three.moved(1, 5, 0)], Vec::new());
     let opened = three.open(5, &[&doubting, &other]).unwrap();
     assert_eq!(opened.summary.key(ReplicaId(2)), None, "it votes in no view before all agree");
 }
@@ -244,22 +262,23 @@ fn who_passed_an_established_view_by_can_report_from_there() {
     base.summary.keys[1] = Some(three.world.counters.lock().unwrap()[1].0.key());
     let named = three.moved(1, 5, 0);
     assert_eq!(named.from, at(0, 0));
-    let mut leave = Leave::clone(&three.leave(1, 5, vec![named], Vec::new()));
-    assert!(!leave.is_complete(), "the old view knows another counter");
-    leave.base = Some(Arc::new(base));
-    assert!(leave.is_complete());
-    leave.links[0].from = at(4, 0);
-    assert!(!leave.is_complete(), "what it did in view 3 is not told");
+    let mut view_change =
+        HybsterViewChange::clone(&three.view_change(1, 5, vec![named], Vec::new()));
+    assert!(!view_change.is_complete(), "the old view knows another counter");
+    view_change.base = Some(Arc::new(base));
+    assert!(view_change.is_complete());
+    view_change.moves[0].from = at(4, 0);
+    assert!(!view_change.is_complete(), "what it did in view 3 is not told");
 }
 
 #[test]
 fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
     let three = Three::new();
     let unsigned = |signer| Ballot { signer: ReplicaId(signer), signature: vote::UNSIGNED };
-    let header = Header { view: View(3), slot: Slot(1), digest: three.frame.noop };
+    let header = Header { view: View(3), slot: Slot(1), digest: three.rules.noop };
     let verifies = |prepares| {
         let entry = Prepared { header, proposal: unsigned(0), prepares };
-        let body = Body::Leave(three.leave(0, 4, Vec::new(), vec![entry]));
+        let body = Body::HybsterViewChange(three.view_change(0, 4, Vec::new(), vec![entry]));
         three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
     };
     assert!(verifies(Vec::new()) && !verifies(vec![unsigned(1)]));
@@ -268,17 +287,20 @@ fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
 #[test]
 fn nobody_can_cast_doubt_on_a_counter_that_lives() {
     let three = Three::new();
-    let said = three.leave(2, 4, Vec::new(), Vec::new()).announcement();
-    let [first, second] = [0, 1].map(|it| three.leave(it, 5, vec![three.moved(it, 5, 0)], vec![]));
+    let said = three.view_change(2, 4, Vec::new(), Vec::new()).announcement();
+    let [first, second] =
+        [0, 1].map(|it| three.view_change(it, 5, vec![three.moved(it, 5, 0)], vec![]));
     let doubting = |doubt| {
-        let mut leave = Leave { doubts: vec![doubt], ..Leave::clone(&first) };
-        let bytes = leave.statement(&three.world.domain, 0);
-        leave.signature = three.world.key(leave.signer).sign(&bytes);
-        Arc::new(leave)
+        let mut view_change =
+            HybsterViewChange { pending_keys: vec![doubt], ..HybsterViewChange::clone(&first) };
+        let bytes = view_change.statement(&three.world.domain, 0);
+        view_change.signature = three.world.key(view_change.signer).sign(&bytes);
+        Arc::new(view_change)
     };
     let opened = three.open(5, &[&doubting(said), &second]).unwrap();
     assert_eq!(opened.summary.keys, three.base.summary.keys);
-    let body = Body::Leave(doubting(Announcement { key: PublicKey([9; 32]), ..said }));
+    let body =
+        Body::HybsterViewChange(doubting(KeyAnnouncement { key: PublicKey([9; 32]), ..said }));
     assert!(three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
 }
 
@@ -287,12 +309,14 @@ fn a_key_that_no_counter_made_does_not_pass_for_a_restart() {
     let mut three = Three::new();
     let identities = [10, 11, 12].map(|byte| PublicKey([byte; 32]));
     three.world.domain = three.world.domain.clone().identifying(&identities);
-    let (world, plain) = (&three.world, three.leave(0, 4, Vec::new(), Vec::new()));
+    let (world, plain) = (&three.world, three.view_change(0, 4, Vec::new(), Vec::new()));
     let by = |identity| Some(world.keyring.mac_by(identity, &world.domain.endorsement(&plain.key)));
     let verifies = |key, endorsement| {
-        let mut leave = Leave { key, endorsement, ..Leave::clone(&plain) };
-        leave.signature = world.key(leave.signer).sign(&leave.statement(&world.domain, 0));
-        let body = Body::Leave(Arc::new(leave));
+        let mut view_change =
+            HybsterViewChange { key, endorsement, ..HybsterViewChange::clone(&plain) };
+        view_change.signature =
+            world.key(view_change.signer).sign(&view_change.statement(&world.domain, 0));
+        let body = Body::HybsterViewChange(Arc::new(view_change));
         world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
     };
     assert!(verifies(plain.key, by(&identities[0])));

@@ -79,7 +79,7 @@ pub(super) fn opening(opening: &NewView) -> String {
     let slots = slots.collect::<Vec<_>>().join(", ");
     let committee = Committee::new(4, FaultModel::Bft).unwrap();
     let sound =
-        if view_change::opening_is_sound(opening, 0, committee, 8) { "" } else { " unsound" };
+        if view_change::is_valid_new_view(opening, 0, committee, 8) { "" } else { " unsound" };
     let (view, by) = (opening.view, opening.signer);
     format!("NewView v{view} by {by} [{slots}] of {}{sound}", signers.join("+"))
 }

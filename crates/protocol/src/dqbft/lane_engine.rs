@@ -1,6 +1,6 @@
 //! What the combinator needs of the engines that it is made of.
 
-use crate::{Protocol, wire::Wish};
+use crate::{Protocol, wire::ReinstateVote};
 use quorate_crypto::Verified;
 use quorate_types::{Batch, Digest, QueueUsage, Reference, ReplicaId, Slot, View};
 use std::{sync::Arc, time::Duration};
@@ -10,18 +10,18 @@ use std::{sync::Arc, time::Duration};
 pub type Order = Batch;
 
 /// An engine that can order for lanes of `D`: both share links, a vote log and one `Status`.
-pub trait Orders<D: Instances>:
-    Instances<Message = D::Message, Record = D::Record, Timer = D::Timer>
+pub trait OrderEngine<D: LaneEngine>:
+    LaneEngine<Message = D::Message, Record = D::Record, Timer = D::Timer>
 {
 }
 
-impl<D: Instances, O> Orders<D> for O where
-    O: Instances<Message = D::Message, Record = D::Record, Timer = D::Timer>
+impl<D: LaneEngine, O> OrderEngine<D> for O where
+    O: LaneEngine<Message = D::Message, Record = D::Record, Timer = D::Timer>
 {
 }
 
 /// An engine of which many instances work side by side.
-pub trait Instances: Protocol<Command = Batch> {
+pub trait LaneEngine: Protocol<Command = Batch> {
     /// The timer at which an instance tells where it stands.
     const STATUS: Self::Timer;
 
@@ -35,19 +35,19 @@ pub trait Instances: Protocol<Command = Batch> {
     fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
 
     /// This replica's wish that this instance go to a view.
-    fn wish(&self, view: View) -> Wish;
+    fn sign_reinstate_vote(&self, view: View) -> ReinstateVote;
 
     /// One message of the order for wishes.
-    fn of_wishes(wishes: Vec<Wish>) -> Self::Message;
+    fn bundle_reinstate_votes(votes: Vec<ReinstateVote>) -> Self::Message;
 
     /// The wishes in such a message; none in any other.
-    fn wishes_in(message: &Self::Message) -> &[Wish];
+    fn reinstate_votes_in(message: &Self::Message) -> &[ReinstateVote];
 
     /// Which instance a message is of.
     fn instance_of(message: &Self::Message) -> u32;
 
     /// Another instance for the same replica, which `owner` leads first.
-    fn sibling(&self, instance: u32, owner: ReplicaId) -> Self;
+    fn for_lane(&self, instance: u32, owner: ReplicaId) -> Self;
 
     /// The highest slot that this replica proposed in, or must, while it leads.
     fn assigned(&self) -> Slot;
@@ -59,28 +59,28 @@ pub trait Instances: Protocol<Command = Batch> {
     fn window(&self) -> u64;
 
     /// Asks for the proposal with this digest, whoever made it.
-    fn question(&self, slot: Slot, digest: Digest) -> Self::Message;
+    fn fetch_message(&self, slot: Slot, digest: Digest) -> Self::Message;
 
     /// The batch that a message proposes, if it comes from who led this instance in that view.
     fn proposal_in(&self, message: &Self::Message) -> Option<(Reference, View, Arc<Batch>)>;
 
     /// Asks for the decisions and the view that it lacks.
-    fn pull(&self) -> Self::Message;
+    fn pull_message(&self) -> Self::Message;
 
     /// How much it keeps, with its bounds.
     fn held(&self) -> Vec<QueueUsage>;
 
     /// Says how much longer than usual its leader may take: all instances share a disk, and some
     /// have large proposals to write.
-    fn allow(&mut self, carriage: Duration);
+    fn extend_timeout(&mut self, transfer_time: Duration);
 
     /// Whether a replica that lost its disk cannot vote twice all the same.
-    fn outlives_disks(&self) -> bool {
+    fn survives_disk_loss(&self) -> bool {
         false
     }
 
     /// Whether it has had a view. With trusted counters the first one needs every replica.
-    fn has_begun(&self) -> bool {
+    fn has_entered_view(&self) -> bool {
         true
     }
 
