@@ -636,7 +636,7 @@ impl Config {
 /// A new view carries the reports of a quorum, each with a certificate of a quorum for every slot
 /// that a report may speak of.
 pub(crate) fn window_max(n: u16) -> u64 {
-    use quorate_protocol::pbft::view_change::VIEW_CHANGE_WINDOWS;
+    use quorate_protocol::ordering::VIEW_CHANGE_WINDOWS;
     const BALLOT_BYTES: u64 = 66;
     const SLOT_BYTES: u64 = 128;
     let quorum = u64::from(n) * 2 / 3 + 1;

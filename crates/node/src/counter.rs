@@ -9,7 +9,7 @@
 //! cases it serves its replica alone (`peer`).
 //!
 //! The key is made in the process and is written nowhere. So a counter that was started again is
-//! another one, whatever anybody copied; `quorate_protocol::pbft::hybster` says what the replicas
+//! another one, whatever anybody copied; `quorate_protocol::hybster` says what the replicas
 //! do then. What keeps the operator of this machine from reading the process's memory is the
 //! machine: the same program can run where not even the operator can.
 //!

@@ -43,7 +43,9 @@ use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
 use quorate_host::{Host, Past, Reset, Saves, ServiceInstance, Unbatcher};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
-use quorate_protocol::{Engine, EngineKind, Protocol, dqbft::DqbftConfig, pbft::OrderingConfig};
+use quorate_protocol::{
+    Engine, EngineKind, Protocol, dqbft::DqbftConfig, ordering::OrderingConfig,
+};
 use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
 use quorate_system::signals::end_signal;

@@ -33,9 +33,7 @@
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
-    dqbft::Timer,
     orderer::{Backlog, Block, FromOrderer, ToOrderer},
-    pbft,
     wire::{self, Body, Message, Payload, Tagged, digest_of},
 };
 use quorate_types::{
@@ -133,6 +131,10 @@ struct OpenBlock {
     /// How many of its commands were looked at.
     examined: usize,
 }
+
+/// The engine's only timer. It checks for commands that wait too long.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Timer;
 
 type Out = Outbox<CometBft>;
 
@@ -424,7 +426,7 @@ impl CometBft {
                 out.push(Effect::ToOrderer(ToOrderer::Order(own.batch.clone())));
             }
         }
-        out.push(Effect::Timer { timer: Timer::Watch, after: Some(CHECK_INTERVAL) });
+        out.push(Effect::Timer { timer: Timer, after: Some(CHECK_INTERVAL) });
     }
 }
 
@@ -432,7 +434,7 @@ impl Protocol for CometBft {
     type Command = Batch;
     type Message = Message<Batch>;
     type Record = Tagged<wire::Record<Batch>>;
-    type Timer = Timer<pbft::Timer>;
+    type Timer = Timer;
 
     fn wants(&self, _: ReplicaId, _: &Self::Message) -> bool {
         false
@@ -445,7 +447,7 @@ impl Protocol for CometBft {
                 self.skip_to(&stable);
                 self.report_backlog(out);
                 out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
-                out.push(Effect::Timer { timer: Timer::Watch, after: Some(CHECK_INTERVAL) });
+                out.push(Effect::Timer { timer: Timer, after: Some(CHECK_INTERVAL) });
             }
             Input::Stable(stable) | Input::Installed(stable) => {
                 let before = self.passed;

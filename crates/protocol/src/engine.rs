@@ -2,14 +2,14 @@
 //! keeps and is told is the same.
 
 use crate::{
-    Effect, Input, Outbox, Protocol,
+    Input, Outbox, Protocol,
     adversary::Equivocates,
-    cometbft::{CometBft, CometBftConfig},
+    cometbft::{self, CometBft, CometBftConfig},
     dqbft::{Dqbft, DqbftConfig, LaneStatus, Order, Timer},
-    pbft::{
-        self, OrderingConfig, Pbft,
-        hybster::{Hybster, LinearHybster},
-    },
+    hybster::{Hybster, VoteRoute},
+    ordering::{self, OrderingConfig, SlotEngine, Voting},
+    pbft::Pbft,
+    protocol::delegate,
     wire::{self, Tagged},
 };
 use quorate_crypto::VoteSigner;
@@ -19,8 +19,6 @@ use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View
 pub type DqPbft = Dqbft<Pbft<Batch>, Pbft<Order>>;
 /// Hybster in lanes.
 pub type DqHybster = Dqbft<Hybster<Batch>, Hybster<Order>>;
-/// Linear Hybster in lanes.
-pub type Destiny = Dqbft<LinearHybster<Batch>, LinearHybster<Order>>;
 
 /// The engine of one replica.
 #[derive(Debug)]
@@ -33,10 +31,6 @@ pub enum Engine {
     Hybster(Box<Hybster<Batch>>),
     /// `dqhybster`: the same where every replica proposes.
     DqHybster(Box<DqHybster>),
-    /// `linear-hybster`: `hybster` with a collector of votes.
-    LinearHybster(Box<LinearHybster<Batch>>),
-    /// `destiny`: the same where every replica proposes.
-    Destiny(Box<Destiny>),
     /// `cometbft`: a program beside each replica orders.
     CometBft(Box<CometBft>),
 }
@@ -50,10 +44,8 @@ macro_rules! each {
         match $self {
             Engine::Pbft($it) => $one,
             Engine::Hybster($it) => $one,
-            Engine::LinearHybster($it) => $one,
             Engine::DqPbft($it) => $lanes,
             Engine::DqHybster($it) => $lanes,
-            Engine::Destiny($it) => $lanes,
             Engine::CometBft($it) => $program,
         }
     };
@@ -71,9 +63,9 @@ pub enum EngineKind {
     Hybster,
     /// See [`Engine::DqHybster`].
     DqHybster,
-    /// See [`Engine::LinearHybster`].
+    /// `hybster` with a collector of votes.
     LinearHybster,
-    /// See [`Engine::Destiny`].
+    /// `dqhybster` with a collector of votes.
     Destiny,
     /// See [`Engine::CometBft`].
     CometBft,
@@ -170,21 +162,19 @@ impl Engine {
         key: VoteSigner,
     ) -> Option<Self> {
         let OrderingConfig { me, committee, window, counter, .. } = order;
+        let route = if kind.is_linear() { VoteRoute::Collector } else { VoteRoute::All };
         Some(match kind {
             EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
             EngineKind::DqPbft => {
                 Self::DqPbft(Dqbft::from_engine(lanes, Pbft::new(order, key)).into())
             }
-            EngineKind::Hybster => Self::Hybster(Hybster::new(order, key, counter?).into()),
-            EngineKind::DqHybster => Self::DqHybster(
-                Dqbft::from_engine(lanes, Hybster::new(order, key, counter?)).into(),
-            ),
-            EngineKind::LinearHybster => {
-                Self::LinearHybster(LinearHybster::new(order, key, counter?).into())
+            EngineKind::Hybster | EngineKind::LinearHybster => {
+                Self::Hybster(Hybster::new(order, key, counter?, route).into())
             }
-            EngineKind::Destiny => Self::Destiny(
-                Dqbft::from_engine(lanes, LinearHybster::new(order, key, counter?)).into(),
-            ),
+            EngineKind::DqHybster | EngineKind::Destiny => {
+                let hybster = Hybster::new(order, key, counter?, route);
+                Self::DqHybster(Dqbft::from_engine(lanes, hybster).into())
+            }
             EngineKind::CometBft => {
                 Self::CometBft(CometBft::new(CometBftConfig { me, committee, window }).into())
             }
@@ -212,11 +202,11 @@ impl Engine {
     /// The replicas whose trusted counters have new keys that do not count yet.
     #[must_use]
     pub fn restarted_counters(&self) -> Vec<ReplicaId> {
-        each!(self, _it =>
-            one: _it.restarted_counters(),
-            lanes: _it.order().restarted_counters(),
-            program: Vec::new()
-        )
+        match self {
+            Self::Hybster(engine) => engine.restarted_counters(),
+            Self::DqHybster(engine) => engine.order().restarted_counters(),
+            Self::Pbft(_) | Self::DqPbft(_) | Self::CometBft(_) => Vec::new(),
+        }
     }
 
     /// How much is kept, with its bounds.
@@ -232,7 +222,7 @@ impl Protocol for Engine {
     type Command = Batch;
     type Message = Message;
     type Record = Tagged<wire::Record<Batch>>;
-    type Timer = Timer<pbft::Timer>;
+    type Timer = Timer<ordering::Timer>;
 
     fn wants(&self, from: ReplicaId, message: &Message) -> bool {
         each!(self, it => it.wants(from, message))
@@ -240,9 +230,9 @@ impl Protocol for Engine {
 
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         each!(self, it =>
-            one: as_order(&mut **it, at, input, out),
+            one: handle_without_lanes(it, at, input, out),
             lanes: delegate(&mut **it, at, input, out),
-            program: delegate(&mut **it, at, input, out)
+            program: handle_cometbft(it, at, input, out)
         );
     }
 }
@@ -258,16 +248,13 @@ impl Equivocates for Engine {
     }
 }
 
-/// Has an engine without lanes handle an input as instance 0.
-fn as_order<P>(engine: &mut P, at: Moment, input: Input<Engine>, out: &mut Outbox<Engine>)
-where
-    P: Protocol<
-            Command = Batch,
-            Message = Message,
-            Record = wire::Record<Batch>,
-            Timer = pbft::Timer,
-        >,
-{
+/// Passes an input to an engine without lanes, whose records and timers are those of instance 0.
+fn handle_without_lanes<V: Voting>(
+    engine: &mut SlotEngine<Batch, V>,
+    at: Moment,
+    input: Input<Engine>,
+    out: &mut Outbox<Engine>,
+) {
     let timer = |timer| match timer {
         Timer::Of(_, timer) => Some(timer),
         Timer::Watch | Timer::Status | Timer::Gather => None,
@@ -279,78 +266,15 @@ where
     out.extend(inner.drain().map(|it| it.map(tag, |timer| Timer::Of(0, timer))));
 }
 
-/// Has an engine handle an input for another that has the same messages, records and timers.
-pub(crate) fn delegate<P, Q>(engine: &mut Q, at: Moment, input: Input<P>, out: &mut Outbox<P>)
-where
-    P: Protocol,
-    Q: Protocol<Command = P::Command, Message = P::Message, Record = P::Record, Timer = P::Timer>,
-{
-    let Some(input) = input.map(|record| record, Some) else { return };
+/// Passes an input to CometBFT's engine, whose only timer is [`Timer::Watch`] here.
+fn handle_cometbft(
+    engine: &mut CometBft,
+    at: Moment,
+    input: Input<Engine>,
+    out: &mut Outbox<Engine>,
+) {
+    let Some(input) = input.map(|record| record, |_| Some(cometbft::Timer)) else { return };
     let mut inner = Outbox::new();
     engine.handle(at, input, &mut inner);
-    out.extend(inner.drain().map(|it| it.map(|record| record, |timer| timer)));
-}
-
-impl<P: Protocol> Input<P> {
-    /// The same for an engine with other records and timers; `None` for a timer that it has not.
-    pub fn map<Q: Protocol<Command = P::Command, Message = P::Message>>(
-        self,
-        record: impl Fn(P::Record) -> Q::Record,
-        timer: impl Fn(P::Timer) -> Option<Q::Timer>,
-    ) -> Option<Input<Q>> {
-        Some(match self {
-            Self::Start { records, stable } => {
-                Input::Start { records: records.into_iter().map(record).collect(), stable }
-            }
-            Self::Message { signer, via, message } => Input::Message { signer, via, message },
-            Self::Timer(of) => Input::Timer(timer(of)?),
-            Self::Propose(command) => Input::Propose(command),
-            Self::Verdict { instance, slot, view, digest, verdict } => {
-                Input::Verdict { instance, slot, view, digest, verdict }
-            }
-            Self::Attested { request, answer } => Input::Attested { request, answer },
-            Self::Stable(stable) => Input::Stable(stable),
-            Self::Installed(stable) => Input::Installed(stable),
-            Self::Suspect => Input::Suspect,
-            Self::SuspectPrimary => Input::SuspectPrimary,
-            Self::Change { to } => Input::Change { to },
-            Self::Fill { through } => Input::Fill { through },
-            Self::Renew { below } => Input::Renew { below },
-            Self::FromOrderer(said) => Input::FromOrderer(said),
-        })
-    }
-}
-
-impl<P: Protocol> Effect<P> {
-    /// The same of an engine with other records and timers.
-    pub fn map<Q: Protocol<Command = P::Command, Message = P::Message>>(
-        self,
-        record: impl Fn(P::Record) -> Q::Record,
-        timer: impl Fn(P::Timer) -> Q::Timer,
-    ) -> Effect<Q> {
-        match self {
-            Self::Persist { slot, record: it } => Effect::Persist { slot, record: record(it) },
-            Self::Note { slot, record: it } => Effect::Note { slot, record: record(it) },
-            Self::Forget { below } => Effect::Forget { below },
-            Self::Send { to, message } => Effect::Send { to, message },
-            Self::Attest(request) => Effect::Attest(request),
-            Self::Timer { timer: it, after } => Effect::Timer { timer: timer(it), after },
-            Self::Judge { instance, slot, view, digest, proposal, fresh } => {
-                Effect::Judge { instance, slot, view, digest, proposal, fresh }
-            }
-            Self::Vet { instance, slot, view, digest, proposal } => {
-                Effect::Vet { instance, slot, view, digest, proposal }
-            }
-            Self::Commit { slot, digest, command, state, own, decided } => {
-                Effect::Commit { slot, digest, command, state, own, decided }
-            }
-            Self::Enter { view, primary, proposer } => Effect::Enter { view, primary, proposer },
-            Self::Leave { to, proposer } => Effect::Leave { to, proposer },
-            Self::Room(room) => Effect::Room(room),
-            Self::Returned(command) => Effect::Returned(command),
-            Self::Behind { stable } => Effect::Behind { stable },
-            Self::Accuse(accusation) => Effect::Accuse(accusation),
-            Self::ToOrderer(asked) => Effect::ToOrderer(asked),
-        }
-    }
+    out.extend(inner.drain().map(|it| it.map(|record| record, |_| Timer::Watch)));
 }

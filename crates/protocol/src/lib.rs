@@ -29,6 +29,7 @@ pub mod cometbft;
 pub mod conformance;
 pub mod dqbft;
 pub mod engine;
+pub mod hybster;
 pub mod orderer;
 pub mod ordering;
 pub mod pbft;

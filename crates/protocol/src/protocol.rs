@@ -360,3 +360,79 @@ impl<P: Protocol> Outbox<P> {
         &self.0
     }
 }
+
+/// Has an engine handle an input for another that has the same messages, records and timers.
+pub(crate) fn delegate<P, Q>(engine: &mut Q, at: Moment, input: Input<P>, out: &mut Outbox<P>)
+where
+    P: Protocol,
+    Q: Protocol<Command = P::Command, Message = P::Message, Record = P::Record, Timer = P::Timer>,
+{
+    let Some(input) = input.map(|record| record, Some) else { return };
+    let mut inner = Outbox::new();
+    engine.handle(at, input, &mut inner);
+    out.extend(inner.drain().map(|it| it.map(|record| record, |timer| timer)));
+}
+
+impl<P: Protocol> Input<P> {
+    /// The same for an engine with other records and timers; `None` for a timer that it has not.
+    pub fn map<Q: Protocol<Command = P::Command, Message = P::Message>>(
+        self,
+        record: impl Fn(P::Record) -> Q::Record,
+        timer: impl Fn(P::Timer) -> Option<Q::Timer>,
+    ) -> Option<Input<Q>> {
+        Some(match self {
+            Self::Start { records, stable } => {
+                Input::Start { records: records.into_iter().map(record).collect(), stable }
+            }
+            Self::Message { signer, via, message } => Input::Message { signer, via, message },
+            Self::Timer(of) => Input::Timer(timer(of)?),
+            Self::Propose(command) => Input::Propose(command),
+            Self::Verdict { instance, slot, view, digest, verdict } => {
+                Input::Verdict { instance, slot, view, digest, verdict }
+            }
+            Self::Attested { request, answer } => Input::Attested { request, answer },
+            Self::Stable(stable) => Input::Stable(stable),
+            Self::Installed(stable) => Input::Installed(stable),
+            Self::Suspect => Input::Suspect,
+            Self::SuspectPrimary => Input::SuspectPrimary,
+            Self::Change { to } => Input::Change { to },
+            Self::Fill { through } => Input::Fill { through },
+            Self::Renew { below } => Input::Renew { below },
+            Self::FromOrderer(said) => Input::FromOrderer(said),
+        })
+    }
+}
+
+impl<P: Protocol> Effect<P> {
+    /// The same of an engine with other records and timers.
+    pub fn map<Q: Protocol<Command = P::Command, Message = P::Message>>(
+        self,
+        record: impl Fn(P::Record) -> Q::Record,
+        timer: impl Fn(P::Timer) -> Q::Timer,
+    ) -> Effect<Q> {
+        match self {
+            Self::Persist { slot, record: it } => Effect::Persist { slot, record: record(it) },
+            Self::Note { slot, record: it } => Effect::Note { slot, record: record(it) },
+            Self::Forget { below } => Effect::Forget { below },
+            Self::Send { to, message } => Effect::Send { to, message },
+            Self::Attest(request) => Effect::Attest(request),
+            Self::Timer { timer: it, after } => Effect::Timer { timer: timer(it), after },
+            Self::Judge { instance, slot, view, digest, proposal, fresh } => {
+                Effect::Judge { instance, slot, view, digest, proposal, fresh }
+            }
+            Self::Vet { instance, slot, view, digest, proposal } => {
+                Effect::Vet { instance, slot, view, digest, proposal }
+            }
+            Self::Commit { slot, digest, command, state, own, decided } => {
+                Effect::Commit { slot, digest, command, state, own, decided }
+            }
+            Self::Enter { view, primary, proposer } => Effect::Enter { view, primary, proposer },
+            Self::Leave { to, proposer } => Effect::Leave { to, proposer },
+            Self::Room(room) => Effect::Room(room),
+            Self::Returned(command) => Effect::Returned(command),
+            Self::Behind { stable } => Effect::Behind { stable },
+            Self::Accuse(accusation) => Effect::Accuse(accusation),
+            Self::ToOrderer(asked) => Effect::ToOrderer(asked),
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use crate::{config::Config, replica::Replica};
 use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
-use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, pbft::OrderingConfig};
+use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, ordering::OrderingConfig};
 use quorate_service::Service;
 use quorate_types::{PublicKey, Signature};
 use std::{fmt, time::Duration};

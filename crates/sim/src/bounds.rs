@@ -1,7 +1,7 @@
 //! Whether replicas keep no more than they may.
 //!
 //! Each queue, map and set of the pipeline and of the engine says how much it holds and how much it
-//! may (`Replica::held`, `Pbft::held`); the bounds follow from the configuration.
+//! may (`Replica::held`, `Engine::held`); the bounds follow from the configuration.
 
 use crate::{
     process::Process,

@@ -7,7 +7,7 @@ use crate::{
     process::{Sent, TimerName},
 };
 use quorate_protocol::{
-    dqbft, pbft,
+    dqbft, ordering,
     wire::{Body, HybsterViewChange, Message as Order, Stage, Status, ViewChange, Vote},
 };
 use quorate_replica::{
@@ -320,10 +320,10 @@ pub fn asked(request: &Request) -> String {
 #[must_use]
 pub fn timer(timer: &TimerName) -> &'static str {
     match timer {
-        Timer::Engine(dqbft::Timer::Of(_, pbft::Timer::Progress)) => {
+        Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Progress)) => {
             "something is open for too long"
         }
-        Timer::Engine(dqbft::Timer::Of(_, pbft::Timer::Status) | dqbft::Timer::Status) => {
+        Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Status) | dqbft::Timer::Status) => {
             "time for a Status"
         }
         Timer::Engine(dqbft::Timer::Gather) => "references waited for long enough",

@@ -5,6 +5,7 @@ mod crates;
 mod dashboard;
 mod deploy;
 mod documents;
+mod engines;
 mod faults;
 mod modules;
 mod replica;

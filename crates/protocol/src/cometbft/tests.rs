@@ -118,7 +118,7 @@ impl Rig {
 
     fn wait(&mut self, seconds: u64) -> String {
         self.now = self.now.plus(Duration::from_secs(seconds));
-        self.tell(Input::Timer(Timer::Watch))
+        self.tell(Input::Timer(Timer))
     }
 }
 

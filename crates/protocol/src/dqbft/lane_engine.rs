@@ -1,6 +1,10 @@
 //! What the combinator needs of the engines that it is made of.
 
-use crate::{Protocol, wire::ReinstateVote};
+use crate::{
+    Protocol,
+    ordering::{OrderingConfig, SlotEngine, Timer, Voting},
+    wire::{Body, Fetch, Header, Message, PrePrepare, ReinstateVote},
+};
 use quorate_crypto::Verified;
 use quorate_types::{Batch, Digest, QueueUsage, Reference, ReplicaId, Slot, View};
 use std::{sync::Arc, time::Duration};
@@ -75,17 +79,105 @@ pub trait LaneEngine: Protocol<Command = Batch> {
     fn extend_timeout(&mut self, transfer_time: Duration);
 
     /// Whether a replica that lost its disk cannot vote twice all the same.
-    fn survives_disk_loss(&self) -> bool {
-        false
-    }
+    fn survives_disk_loss(&self) -> bool;
 
     /// Whether it has had a view. With trusted counters the first one needs every replica.
-    fn has_entered_view(&self) -> bool {
-        true
-    }
+    fn has_entered_view(&self) -> bool;
 
     /// The first view in which anything is proposed, where nothing goes wrong.
+    fn first_view(&self) -> View;
+}
+
+impl<V: Voting> LaneEngine for SlotEngine<Batch, V> {
+    const STATUS: Timer = Timer::Status;
+
+    fn is_status(message: &Message<Batch>) -> bool {
+        matches!(message.body, Body::Status(_))
+    }
+
+    fn bundle(statuses: Vec<Message<Batch>>) -> Message<Batch> {
+        let statuses = statuses.into_iter().filter_map(|message| match message.body {
+            Body::Status(status) => Some((message.instance, status)),
+            _ => None,
+        });
+        Message { instance: 0, body: Body::Statuses(Arc::new(statuses.collect())) }
+    }
+
+    fn sign_reinstate_vote(&self, view: View) -> ReinstateVote {
+        let OrderingConfig { me, domain, instance, .. } = &self.state().config;
+        ReinstateVote::sign((*instance, view), *me, &self.state().key, domain)
+    }
+
+    fn bundle_reinstate_votes(votes: Vec<ReinstateVote>) -> Message<Batch> {
+        Message { instance: 0, body: Body::ReinstateVotes(votes.into()) }
+    }
+
+    fn reinstate_votes_in(message: &Message<Batch>) -> &[ReinstateVote] {
+        if let Body::ReinstateVotes(votes) = &message.body { votes } else { &[] }
+    }
+
+    fn unbundle(message: &Verified<Message<Batch>>) -> Option<Vec<Verified<Message<Batch>>>> {
+        let Body::Statuses(all) = &message.get().body else { return None };
+        let part = |(instance, status)| {
+            message.clone().map(|_| Message { instance, body: Body::Status(status) })
+        };
+        Some(all.iter().cloned().map(part).collect())
+    }
+
+    fn instance_of(message: &Message<Batch>) -> u32 {
+        message.instance
+    }
+
+    fn for_lane(&self, instance: u32, owner: ReplicaId) -> Self {
+        self.new_lane(instance, owner)
+    }
+
+    fn assigned(&self) -> Slot {
+        self.state().assigned()
+    }
+
+    fn high(&self) -> Slot {
+        self.state().window().high()
+    }
+
+    fn window(&self) -> u64 {
+        self.state().window().size()
+    }
+
+    fn fetch_message(&self, slot: Slot, digest: Digest) -> Message<Batch> {
+        self.state().message(Body::Fetch(Fetch { slot, digest }))
+    }
+
+    fn proposal_in(&self, message: &Message<Batch>) -> Option<(Reference, View, Arc<Batch>)> {
+        let Body::PrePrepare(PrePrepare { vote, command }) = &message.body else { return None };
+        let Header { view, slot: number, digest } = vote.header;
+        let counts =
+            vote.signer == self.state().primary(view) && V::can_verify(&self.state().config, vote);
+        let reference = Reference { instance: message.instance, number, digest };
+        Some((reference, view, command.clone().filter(|_| counts)?))
+    }
+
+    fn pull_message(&self) -> Message<Batch> {
+        self.state().message(Body::Status(self.status(true)))
+    }
+
+    fn held(&self) -> Vec<QueueUsage> {
+        self.held()
+    }
+
+    fn extend_timeout(&mut self, transfer_time: Duration) {
+        self.set_timeout_extension(transfer_time);
+    }
+
+    fn survives_disk_loss(&self) -> bool {
+        V::SURVIVES_DISK_LOSS
+    }
+
+    fn has_entered_view(&self) -> bool {
+        self.voting().has_entered_view()
+    }
+
     fn first_view(&self) -> View {
-        View(0)
+        V::first_view(&self.state().config)
     }
 }

@@ -87,8 +87,8 @@ pub use lane_engine::{LaneEngine, Order, OrderEngine};
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
     adversary::Equivocates,
-    engine::delegate,
     ordering::{ViewTimeout, padding},
+    protocol::delegate,
     wire::Tagged,
 };
 use lane::Lane;

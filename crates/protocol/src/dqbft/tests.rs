@@ -6,7 +6,8 @@ use crate::{
     adversary::{Behaviour, Byzantine},
     conformance::{self, Network, Random, Subject, Weather, certificate_with},
     engine::DqPbft,
-    pbft::{OrderingConfig, Pbft},
+    ordering::OrderingConfig,
+    pbft::Pbft,
     wire::{Body, Header, Message, Phase, PrePrepare, ReinstateVote, Vote, digest_of},
 };
 

@@ -1,9 +1,91 @@
-//! What the engines that vote on slots have in common.
+//! The part that all engines with slots and views share.
+//!
+//! [`SlotEngine`] owns the slots, the window, payloads, `Status` messages, retransmission, catching
+//! up and restarts. It counts no votes. A [`Voting`] decides how a proposal becomes a decision and
+//! how a view changes; [`crate::pbft`] and [`crate::hybster`] each implement one.
+//!
+//! # Messages
+//!
+//! | message | from -> to | signed | when | size |
+//! |---|---|---|---|---|
+//! | `PrePrepare{view, slot, digest, command}` | primary -> all | its header | at once, while the window has room | command |
+//! | `Decided{header, command, commits}` | anyone -> a lagging replica | its votes | on request | command + quorum |
+//! | `Status{view, stable, committed, stages, suspects}` | each -> all | no | every 200 ms while a slot is open, else every 1 s | 100 B |
+//! | `Fetch{slot, digest}`, `Payload` | a replica that lacks a command <-> others | no; the digest identifies it | a digest is known but its command is not | command |
+//! | `Stable(certificate)` | anyone -> a lagging replica | its cosignatures | a `Status` comes from below it | 1 kB |
+//!
+//! # Invariants
+//!
+//! 1. A slot holds at most one proposal. It comes from the primary of the current view, and it
+//!    matches what the view's start implies for that slot.
+//! 2. A replica votes only inside its window: above the stable slot, above the slot at which the
+//!    view began, and only in a view that it has entered.
+//! 3. The engine emits decisions (`Effect::Commit`) in slot order, each as soon as it has the
+//!    payload, and only after the payload is on this replica's disk.
+//! 4. Memory is bounded ([`SlotEngine::held`]): slots by the window, and early votes, answers and
+//!    payloads by quotas per peer.
+//!
+//! # Leaving a view
+//!
+//! A replica that suspects the primary first says so in its `Status` and keeps voting. It leaves
+//! the view when enough replicas suspect the primary. So one replica with a bad link keeps its vote
+//! instead of waiting for a view change that nobody else needs (Hybster's REQ-VIEW-CHANGE). If a
+//! replica has left alone anyway, the others follow it after a delay that doubles each time.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `voting` | the trait [`Voting`] |
+//! | `engine` | [`SlotEngine`]: proposals, decisions, and entering a view |
+//! | `config` | [`OrderingConfig`] |
+//! | `state` | [`OrderingState`], which the engine shares with its `Voting` |
+//! | `slot`, `window` | one slot; the range of slots in use |
+//! | `early` | votes for a view that this replica has not entered yet |
+//! | `peers` | what peers reported, and their quotas |
+//! | `timeout`, `progress` | how long to wait for a primary; when to suspect it |
+//! | `status` | sending `Status`, and pulling missing decisions |
+//! | `retransmission` | sending a peer what it lacks |
+//! | `restart` | reading and rewriting records |
+//! | `bounds` | memory in use, with its bounds |
+//! | `ballots`, `view_changes` | for a `Voting`: counting votes and view-change messages |
+//! | `three_phase` | for a `Voting`: PBFT's phases, and the choice of what a new view proposes |
+//! | `collector` | for a `Voting`: votes that travel through a collector |
 
+pub(crate) mod ballots;
+mod bounds;
+pub(crate) mod collector;
+mod config;
+mod early;
+mod engine;
+mod peers;
+mod progress;
+mod restart;
+mod retransmission;
+mod slot;
+mod state;
+mod status;
+pub(crate) mod three_phase;
 mod timeout;
 mod view_changes;
+mod voting;
 mod window;
 
-pub use timeout::{ViewTimeout, transfer_time};
-pub use view_changes::ViewChanges;
-pub use window::{Window, padding};
+pub use bounds::VIEW_CHANGE_WINDOWS;
+pub use config::OrderingConfig;
+pub use engine::SlotEngine;
+pub use slot::SlotState;
+pub use state::OrderingState;
+pub use timeout::transfer_time;
+pub use voting::{Counted, Event, Out, SlotVotes, Step, ViewStart, Voting};
+pub use window::padding;
+
+pub(crate) use timeout::ViewTimeout;
+pub(crate) use view_changes::ViewChanges;
+
+/// The timers of a [`SlotEngine`].
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Timer {
+    /// A slot or a view change has been open for too long.
+    Progress,
+    /// The next `Status` is due.
+    Status,
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How long to wait for a primary: doubles with each view that failed, back to the base after one
 /// that worked.
 #[derive(Clone, Debug)]
-pub struct ViewTimeout {
+pub(crate) struct ViewTimeout {
     base: Duration,
     failed: u32,
     worked: bool,
@@ -16,25 +16,23 @@ impl ViewTimeout {
     const DOUBLINGS_MAX: u32 = 6;
 
     /// Patience that starts at `base`.
-    #[must_use]
-    pub fn new(base: Duration) -> Self {
+    pub(crate) fn new(base: Duration) -> Self {
         Self { base, failed: 0, worked: true }
     }
 
     /// How long to wait now.
-    #[must_use]
-    pub fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.base.saturating_mul(1 << self.failed.min(Self::DOUBLINGS_MAX))
     }
 
     /// The current view decided something.
-    pub fn worked(&mut self) {
+    pub(crate) fn worked(&mut self) {
         self.worked = true;
         self.failed = 0;
     }
 
     /// The current view is left.
-    pub fn left(&mut self) {
+    pub(crate) fn left(&mut self) {
         self.failed = if self.worked { 0 } else { self.failed.saturating_add(1) };
         self.worked = false;
     }

@@ -6,27 +6,25 @@ use std::collections::BTreeMap;
 /// The newest report of every replica on its way to a view. One a replica: a newer replaces an
 /// older one, so that its size is bounded by the committee's.
 #[derive(Clone, Debug)]
-pub struct ViewChanges<R> {
+pub(crate) struct ViewChanges<R> {
     committee: Committee,
     newest: BTreeMap<ReplicaId, (View, R)>,
 }
 
 impl<R> ViewChanges<R> {
     /// No reports yet.
-    #[must_use]
-    pub fn new(committee: Committee) -> Self {
+    pub(crate) fn new(committee: Committee) -> Self {
         Self { committee, newest: BTreeMap::new() }
     }
 
     /// Whether a report for this view would be news.
-    #[must_use]
-    pub fn is_new(&self, from: ReplicaId, view: View) -> bool {
+    pub(crate) fn is_new(&self, from: ReplicaId, view: View) -> bool {
         self.committee.contains(from)
             && self.newest.get(&from).is_none_or(|(known, _)| *known < view)
     }
 
     /// Keeps a report if it is newer than what its sender reported before.
-    pub fn insert(&mut self, from: ReplicaId, view: View, view_change: R) -> bool {
+    pub(crate) fn insert(&mut self, from: ReplicaId, view: View, view_change: R) -> bool {
         let is_new = self.is_new(from, view);
         if is_new {
             self.newest.insert(from, (view, view_change));
@@ -35,44 +33,35 @@ impl<R> ViewChanges<R> {
     }
 
     /// How many replicas' reports are kept.
-    #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.newest.len()
     }
 
-    /// Whether none are.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.newest.is_empty()
-    }
-
     /// A replica's newest report.
-    #[must_use]
-    pub fn of(&self, replica: ReplicaId) -> Option<&R> {
+    pub(crate) fn of(&self, replica: ReplicaId) -> Option<&R> {
         self.newest.get(&replica).map(|(_, view_change)| view_change)
     }
 
     /// The reports for this view and higher ones, by ascending replica.
-    pub fn from(&self, view: View) -> impl Iterator<Item = (ReplicaId, &R)> {
+    pub(crate) fn from(&self, view: View) -> impl Iterator<Item = (ReplicaId, &R)> {
         let there = self.newest.iter().filter(move |(_, (to, _))| *to >= view);
         there.map(|(replica, (_, view_change))| (*replica, view_change))
     }
 
     /// The reports for exactly this view, by ascending replica, however many.
-    pub fn exactly(&self, view: View) -> impl Iterator<Item = &R> {
+    pub(crate) fn exactly(&self, view: View) -> impl Iterator<Item = &R> {
         let exact = self.newest.values().filter(move |(to, _)| *to == view);
         exact.map(|(_, view_change)| view_change)
     }
 
     /// Who is on the way to a view above this one.
-    pub fn above(&self, view: View) -> impl Iterator<Item = ReplicaId> {
+    pub(crate) fn above(&self, view: View) -> impl Iterator<Item = ReplicaId> {
         self.newest.iter().filter(move |(_, (to, _))| *to > view).map(|(replica, _)| *replica)
     }
 
     /// The view to join: f + 1 replicas are on their way to views above `current`, and this is the
     /// smallest of those; again, until fewer than f + 1 are above it (PBFT, section 4.5.2).
-    #[must_use]
-    pub fn join(&self, current: View) -> Option<View> {
+    pub(crate) fn join(&self, current: View) -> Option<View> {
         let mut target = None;
         loop {
             let from = target.unwrap_or(current);
@@ -84,22 +73,20 @@ impl<R> ViewChanges<R> {
     }
 
     /// Whether a quorum is on its way to this view or beyond: from then on its primary is awaited.
-    #[must_use]
-    pub fn quorum_reached(&self, view: View) -> bool {
+    pub(crate) fn quorum_reached(&self, view: View) -> bool {
         let there = self.newest.iter().filter(|(_, (to, _))| *to >= view);
         self.tally(there.map(|(replica, _)| *replica)).is_quorum()
     }
 
     /// The reports for exactly this view, by ascending replica, once they make a quorum.
-    #[must_use]
-    pub fn quorum_for(&self, view: View) -> Option<Vec<&R>> {
+    pub(crate) fn quorum_for(&self, view: View) -> Option<Vec<&R>> {
         let exact = || self.newest.iter().filter(move |(_, (to, _))| *to == view);
         let quorum = self.tally(exact().map(|(replica, _)| *replica)).is_quorum();
         quorum.then(|| exact().map(|(_, (_, view_change))| view_change).collect())
     }
 
     /// Drops the reports for this view and earlier ones.
-    pub fn drop_through(&mut self, view: View) {
+    pub(crate) fn drop_through(&mut self, view: View) {
         self.newest.retain(|_, (to, _)| *to > view);
     }
 

@@ -21,7 +21,7 @@ use quorate_types::Slot;
 /// below a slot `known` to be certified. It comes back when the replica gets to hold a certified
 /// slot less than a window below, and `low` stays for the rest of the view.
 #[derive(Clone, Debug)]
-pub struct Window {
+pub(crate) struct Window {
     size: u64,
     stable: Stable,
     known: Stable,
@@ -34,8 +34,7 @@ pub struct Window {
 
 impl Window {
     /// A window of `size` slots (at least 1) right above genesis.
-    #[must_use]
-    pub fn new(size: u64) -> Self {
+    pub(crate) fn new(size: u64) -> Self {
         Self {
             size: size.max(1),
             stable: Stable::genesis(),
@@ -48,51 +47,44 @@ impl Window {
     }
 
     /// How many slots it spans.
-    #[must_use]
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
     /// The slot above which this replica can account for all its votes, with its proof.
-    #[must_use]
-    pub fn stable(&self) -> &Stable {
+    pub(crate) fn stable(&self) -> &Stable {
         &self.stable
     }
 
     /// The newest slot known to be certified, with its proof.
-    #[must_use]
-    pub fn known(&self) -> &Stable {
+    pub(crate) fn known(&self) -> &Stable {
         &self.known
     }
 
     /// The last slot committed without gaps.
-    #[must_use]
-    pub fn committed(&self) -> Slot {
+    pub(crate) fn committed(&self) -> Slot {
         self.committed
     }
 
     /// The slot above which votes are cast: stable, and not below where the view began.
-    #[must_use]
-    pub fn low(&self) -> Slot {
+    pub(crate) fn low(&self) -> Slot {
         self.stable.slot.max(self.opened_at)
     }
 
     /// The highest slot to vote for.
-    #[must_use]
-    pub fn high(&self) -> Slot {
+    pub(crate) fn high(&self) -> Slot {
         Slot(self.low().0.saturating_add(self.size))
     }
 
     /// Notes from where on the current view's NewView says what was decided: below it, this view
     /// knows nothing, and nothing is voted for.
-    pub fn open_above(&mut self, slot: Slot) {
+    pub(crate) fn open_above(&mut self, slot: Slot) {
         self.opened_at = slot;
     }
 
     /// The highest slot about which anything is kept: peers may have learnt of a later stable slot
     /// a little earlier.
-    #[must_use]
-    pub fn far(&self) -> Slot {
+    pub(crate) fn far(&self) -> Slot {
         // Nothing is decided more than a window above what somebody can prove to be certified: who
         // committed further waits for the proof, so that he keeps no more than he may.
         let proven = Slot(self.known.slot.0.saturating_add(self.size));
@@ -104,35 +96,31 @@ impl Window {
     /// committed itself, as far as it may still be needed. That is two windows below what is known
     /// to be certified: a loss of power takes one and a half from those who held it, and who holds
     /// less can be helped by a transfer of state alone.
-    #[must_use]
-    pub fn lowest_kept(&self) -> Slot {
+    pub(crate) fn lowest_kept(&self) -> Slot {
         let needed = Slot(self.known.slot.0.saturating_sub(self.size.saturating_mul(2)));
         let open = self.committed.max(needed).0;
         Slot(self.stable.slot.0.saturating_sub(self.size).min(open).saturating_add(1))
     }
 
     /// Whether this replica may still vote for the slot: above `low`, up to `high`.
-    #[must_use]
-    pub fn is_open(&self, slot: Slot) -> bool {
+    pub(crate) fn is_open(&self, slot: Slot) -> bool {
         slot > self.low() && slot <= self.high()
     }
 
     /// Whether something about the slot can still be learnt: votes to count, or a decision.
-    #[must_use]
-    pub fn is_known(&self, slot: Slot) -> bool {
+    pub(crate) fn is_known(&self, slot: Slot) -> bool {
         let open = slot > self.stable.slot.min(self.committed) && slot <= self.far();
         open && slot >= self.lowest_kept()
     }
 
     /// Whether a replica that committed this far is beyond what others keep for it, when `stable`
     /// is their stable slot.
-    #[must_use]
-    pub fn needs_state_transfer(&self, committed: Slot, stable: Slot) -> bool {
+    pub(crate) fn needs_state_transfer(&self, committed: Slot, stable: Slot) -> bool {
         committed.0.saturating_add(self.size) < stable.0
     }
 
     /// Learns of a certified slot; `false` if that is no news, or comes without proof.
-    pub fn learn(&mut self, stable: Stable) -> bool {
+    pub(crate) fn learn(&mut self, stable: Stable) -> bool {
         let is_held = stable.slot <= self.committed;
         let news = stable.slot > self.known.slot || (stable.slot > self.stable.slot && is_held);
         let jumped = self.stable.slot > self.committed;
@@ -161,7 +149,7 @@ impl Window {
 
     /// Raises the stable slot to what was learnt and committed, or is beyond this replica's
     /// records; whether it moved.
-    pub fn settle(&mut self) -> bool {
+    pub(crate) fn settle(&mut self) -> bool {
         let before = self.stable.slot;
         if let Some(next) = self.next.take_if(|next| next.slot <= self.committed) {
             self.stable = if self.known.slot <= self.committed { self.known.clone() } else { next };
@@ -175,12 +163,12 @@ impl Window {
     }
 
     /// Notes that this replica holds the state after this slot.
-    pub fn raise_committed(&mut self, slot: Slot) {
+    pub(crate) fn raise_committed(&mut self, slot: Slot) {
         self.committed = self.committed.max(slot);
     }
 
     /// The slot below which records may go, when that moved by half a window since the last time.
-    pub fn forget(&mut self) -> Option<Slot> {
+    pub(crate) fn forget(&mut self) -> Option<Slot> {
         let below = self.lowest_kept();
         let step = (self.size / 2).max(1);
         if below.0 < self.forgotten.0.max(1).saturating_add(step) {

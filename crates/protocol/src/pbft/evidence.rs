@@ -1,8 +1,10 @@
 //! Two signed votes of one replica for one (view, slot) and two digests: no correct replica casts
 //! them, so they convict it before anyone who has the committee's keys (rule 26).
 
-use super::message::{Phase, Vote};
-use crate::Accusation;
+use crate::{
+    Accusation,
+    wire::{Phase, Vote},
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Domain};
 use quorate_types::Wire;

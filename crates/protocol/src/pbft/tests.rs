@@ -1,14 +1,26 @@
 //! PBFT as a subject of the suite, and stories.
 
-use super::{message::*, *};
+use super::{voting::PHASES, *};
 use crate::{
+    Effect, Input, Outbox, Protocol, To,
     adversary::{Behaviour, Byzantine},
     conformance::{self, Network, Random, Subject, Weather, certificate},
+    ordering::{
+        SlotState, Timer,
+        three_phase::{PhaseVotes, choose},
+    },
+    wire::*,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_crypto::{Claim, Delivery, Inbound, MacKeyring, Verifier, verify_batch};
+use quorate_crypto::{Claim, Delivery, Domain, Inbound, MacKeyring, Verifier, verify_batch};
 use quorate_proof::Origin;
-use quorate_types::{FaultModel, Signature, StableCertificate, Wire};
+use quorate_types::{
+    Committee, FaultModel, ReplicaId, Signature, Slot, StableCertificate, Time, View, Wire,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 mod behaviours;
 mod change;
@@ -22,7 +34,7 @@ mod stuck;
 mod wire;
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub(super) struct Word(pub(super) u64);
+pub(crate) struct Word(pub(crate) u64);
 
 impl Claims for Word {
     fn signer(&self) -> Option<ReplicaId> {
@@ -79,13 +91,16 @@ impl Macs {
         Message { instance: self.instance, body }
     }
 
-    pub(super) fn pbft(&self, me: ReplicaId) -> Pbft<Word> {
-        let config = OrderingConfig {
+    pub(super) fn config(&self, me: ReplicaId) -> OrderingConfig {
+        OrderingConfig {
             instance: self.instance,
             window: self.window,
             ..OrderingConfig::new(me, self.committee, self.domain.clone())
-        };
-        Pbft::new(config, self.key(me))
+        }
+    }
+
+    pub(super) fn pbft(&self, me: ReplicaId) -> Pbft<Word> {
+        Pbft::new(self.config(me), self.key(me))
     }
 
     pub(super) fn holds(&self, claims: &[Claim]) -> bool {

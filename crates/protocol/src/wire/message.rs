@@ -7,7 +7,7 @@ use super::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner};
 use quorate_types::{
-    Committee, Digest, ReplicaId, Signature, Slot, StableCertificate, Tally, View, Wire,
+    Digest, ReplicaId, Signature, Slot, StableCertificate, View, Wire,
     bug::{Bug, seeded},
 };
 use sha2::{Digest as _, Sha256};
@@ -196,16 +196,6 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Whether distinct backups and the primary make a quorum.
-    #[must_use]
-    pub fn is_quorum(&self, committee: Committee) -> bool {
-        let mut tally = Tally::new(committee);
-        tally.add(self.proposal.signer)
-            && self.proposal.signer == committee.primary(self.header.view)
-            && self.prepares.iter().all(|ballot| tally.add(ballot.signer))
-            && tally.is_quorum()
-    }
-
     fn votes(&self) -> impl Iterator<Item = (Phase, Vote)> + '_ {
         let prepares =
             self.prepares.iter().map(|ballot| (Phase::Prepare, ballot.vote(self.header)));
@@ -222,15 +212,6 @@ pub struct Decided<C: Clone> {
     pub command: Option<Arc<C>>,
     /// The Commits.
     pub commits: Vec<Ballot>,
-}
-
-impl<C: Clone> Decided<C> {
-    /// Whether distinct members make a quorum.
-    #[must_use]
-    pub fn is_quorum(&self, committee: Committee) -> bool {
-        let mut tally = Tally::new(committee);
-        self.commits.iter().all(|ballot| tally.add(ballot.signer)) && tally.is_quorum()
-    }
 }
 
 /// "I left for this view, and this is what I know": headers and certificates, no payloads.

@@ -78,7 +78,7 @@ impl Rig {
 
     fn wait(&mut self, duration: Duration) {
         self.now = self.now.plus(duration);
-        self.handle(Input::Timer(crate::Timer::Engine(quorate_protocol::dqbft::Timer::Watch)));
+        self.handle(Input::Timer(crate::Timer::Engine(quorate_protocol::cometbft::Timer)));
     }
 }
 

@@ -7,10 +7,7 @@ use crate::{
     pipeline::{Facts, demand::Demand, log::Log},
 };
 use quorate_crypto::{Inbound, VoteSigner, verify_batch};
-use quorate_protocol::{
-    To,
-    pbft::{OrderingConfig, Pbft},
-};
+use quorate_protocol::{To, ordering::OrderingConfig, pbft::Pbft};
 use quorate_types::{Slot, Time, View};
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,6 +1,6 @@
 //! View changes, sections 4.4 and 4.5.2 of the paper.
 
-use super::{rig::*, view_change::*, *};
+use super::{rig::*, *};
 use std::time::Duration;
 
 fn noop() -> Digest {
@@ -21,9 +21,9 @@ fn the_highest_view_wins_and_holes_become_no_ops() {
     let second = vec![rig.prepared(1, 2, 6), rig.prepared(0, 4, 7)];
     let reports = [rig.report(1, 2, first), rig.report(2, 2, second), rig.report(3, 2, Vec::new())];
     let chosen = choose(&reports, noop());
-    let slots: Vec<_> = chosen.slots.into_iter().map(|(slot, it)| (slot.0, it)).collect();
+    let slots: Vec<_> = chosen.implied.into_iter().map(|(slot, it)| (slot.0, it)).collect();
     assert_eq!(slots, [(1, noop()), (2, digest(6)), (3, noop()), (4, digest(7))]);
-    assert_eq!((chosen.stable, chosen.certificate), (Slot(0), None));
+    assert_eq!(chosen.stable, crate::Stable::genesis());
 }
 
 #[test]
@@ -35,9 +35,9 @@ fn nothing_at_or_below_the_highest_stable_slot_is_proposed_again() {
         rig.report(3, 2, Vec::new()),
     ];
     let chosen = choose(&reports, noop());
-    assert_eq!((chosen.stable, chosen.slots), (Slot(3), [(Slot(4), digest(7))].into()));
+    assert_eq!((chosen.stable.slot, chosen.implied), (Slot(3), [(Slot(4), digest(7))].into()));
     let idle = [rig.report_above(2, 2, 9, Vec::new())];
-    assert!(choose(&idle, noop()).slots.is_empty());
+    assert!(choose(&idle, noop()).implied.is_empty());
 }
 
 #[test]
@@ -61,12 +61,12 @@ fn an_unsound_report_convicts_its_maker() {
     ];
     for (case, prepared) in cases.into_iter().enumerate() {
         let report = rig.report(2, 2, prepared);
-        assert!(!is_valid_view_change(&report, 0, rig.macs.committee, 8), "case {case}");
+        assert!(!PHASES.is_valid_view_change(&rig.macs.config(rig.me), &report), "case {case}");
         assert!(!rig.wants(2, Body::ViewChange(report)), "case {case}");
     }
     let below = rig.report_above(2, 2, 2, vec![good.clone()]);
-    assert!(!is_valid_view_change(&below, 0, rig.macs.committee, 8));
-    assert!(is_valid_view_change(&rig.report(2, 2, vec![good]), 0, rig.macs.committee, 8));
+    assert!(!PHASES.is_valid_view_change(&rig.macs.config(rig.me), &below));
+    assert!(PHASES.is_valid_view_change(&rig.macs.config(rig.me), &rig.report(2, 2, vec![good])));
     // What its signatures let through, the engine still refuses.
     let mut rig = rig;
     let doubled = vec![rig.prepared(0, 2, 5), rig.prepared(0, 2, 5)];

@@ -1,6 +1,6 @@
 //! Who waits for a state that nobody holds, who lags, and what a Byzantine replica makes of either.
 
-use super::{rig::*, view_change::*, *};
+use super::{rig::*, *};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -55,7 +55,7 @@ fn a_view_has_its_time_although_its_replicas_waited_in_vain_before() {
 /// The timeout after four idle views, as a multiple of the first.
 fn timeout_after_idle_views(peer_is_ahead: bool, request_waits: bool) -> u128 {
     let mut rig = Rig::new(4, 0);
-    let first = rig.engine.view_timeout.timeout();
+    let first = rig.engine.state().progress.timeout();
     for view in 1..=4 {
         if peer_is_ahead {
             rig.hear(2, Body::Status(Status { view: View(100), active: false, ..rig.status() }));
@@ -67,7 +67,7 @@ fn timeout_after_idle_views(peer_is_ahead: bool, request_waits: bool) -> u128 {
         rig.tell(Input::Change { to: View(view) });
         rig.opened(0);
     }
-    rig.engine.view_timeout.timeout().as_millis() / first.as_millis()
+    rig.engine.state().progress.timeout().as_millis() / first.as_millis()
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_stuck_primary_waits_for_more_reports_and_begins_where_somebody_can_go_on() 
     let did = rig.hear(0, Body::ViewChange(rig.report_above(0, 1, 8, Vec::new())));
     let Some(Body::NewView(opening)) = sent(&did).into_iter().next() else { panic!() };
     let chosen = choose(&opening.view_changes, digest_of::<Word>(None));
-    assert_eq!((chosen.stable, chosen.slots), (Slot(8), [(Slot(9), digest(9))].into()));
+    assert_eq!((chosen.stable.slot, chosen.implied), (Slot(8), [(Slot(9), digest(9))].into()));
     // Where no more come, the view is opened all the same.
     let mut rig = Rig::new(4, 1);
     rig.hear(2, Body::Stable(Arc::new(certificate(Slot(9)))));

@@ -197,7 +197,7 @@ impl Local {
 
     /// A primary with room takes one command for each slot and view.
     fn propose(&self, setting: &Setting, book: &mut Book) -> Option<Self> {
-        if self.engine.room_now() == 0 || u64::from(self.spent.proposals) >= setting.slots {
+        if self.engine.state().room() == 0 || u64::from(self.spent.proposals) >= setting.slots {
             return None;
         }
         let mut unfolding = self.unfold(setting, book);
@@ -218,7 +218,7 @@ impl Local {
         let Known { via, signer, message, .. } = book.message(number).clone();
         let heard = via != self.me
             && signer != self.me
-            && self.engine.started
+            && self.engine.state().is_started()
             && (setting.early || !self.is_early(message.get()));
         heard.then(|| {
             let mut unfolding = self.unfold(setting, book);
@@ -234,17 +234,18 @@ impl Local {
             Body::Prepare(vote) | Body::Commit(vote) => vote,
             _ => return false,
         };
-        self.engine.is_ahead(vote.header.view)
+        self.engine.state().is_ahead(vote.header.view)
     }
 
     /// What others can notice, or what was spent: a step that changes it cannot be put off.
     pub(super) fn face(&self, book: &Book) -> String {
-        let slots = self.engine.slots.iter();
+        let slots = self.engine.state().slots.iter();
         let decided = slots.filter_map(|(slot, state)| Some((*slot, state.decided_digest()?)));
         // Names, because numbers are not the same in another check.
         let said: BTreeSet<&str> =
             self.said.iter().map(|number| book.message(*number).name.as_str()).collect();
-        let stands = (self.me, self.engine.view, self.engine.active, decided.collect::<Vec<_>>());
+        let stands =
+            (self.me, self.engine.view(), self.engine.is_active(), decided.collect::<Vec<_>>());
         let came_of = (&self.committed, self.wrong, self.spent, self.carried, self.came_back);
         format!("{said:?} {stands:?} {came_of:?}")
     }
@@ -253,38 +254,39 @@ impl Local {
     /// what follows from them (no timer fires and no Status arrives), and what nothing reads:
     /// who signed a certificate beside that they are a quorum.
     pub(super) fn text(&self, setting: &Setting) -> String {
-        let engine = &self.engine;
+        let (engine, config) = (&self.engine, &self.engine.state().config);
         let mut text = String::new();
         let plain = (
             (self.me, &self.said, &self.committed, self.carried, self.came_back, self.wrong),
-            (self.spent, engine.started, engine.view, engine.active, &engine.window),
-            (&engine.implied, &engine.early, engine.assigned, engine.fill, engine.stuck),
+            (self.spent, engine.state().fingerprint()),
         );
         let _ = write!(text, "{plain:?}");
-        if let Some(opening) = &engine.opening {
-            let chosen = view_change::choose(&opening.view_changes, engine.noop);
+        if let Some(opening) = &engine.voting().new_view {
+            let chosen = choose(&opening.view_changes, engine.state().noop);
             let _ = write!(text, "opening {} {chosen:?}", opening.view);
         }
-        for report in setting.macs.committee.replicas().filter_map(|it| engine.reports.of(it)) {
+        for report in
+            setting.macs.committee.replicas().filter_map(|it| engine.voting().view_changes.of(it))
+        {
             // For a view that another opens, nobody but that one reads them.
-            let collects = engine.primary(report.view) == self.me && !engine.active;
-            if report.view > engine.view || (report.view == engine.view && collects) {
+            let collects = engine.state().primary(report.view) == self.me && !engine.is_active();
+            if report.view > engine.view() || (report.view == engine.view() && collects) {
                 let _ = write!(text, "{}", said::report(report));
             }
         }
-        for (slot, state) in &engine.slots {
+        for (slot, state) in &engine.state().slots {
             let _ = write!(text, "{slot} {}", self.slot_text(state));
         }
         if self.spent.restarts < setting.restarts {
             let _ = write!(text, "{}", self.durable);
             for record in &self.records {
                 text.push_str(&match record {
-                    Record::Proposal(it) => said::name(&Body::PrePrepare(it.clone())),
+                    Record::Proposal(it) => said::name(config, &Body::PrePrepare(it.clone())),
                     Record::Prepared(it) => said::certified(it),
                     Record::Decided(header, _) => format!("{header:?}"),
-                    Record::Payload(it) => said::name(&Body::Payload(it.clone())),
+                    Record::Payload(it) => said::name(config, &Body::Payload(it.clone())),
                     Record::ViewChange(it) => said::report(it),
-                    Record::NewView(it) => said::name(&Body::NewView(it.clone())),
+                    Record::NewView(it) => said::name(config, &Body::NewView(it.clone())),
                     it => format!("{it:?}"),
                 });
             }
@@ -292,18 +294,19 @@ impl Local {
         text
     }
 
-    fn slot_text(&self, state: &SlotState<Word>) -> String {
-        let view = self.engine.view;
+    fn slot_text(&self, state: &SlotState<Word, PhaseVotes>) -> String {
+        let view = self.engine.view();
         let mut plain = state.clone();
-        plain.leave_view();
+        plain.leave_view(self.engine.state().config.committee);
         let prepared = plain.prepared.take().as_ref().map(said::certified);
         let decided = plain.decided.take().map(|(header, _)| header);
         // Prepares that can still make a certificate, Commits that can still decide.
         let waits = decided.is_none_or(|header| header.view < view) && !state.is_prepared_in(view);
-        let prepares = waits.then_some(&state.prepares);
-        let commits = decided.is_none().then_some(&state.commits);
-        let (proposal, primary) = (&state.proposal, self.engine.primary(view));
-        let proposed = state.prepares.vote_of(primary, view, Slot(0)).map(|it| it.header.digest);
+        let prepares = waits.then_some(&state.votes.prepares);
+        let commits = decided.is_none().then_some(&state.votes.commits);
+        let (proposal, primary) = (&state.proposal, self.engine.state().primary(view));
+        let proposed =
+            state.votes.prepares.vote_of(primary, view, Slot(0)).map(|it| it.header.digest);
         let settled = format!("{prepared:?} {decided:?} {proposal:?} {proposed:?}");
         format!("{settled} {prepares:?} {commits:?} {plain:?}")
     }
@@ -433,7 +436,7 @@ impl Unfolding<'_> {
         }
         local.committed.insert(slot, (view, digest));
         local.came_back |= local.spent.restarts > 0;
-        let implied = local.engine.implied.get(&slot) == Some(&digest);
+        let implied = local.engine.state().implied(slot) == Some(digest);
         local.carried |= implied && command.is_some() && view > View(0);
     }
 }

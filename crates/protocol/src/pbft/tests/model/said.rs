@@ -34,7 +34,7 @@ impl Book {
 
     /// The number of a message; `via` is who delivers what nobody signed.
     pub(super) fn number(&mut self, macs: &Macs, via: ReplicaId, body: Body<Word>) -> Number {
-        let name = name(&body);
+        let name = name(&macs.config(via), &body);
         if let Some(number) = self.by_name.get(&name) {
             return *number;
         }
@@ -71,21 +71,19 @@ pub(super) fn report(report: &ViewChange) -> String {
 }
 
 /// An opening by what follows from it, and whose reports it has.
-pub(super) fn opening(opening: &NewView) -> String {
+pub(super) fn opening(config: &OrderingConfig, opening: &NewView) -> String {
     let signers: Vec<String> =
         opening.view_changes.iter().map(|it| it.signer.to_string()).collect();
-    let chosen = view_change::choose(&opening.view_changes, digest_of::<Word>(None));
-    let slots = chosen.slots.iter().map(|(slot, digest)| format!("s{slot} {}", letter(*digest)));
+    let chosen = choose(&opening.view_changes, digest_of::<Word>(None));
+    let slots = chosen.implied.iter().map(|(slot, digest)| format!("s{slot} {}", letter(*digest)));
     let slots = slots.collect::<Vec<_>>().join(", ");
-    let committee = Committee::new(4, FaultModel::Bft).unwrap();
-    let sound =
-        if view_change::is_valid_new_view(opening, 0, committee, 8) { "" } else { " unsound" };
+    let sound = if PHASES.is_valid_new_view(config, opening) { "" } else { " unsound" };
     let (view, by) = (opening.view, opening.signer);
     format!("NewView v{view} by {by} [{slots}] of {}{sound}", signers.join("+"))
 }
 
 /// What distinguishes a message from others.
-pub(super) fn name(body: &Body<Word>) -> String {
+pub(super) fn name(config: &OrderingConfig, body: &Body<Word>) -> String {
     let vote =
         |word: &str, vote: &Vote| format!("{word} {} by {}", header(vote.header), vote.signer);
     match body {
@@ -93,7 +91,7 @@ pub(super) fn name(body: &Body<Word>) -> String {
         Body::Prepare(it) => vote("Prepare", it),
         Body::Commit(it) => vote("Commit", it),
         Body::ViewChange(it) => report(it),
-        Body::NewView(it) => opening(it),
+        Body::NewView(it) => opening(config, it),
         Body::Decided(it) => {
             let signers: Vec<String> = it.commits.iter().map(|it| it.signer.to_string()).collect();
             format!("Decided {} by {}", header(it.header), signers.join("+"))

@@ -553,18 +553,18 @@ impl Stage {
     fn show(&mut self) {
         for (replica, actor) in self.macs.committee.replicas().zip(&self.actors) {
             let engine = &actor.rig.engine;
-            let (view, window) = (engine.view, &engine.window);
-            let place = match (actor.is_up, engine.started, engine.active) {
+            let (view, window) = (engine.view(), engine.state().window());
+            let place = match (actor.is_up, engine.state().is_started(), engine.is_active()) {
                 (false, ..) => {
                     self.told.push(format!("{replica}: down"));
                     continue;
                 }
                 (_, false, _) => "stopped".to_owned(),
                 (_, _, false) => format!("waits for v{view}"),
-                _ if engine.leads() => format!("leads v{view}"),
+                _ if engine.state().leads() => format!("leads v{view}"),
                 _ => format!("in v{view}"),
             };
-            let suspects = engine.suspects_until.is_some_and(|until| until > self.now);
+            let suspects = engine.state().progress.suspects(self.now);
             let suspects = if suspects { ", suspects its primary" } else { "" };
             let log = words::list(&actor.log, "nothing");
             let (stable, known) = (window.stable().slot, window.known().slot);
@@ -572,7 +572,7 @@ impl Stage {
                 true => String::new(),
                 false => format!(", s{known} is certified"),
             };
-            let open = engine.slots.range(window.committed().next()..);
+            let open = engine.state().slots.range(window.committed().next()..);
             let open: String =
                 open.filter_map(|(slot, state)| words::open_slot(*slot, state)).collect();
             let place = format!("{replica}: {place}{suspects}; committed {log}");

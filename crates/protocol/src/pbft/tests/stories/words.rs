@@ -128,7 +128,7 @@ pub(super) fn verdict(it: Verdict) -> &'static str {
 }
 
 /// What an engine keeps of a slot that it has not committed.
-pub(super) fn open_slot(slot: Slot, state: &SlotState<Word>) -> Option<String> {
+pub(super) fn open_slot(slot: Slot, state: &SlotState<Word, PhaseVotes>) -> Option<String> {
     let proposed = state.proposal.map(|it| ("proposed", it.vote.header));
     let prepared = state.prepared.as_ref().map(|it| ("prepared", it.header));
     let decided = state.decided.as_ref().map(|it| ("decided", it.0));

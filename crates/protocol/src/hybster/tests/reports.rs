@@ -1,17 +1,14 @@
 //! What one real replica reports and acknowledges, while the two others are played by hand.
 
 use super::{stories::Three, *};
-use crate::{
-    Effect, Input, Outbox, Protocol as _, Stable, Verdict,
-    pbft::{Timer, message::Prepared},
-};
+use crate::{Effect, Input, Outbox, Protocol as _, Stable, Verdict, ordering::Timer};
 use quorate_types::Time;
 use std::collections::VecDeque;
 
 /// r2, which has entered view 3.
 struct Third {
     three: Three,
-    engine: Pbft<Word>,
+    engine: Hybster<Word>,
     records: Vec<Record<Word>>,
     sent: Vec<Body<Word>>,
 }
@@ -34,7 +31,7 @@ impl Third {
         self.tell(Input::Start { records: self.records.clone(), stable: Stable::genesis() });
     }
 
-    fn tell(&mut self, input: Input<Pbft<Word>>) {
+    fn tell(&mut self, input: Input<Hybster<Word>>) {
         let (mut inputs, mut out) = (VecDeque::from([input]), Outbox::new());
         while let Some(input) = inputs.pop_front() {
             self.engine.handle(Time(0).into(), input, &mut out);
@@ -181,7 +178,7 @@ fn records_of_the_earlier_form_lead_to_a_complete_report() {
     let mut third = Third::new();
     let (moves, pending_keys) = (vec![third.three.moved(2, 4, 0)], vec![(View(4), ME)]);
     let head = (View(4), Slot(0), 0_u8, 0_u32, PublicKey([0; 32]), Some(third.three.base.clone()));
-    let view_change = (10_u8, head, moves, pending_keys.clone(), ME, vote::UNSIGNED).to_wire();
+    let view_change = (10_u8, head, moves, pending_keys.clone(), ME, UNSIGNED).to_wire();
     let acked = (8_u8, View(4), Digest([1; 32]), pending_keys).to_wire();
     third.records.extend([view_change, acked].map(|it| Record::from_wire(&it, it.len()).unwrap()));
     assert_eq!(third.report_after_a_restart(7), Some((7, true)));

@@ -1,10 +1,7 @@
 //! What a Byzantine replica tries with its counter, and what becomes of counters that are lost.
 
 use super::*;
-use crate::pbft::{
-    hybster::history::HistoryRules,
-    message::{Ballot, Prepared},
-};
+use history::HistoryRules;
 use quorate_crypto::counter::{self, Operation};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -274,7 +271,7 @@ fn who_passed_an_established_view_by_can_report_from_there() {
 #[test]
 fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
     let three = Three::new();
-    let unsigned = |signer| Ballot { signer: ReplicaId(signer), signature: vote::UNSIGNED };
+    let unsigned = |signer| Ballot { signer: ReplicaId(signer), signature: UNSIGNED };
     let header = Header { view: View(3), slot: Slot(1), digest: three.rules.noop };
     let verifies = |prepares| {
         let entry = Prepared { header, proposal: unsigned(0), prepares };

@@ -1,24 +1,25 @@
 //! Hybster as a subject of the suite, and stories about counters.
 
-use super::{message::*, *};
+use super::*;
 use crate::{
     adversary::Byzantine,
     conformance::{self, Network, Random, Subject, Weather, certificate},
-    pbft::{
-        Body, Message, OrderingConfig, Pbft,
-        message::{Ballot, Decided, Fetch, Header, Payload, PrePrepare, Vote, digest_of},
-        tests::Word,
-    },
+    pbft::tests::Word,
+    wire::*,
 };
 use quorate_crypto::{
     Claim, Claims, Counter, CounterKeys, Delivery, Domain, Inbound, MacKeyring, Verifier,
     VoteSigner,
-    counter::{Backend as _, Certified, CounterError, Request},
+    counter::{Backend as _, Certified, CounterError, Request, Value},
     verify_batch,
 };
 use quorate_proof::Origin;
-use quorate_types::{FaultModel, Signature, Wire as _};
-use std::{sync::Mutex, time::Duration};
+use quorate_types::{Committee, Digest, FaultModel, Signature, Slot, View, Wire as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 mod model;
 mod reports;
@@ -92,14 +93,14 @@ impl Counters {
         VoteSigner::Mac { keyring: self.keyring, replica }
     }
 
-    pub(super) fn hybster(&self, me: ReplicaId) -> Pbft<Word> {
+    pub(super) fn hybster(&self, me: ReplicaId) -> Hybster<Word> {
         let key = self.counters.lock().unwrap()[me.position()].0.key();
         let config = OrderingConfig {
             window: 8,
             ..OrderingConfig::new(me, self.committee, self.domain.clone())
         };
-        let config = OrderingConfig { linear: self.linear, ..config };
-        Pbft::new(config.trusting(key), self.key(me))
+        let route = if self.linear { VoteRoute::Collector } else { VoteRoute::All };
+        Hybster::new(config, self.key(me), key, route)
     }
 
     fn holds(&self, claims: &[Claim]) -> bool {
@@ -117,7 +118,7 @@ impl Counters {
 }
 
 impl Subject for Counters {
-    type Engine = Byzantine<Pbft<Word>>;
+    type Engine = Byzantine<Hybster<Word>>;
 
     fn committee(&self) -> Committee {
         self.committee

@@ -1,10 +1,12 @@
 //! What reports prove, and what follows from a quorum of them. Everyone computes it by himself.
 
-use super::{
-    epoch::ANNOUNCEMENTS_EACH,
-    message::{Established, HybsterNewView, HybsterViewChange, ViewSummary, is_uncertified},
+use crate::{
+    ordering::VIEW_CHANGE_WINDOWS,
+    wire::{
+        Established, HybsterNewView, HybsterViewChange, KeyAnnouncement, Prepared, ViewSummary,
+        is_uncertified,
+    },
 };
-use crate::pbft::{message::Prepared, view_change::VIEW_CHANGE_WINDOWS};
 use quorate_types::{
     Committee, Digest, PublicKey, ReplicaId, Slot, StableCertificate, Tally, View,
 };
@@ -15,28 +17,32 @@ use std::{
 
 /// Moves of a counter that a report may hold: who left more views in vain waits until everybody is
 /// there.
-pub const MOVES_PER_MESSAGE_MAX: usize = 1_024;
+pub(super) const MOVES_PER_MESSAGE_MAX: usize = 1_024;
+
+/// How many key announcements are kept per replica. Whichever key a base lists, one of the two
+/// newest keys differs from it.
+const ANNOUNCEMENTS_EACH: usize = 2;
 
 /// What all replicas of an instance were told alike.
 #[derive(Clone, Copy, Debug)]
-pub struct HistoryRules {
+pub(super) struct HistoryRules {
     /// Which instance.
-    pub instance: u32,
+    pub(super) instance: u32,
     /// Who takes part.
-    pub committee: Committee,
+    pub(super) committee: Committee,
     /// How many slots above the stable one may be open.
-    pub window: u64,
+    pub(super) window: u64,
     /// The digest of the no-op.
-    pub noop: Digest,
+    pub(super) noop: Digest,
 }
 
 /// What a sound opening comes to.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct OpenedView {
+pub(super) struct OpenedView {
     /// What is acknowledged.
-    pub summary: ViewSummary,
+    pub(super) summary: ViewSummary,
     /// What proves its stable slot.
-    pub certificate: Option<Arc<StableCertificate>>,
+    pub(super) certificate: Option<Arc<StableCertificate>>,
 }
 
 impl HistoryRules {
@@ -51,8 +57,7 @@ impl HistoryRules {
     /// Whether enough replicas acknowledged a view: a quorum, of which one is correct; or all,
     /// where a counter got a new key, so that no two tables of keys can be established for one
     /// view.
-    #[must_use]
-    pub fn is_established(&self, established: &Established) -> bool {
+    pub(super) fn is_established(&self, established: &Established) -> bool {
         let Established { summary, certificate, acks } = established;
         let mut tally = Tally::new(self.committee);
         let distinct = acks.iter().all(|ack| tally.add(ack.signer));
@@ -68,8 +73,7 @@ impl HistoryRules {
     }
 
     /// Whether a report is one that a correct replica can make.
-    #[must_use]
-    pub fn is_valid(&self, view_change: &HybsterViewChange) -> bool {
+    pub(super) fn is_valid(&self, view_change: &HybsterViewChange) -> bool {
         let is_well_formed = self.committee.contains(view_change.signer)
             && view_change.view > View(0)
             && view_change.moves.len() <= MOVES_PER_MESSAGE_MAX
@@ -113,8 +117,7 @@ impl HistoryRules {
 
     /// The reports among these that open a view by themselves: complete ones, under the keys that
     /// the newest of them knows, of replicas whose keys are beyond doubt.
-    #[must_use]
-    pub fn complete_among(
+    pub(super) fn complete_among(
         &self,
         view_changes: &[Arc<HybsterViewChange>],
     ) -> Vec<Arc<HybsterViewChange>> {
@@ -135,8 +138,7 @@ impl HistoryRules {
     }
 
     /// What an opening comes to; `None` if no correct primary opens a view like this.
-    #[must_use]
-    pub fn open(&self, new_view: &HybsterNewView) -> Option<OpenedView> {
+    pub(super) fn open(&self, new_view: &HybsterNewView) -> Option<OpenedView> {
         let HybsterNewView { view, view_changes, signer, .. } = new_view;
         let mut tally = Tally::new(self.committee);
         let is_well_formed = *signer == self.committee.primary(*view)
@@ -179,8 +181,7 @@ impl HistoryRules {
 
     /// The highest stable slot reported, and for each slot above it, through the last one that
     /// anybody knows of, what was proposed in the highest view.
-    #[must_use]
-    pub fn choose(
+    pub(super) fn choose(
         &self,
         view_changes: &[Arc<HybsterViewChange>],
     ) -> (Slot, Option<Arc<StableCertificate>>, Vec<Digest>) {
@@ -232,9 +233,23 @@ impl HybsterViewChange {
     }
 }
 
+impl KeyAnnouncement {
+    /// Adds this announcement to those of earlier views, and keeps the signer's two newest keys.
+    ///
+    /// A replica that acknowledged new keys may never learn whether all others did. A Byzantine
+    /// replica could then vote with one counter, and prove with another that it did not. The stored
+    /// announcements expose that. They cannot harm a replica whose counter lives, because it never
+    /// announces another key.
+    pub(super) fn keep_in(self, kept: &mut Vec<Self>) {
+        let own = kept.extract_if(.., |it| it.signer == self.signer);
+        let before = own.filter(|it| it.key != self.key).max_by_key(|it| it.view);
+        kept.extend(before.into_iter().chain([self]));
+    }
+}
+
 /// How much is behind a candidate, among those of one view.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Weight {
+pub(super) enum Weight {
     /// The view began with it.
     Implied,
     /// Its primary says that it proposed it.
@@ -245,7 +260,7 @@ pub enum Weight {
 
 /// What a report says of slots: what its base implied, and above all what was proposed there. A
 /// vote for a slot that an earlier view committed is in neither only if the base implies it.
-pub fn candidates(
+pub(super) fn candidates(
     view_change: &HybsterViewChange,
 ) -> impl Iterator<Item = (Slot, (View, Weight, Digest))> + '_ {
     let implied = view_change.base.iter().flat_map(|base| {

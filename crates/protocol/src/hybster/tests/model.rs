@@ -5,7 +5,6 @@
 //! out: signatures, restarts of correct replicas, and replicas that are in different views at once.
 
 use super::*;
-use crate::pbft::message::Prepared;
 use borsh::BorshSerialize;
 use history::HistoryRules;
 
@@ -68,10 +67,10 @@ fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Hy
         key: key(counter),
         endorsement: None,
         base: Some(Arc::clone(&told.base)),
-        moves: vec![CounterMove { from, to: view, signature: vote::UNSIGNED }],
+        moves: vec![CounterMove { from, to: view, signature: UNSIGNED }],
         pending_keys: told.pending_keys.clone(),
         signer: ReplicaId(counter.min(2).into()),
-        signature: vote::UNSIGNED,
+        signature: UNSIGNED,
     })
 }
 
@@ -101,7 +100,7 @@ impl State {
         let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
         for (at, view_changes) in self.openings(view).into_iter().enumerate() {
             let signer = rules().committee.primary(view);
-            let new_view = HybsterNewView { view, view_changes, signer, signature: vote::UNSIGNED };
+            let new_view = HybsterNewView { view, view_changes, signer, signature: UNSIGNED };
             let Some(history::OpenedView { summary, .. }) = rules().open(&new_view) else {
                 if at == 0 {
                     return Err("the correct replicas cannot open a view");

@@ -1,0 +1,43 @@
+//! How much an engine keeps in memory, and how much it may keep.
+
+use super::{OrderingState, SlotVotes, Voting, early, slot::PAYLOADS_MAX};
+use crate::wire::Command;
+use quorate_types::QueueUsage;
+
+/// How many windows of slots an engine keeps at most: one below the stable slot and four above it.
+/// A restart can bring back two more, because the newest certificate becomes durable only when the
+/// window has moved by half.
+pub(super) const SLOTS_WINDOWS: u64 = 7;
+
+/// How many windows above its stable slot a view-change message may reach. A replica votes at most
+/// two windows above that slot, and a power loss can take one and a half windows from its log.
+pub const VIEW_CHANGE_WINDOWS: u64 = 4;
+
+/// How many statuses one message may bundle per replica: a few for each lane, including retired
+/// lanes.
+pub(super) const STATUSES_PER_REPLICA_MAX: usize = 16;
+
+/// The size of each collection in the state, with its bound.
+pub(super) fn held<C: Command, V: Voting>(state: &OrderingState<C, V>) -> Vec<QueueUsage> {
+    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let OrderingState { slots, early, implied, accused, peers, .. } = state;
+    let n = wide(state.config.committee.n());
+    let others = n.saturating_sub(1);
+    let windows = |count| state.window.size().saturating_mul(count);
+    let payloads = slots.values().map(|slot| slot.payloads_held()).max().unwrap_or(0);
+    let votes = slots.values().map(|slot| slot.votes.held()).max().unwrap_or(0);
+    let proposals_max = wide(early::PROPOSALS_MAX);
+    vec![
+        QueueUsage::new("engine.slots", slots.len(), windows(SLOTS_WINDOWS)),
+        QueueUsage::new("engine.payloads-of-a-slot", payloads, wide(PAYLOADS_MAX)),
+        // A replica votes at most twice per slot and view.
+        QueueUsage::new("engine.votes-of-a-slot", votes, n.saturating_mul(2)),
+        QueueUsage::new("engine.implied", implied.len(), windows(VIEW_CHANGE_WINDOWS)),
+        QueueUsage::new("engine.early-of-a-peer", early.most_votes(), wide(early.quota())),
+        QueueUsage::new("engine.early-proposals-of-a-peer", early.most_proposals(), proposals_max),
+        QueueUsage::new("engine.early-peers", early.signers(), others),
+        // A replica can be accused once in each of three phases.
+        QueueUsage::new("engine.accused", accused.len(), others.saturating_mul(3)),
+        QueueUsage::new("engine.peers", peers.len(), others),
+    ]
+}

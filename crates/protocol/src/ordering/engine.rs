@@ -1,0 +1,755 @@
+//! The engine that fills slots: it proposes, has proposals judged, and emits decisions in order.
+
+use super::{
+    Counted, Event, OrderingConfig, OrderingState, Out, SlotVotes, Step, Timer, ViewStart, Voting,
+    bounds, padding,
+    progress::Expiry,
+    restart, retransmission,
+    slot::{Judgement, Proposal},
+    status::{self, StatusExchange},
+    transfer_time,
+};
+use crate::{
+    Effect, Input, Protocol, Stable, Verdict,
+    wire::{
+        Body, Command, Decided, Header, Message, Payload, Phase, PrePrepare, Record, Status,
+        digest_of,
+    },
+};
+use quorate_crypto::{Claims, VoteSigner};
+use quorate_types::{
+    Digest, Moment, QueueUsage, ReplicaId, Slot, Tally, View,
+    bug::{Bug, seeded},
+};
+use std::{fmt, sync::Arc, time::Duration};
+
+/// When the open large proposals reach this size, the engine takes no further large one.
+const OPEN_MEBIBYTES_MAX: u64 = 96;
+
+/// One replica's engine. It orders commands of type `C`, and `V` decides how replicas vote.
+#[derive(Clone)]
+pub struct SlotEngine<C: Clone, V: Voting> {
+    state: OrderingState<C, V>,
+    voting: V,
+    status: StatusExchange,
+    /// The value of the last `Effect::Room`.
+    room: Option<u32>,
+}
+
+impl<C: Command, V: Voting> SlotEngine<C, V> {
+    /// An engine that waits for [`Input::Start`].
+    #[must_use]
+    pub fn with_voting(config: OrderingConfig, key: VoteSigner, voting: V) -> Self {
+        let state = OrderingState::new(config, key);
+        Self { state, voting, status: StatusExchange::default(), room: None }
+    }
+
+    /// The view that this replica is in or waits for.
+    #[must_use]
+    pub fn view(&self) -> View {
+        self.state.view
+    }
+
+    /// Whether this replica has entered that view.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.state.active
+    }
+
+    /// The last slot that this replica committed.
+    #[must_use]
+    pub fn committed(&self) -> Slot {
+        self.state.window.committed()
+    }
+
+    /// The size of each queue, map and set, with its bound.
+    #[must_use]
+    pub fn held(&self) -> Vec<QueueUsage> {
+        let mut held = bounds::held(&self.state);
+        held.extend(self.voting.held(&self.state.config));
+        held
+    }
+
+    pub(crate) fn state(&self) -> &OrderingState<C, V> {
+        &self.state
+    }
+
+    pub(crate) fn voting(&self) -> &V {
+        &self.voting
+    }
+
+    /// This replica's status. With `pull` it asks the receiver for missing decisions.
+    pub(crate) fn status(&self, pull: bool) -> Status {
+        status::current(&self.state, pull)
+    }
+
+    /// A new engine of the same kind for a lane, whose first primary is `owner`.
+    pub(crate) fn new_lane(&self, instance: u32, owner: ReplicaId) -> Self {
+        let config = self.state.config.for_lane(instance, owner);
+        let voting = self.voting.for_instance(&config);
+        Self::with_voting(config, self.state.key.clone(), voting)
+    }
+
+    /// Gives the primary this much more time than usual.
+    pub(crate) fn set_timeout_extension(&mut self, extension: Duration) {
+        self.state.progress.extend_timeout(extension);
+    }
+
+    /// Carries out what the voting has returned.
+    fn apply(&mut self, step: Option<Step>, out: &mut Out<C, V>) {
+        match step {
+            None => {}
+            Some(Step::Decided(header, votes)) => {
+                self.state.slot(header.slot).decided.get_or_insert((header, votes));
+                if self.state.is_current(header.view) {
+                    self.state.progress.on_decision();
+                }
+                self.fetch_decided(header.slot, out);
+                self.advance(out);
+            }
+            Some(Step::Enter(start)) => self.enter(start, out),
+            Some(Step::Stable(stable)) => {
+                self.raise_stable(stable, out);
+                self.notify(Event::StableRaised, out);
+            }
+        }
+    }
+
+    fn notify(&mut self, event: Event, out: &mut Out<C, V>) {
+        let step = self.voting.on_event(&mut self.state, event, out);
+        self.apply(step, out);
+    }
+
+    /// Whether a message is for this instance, and both its signer and its sender are members.
+    fn is_from_peer(&self, via: ReplicaId, message: &Message<C>) -> bool {
+        let OrderingConfig { me, committee, instance, .. } = self.state.config;
+        let signer = message.signer().unwrap_or(via);
+        message.instance == instance
+            && signer != me
+            && committee.contains(signer)
+            && committee.contains(via)
+    }
+
+    fn on_message(&mut self, via: ReplicaId, message: Message<C>, out: &mut Out<C, V>) {
+        if !self.is_from_peer(via, &message) || via == self.state.config.me {
+            return;
+        }
+        match message.body {
+            Body::PrePrepare(proposal) => self.on_proposal(proposal, out),
+            Body::Decided(decided) => self.on_decided(via, decided, out),
+            Body::Status(status) => self.on_status(via, &status, out),
+            Body::Fetch(fetch) => retransmission::on_fetch(&mut self.state, via, fetch, out),
+            Body::Payload(payload) => self.on_payload(payload, out),
+            Body::Stable(certificate) => {
+                if let Some(stable) = Stable::of(certificate, self.state.config.instance) {
+                    self.raise_stable(stable, out);
+                }
+            }
+            body => {
+                let step = self.voting.on_message(&mut self.state, via, body, out);
+                self.apply(step, out);
+            }
+        }
+    }
+
+    // Proposals.
+
+    fn on_propose(&mut self, command: C, out: &mut Out<C, V>) {
+        if self.state.room() == 0 {
+            return out.push(Effect::Returned(command));
+        }
+        self.propose_next(Some(Arc::new(command)), out);
+    }
+
+    fn on_fill(&mut self, through: Slot, out: &mut Out<C, V>) {
+        if self.state.leads() {
+            self.state.fill = self.state.fill.max(through);
+            self.fill_window(out);
+        }
+    }
+
+    fn fill_window(&mut self, out: &mut Out<C, V>) {
+        let end = self.state.fill.min(self.state.window.high());
+        while self.state.leads() && self.state.assigned < end {
+            self.propose_next(None, out);
+        }
+    }
+
+    fn propose_next(&mut self, command: Option<Arc<C>>, out: &mut Out<C, V>) {
+        self.state.assigned = self.state.assigned.next();
+        self.propose_at(self.state.assigned, command, out);
+    }
+
+    /// Proposes in every assigned slot that has no proposal: what the view's start implies, or a
+    /// no-op where a restart left a hole.
+    fn propose_again(&mut self, out: &mut Out<C, V>) {
+        let first = self.state.window.low().next();
+        let last = self.state.assigned.min(self.state.window.high());
+        let noop = self.state.noop;
+        for number in (first.0..=last.0).map(Slot) {
+            if !self.state.leads() {
+                return;
+            }
+            let digest = self.state.implied.get(&number).copied().unwrap_or(noop);
+            let slot = self.state.slot(number);
+            if slot.proposal.is_some() {
+                continue;
+            }
+            match slot.command(&digest, &noop) {
+                Some(command) => self.propose_at(number, command, out),
+                None if seeded(Bug::NoopForMissingPayload) => self.propose_at(number, None, out),
+                None => self.state.fetch(number, digest, out),
+            }
+        }
+    }
+
+    /// Makes this replica's proposal. The voting sends it once it is judged and persisted.
+    fn propose_at(&mut self, slot: Slot, command: Option<Arc<C>>, out: &mut Out<C, V>) {
+        let header = Header { view: self.state.view, slot, digest: digest_of(command.as_deref()) };
+        let vote = V::sign_proposal(&self.state, header);
+        if self.state.slot(slot).votes.count_proposal(vote.signer, &vote) == Counted::New {
+            self.store_proposal(PrePrepare { vote, command }, out);
+        }
+    }
+
+    fn store_proposal(&mut self, proposal: PrePrepare<C>, out: &mut Out<C, V>) {
+        let PrePrepare { vote, command } = proposal;
+        let slot = self.state.slot(vote.header.slot);
+        if let Some(command) = command {
+            slot.keep_payload(vote.header.digest, command);
+        }
+        slot.proposal = Some(Proposal { vote, judgement: Judgement::Waits });
+        // The decision may have arrived before its payload.
+        self.advance(out);
+        self.judge(vote.header.slot, out);
+    }
+
+    fn is_from_primary(&self, proposal: &PrePrepare<C>) -> bool {
+        proposal.vote.signer == self.state.primary(proposal.vote.header.view)
+            || seeded(Bug::ProposalFromAnybody)
+    }
+
+    fn wants_proposal(&self, proposal: &PrePrepare<C>) -> bool {
+        let vote = &proposal.vote;
+        // A decided slot wants the proposal too, for its payload.
+        self.is_from_primary(proposal)
+            && V::can_verify(&self.state.config, vote)
+            && self.state.wants_vote(vote, |slot| slot.votes.is_new_proposal(vote))
+    }
+
+    fn on_proposal(&mut self, proposal: PrePrepare<C>, out: &mut Out<C, V>) {
+        let (me, vote) = (self.state.config.me, proposal.vote);
+        let Header { slot, digest, .. } = vote.header;
+        if !self.is_from_primary(&proposal)
+            || !self.state.admit_vote(&vote, || Body::PrePrepare(proposal.clone()))
+            || !self.has_room_for(&proposal)
+        {
+            return;
+        }
+        match self.state.slot(slot).votes.count_proposal(me, &vote) {
+            Counted::Repeated => return,
+            Counted::Conflict(_) if seeded(Bug::SecondProposalOverwrites) => {}
+            Counted::Conflict(first) => {
+                if self.state.accuse_double_vote(Phase::PrePrepare, first, vote, out) {
+                    self.expose_equivocation(proposal, out);
+                }
+                return self.suspect(out);
+            }
+            Counted::New => {}
+        }
+        if self.state.implied.get(&slot).is_some_and(|implied| *implied != digest) {
+            // PBFT, section 4.4: a new primary must propose what the view's start implies.
+            self.state.accuse_malformed(vote.signer, out);
+            return self.suspect(out);
+        }
+        self.store_proposal(proposal, out);
+        self.notify(Event::Proposal(slot), out);
+    }
+
+    /// Whether to keep a proposal now; the primary sends a dropped one again. Large proposals are
+    /// cheap to send, and must not fill a whole window before any is decided.
+    fn has_room_for(&self, proposal: &PrePrepare<C>) -> bool {
+        proposal.vote.header.slot <= self.committed().next()
+            || padding(borsh::object_length(&proposal.command).unwrap_or(0)) == 0
+            || self.state.open_sizes().map(padding).sum::<u64>() < OPEN_MEBIBYTES_MAX
+    }
+
+    /// Forwards both of a primary's proposals for one slot, so that all replicas suspect it.
+    fn expose_equivocation(&mut self, second: PrePrepare<C>, out: &mut Out<C, V>) {
+        let noop = self.state.noop;
+        let first = self.state.slot(second.vote.header.slot).preprepare(&noop);
+        for proposal in first.into_iter().chain([second]) {
+            self.state.send(V::broadcast(&self.state.config), Body::PrePrepare(proposal), out);
+        }
+    }
+
+    /// Asks the replica whether it may vote for the slot's proposal, once the window reaches it.
+    fn judge(&mut self, slot: Slot, out: &mut Out<C, V>) {
+        if !self.state.active || !self.state.window.is_open(slot) {
+            return;
+        }
+        let (instance, noop) = (self.state.config.instance, self.state.noop);
+        let fresh = !self.state.implied.contains_key(&slot);
+        let known = self.state.slot(slot);
+        let decided = known.decided_digest();
+        let Some(proposal) = &mut known.proposal else { return };
+        let Header { view, digest, .. } = proposal.vote.header;
+        if proposal.judgement != Judgement::Waits {
+            return;
+        }
+        match decided {
+            // A decided command needs no verdict, but peers may still need the vote.
+            Some(decided) if decided == digest => {
+                proposal.judgement = Judgement::Accepted;
+                self.vote(slot, out);
+            }
+            // This takes more than f faulty replicas.
+            Some(_) => {
+                proposal.judgement = Judgement::Refused;
+                self.suspect(out);
+            }
+            None => {
+                proposal.judgement = Judgement::Asked;
+                let Some(proposal) = known.command(&digest, &noop) else { return };
+                out.push(Effect::Judge { instance, slot, view, digest, proposal, fresh });
+            }
+        }
+    }
+
+    fn on_verdict(&mut self, header: Header, verdict: Verdict, out: &mut Out<C, V>) {
+        let Header { view, slot, digest } = header;
+        if !self.state.is_current(view) {
+            return self.notify(Event::Vetted(header, verdict), out);
+        }
+        let is_own = self.state.leads() && !self.state.implied.contains_key(&slot);
+        let Some(known) = self.state.slots.get_mut(&slot) else { return };
+        let is_decided = known.decided_digest() == Some(digest);
+        let Some(proposal) = &mut known.proposal else { return };
+        let is_stale = proposal.judgement != Judgement::Asked || proposal.vote.header != header;
+        if is_stale && !seeded(Bug::StaleVerdictAccepted) {
+            return;
+        }
+        if verdict == Verdict::Accepted || is_decided {
+            proposal.judgement = Judgement::Accepted;
+            return self.vote(slot, out);
+        }
+        proposal.judgement = Judgement::Refused;
+        match known.payload(&digest) {
+            // A primary that refuses its own command proposes a no-op, so that no hole remains.
+            Some(command) if is_own => {
+                out.push(Effect::Returned(C::clone(command)));
+                known.leave_view(self.state.config.committee);
+                self.propose_at(slot, None, out);
+            }
+            // The cause may be the primary's clock or a slow link. The progress timer decides.
+            _ if verdict == Verdict::Untimely => {}
+            _ => self.suspect(out),
+        }
+    }
+
+    fn vote(&mut self, slot: Slot, out: &mut Out<C, V>) {
+        let step = self.voting.vote(&mut self.state, slot, out);
+        self.apply(step, out);
+    }
+
+    // Decisions and payloads.
+
+    fn wants_decided(&self, decided: &Decided<C>) -> bool {
+        let (state, Decided { header, commits, .. }) = (&self.state, decided);
+        header.slot > state.window.committed()
+            && state.window.is_known(header.slot)
+            && commits.len() <= state.config.committee.n()
+            && commits.iter().all(|ballot| V::can_verify(&state.config, &ballot.vote(*header)))
+            && state.slots.get(&header.slot).is_none_or(|slot| !slot.is_complete(&state.noop))
+    }
+
+    fn on_decided(&mut self, via: ReplicaId, decided: Decided<C>, out: &mut Out<C, V>) {
+        if !self.wants_decided(&decided) {
+            return;
+        }
+        let (state, Decided { header, command, commits }) = (&mut self.state, decided);
+        if !V::proves_decision(&state.config, header, &commits) && !seeded(Bug::DecisionUnchecked) {
+            return state.accuse_malformed(via, out);
+        }
+        let voted = state.slots.get(&header.slot).and_then(|slot| slot.prepared.as_ref());
+        let knows_vote = voted.is_some_and(|prepared| prepared.header.view >= header.view);
+        // The engine forgets votes at or below the stable slot on purpose.
+        let must_know = header.slot > state.window.stable().slot
+            && self.voting.has_records_of(state, header.view);
+        if must_know && !knows_vote && commits.iter().any(|it| it.signer == state.config.me) {
+            return state.halt_rolled_back(out);
+        }
+        let slot = state.slot(header.slot);
+        if let Some(command) = command {
+            slot.keep_payload(header.digest, command);
+        }
+        slot.decided.get_or_insert((header, commits));
+        self.advance(out);
+    }
+
+    /// Emits the decisions that are next in slot order, each after it is on this replica's disk.
+    fn advance(&mut self, out: &mut Out<C, V>) {
+        let state = &mut self.state;
+        loop {
+            let mut slot = state.window.committed().next();
+            if seeded(Bug::GapSkipped) {
+                let mut decided = state.slots.range(slot..).filter(|(_, it)| it.decided.is_some());
+                slot = decided.next().map_or(slot, |(slot, _)| *slot);
+            }
+            let Some(known) = state.slots.get_mut(&slot) else { break };
+            let Some(decision) = known.decision(&state.noop) else { break };
+            let (digest, command) = (decision.header.digest, decision.command.clone());
+            if V::must_persist_decision(known) {
+                state.persist_payload(slot, digest, out);
+                state.persist_decision(slot, out);
+            } else if let Some(record) = known.record_decision() {
+                // This replica's vote is durable, so nothing waits for this record. It is needed
+                // when all replicas lose power before any has synced the entries of a stable slot.
+                out.push(Effect::Note { slot: Some(slot), record });
+            }
+            state.window.raise_committed(slot);
+            state.progress.on_commit(state.now);
+            let decided = state.message(Body::Decided(decision));
+            let state = Arc::from("");
+            out.push(Effect::Commit { slot, digest, command, state, own: true, decided });
+        }
+        self.move_window(out);
+    }
+
+    /// Whether this replica needs the command with this digest for the slot, and lacks it.
+    fn lacks(&self, slot: Slot, digest: Digest) -> bool {
+        let state = &self.state;
+        if state.has_command(slot, &digest) {
+            return false;
+        }
+        let is_decided = state.slots.get(&slot).and_then(|it| it.decided_digest()) == Some(digest);
+        (is_decided && slot > state.window.committed())
+            || (state.leads() && state.implied.get(&slot) == Some(&digest))
+            || self.voting.wants_payload(slot, digest)
+    }
+
+    /// Fetches the slot's decided command if it is missing.
+    fn fetch_decided(&mut self, slot: Slot, out: &mut Out<C, V>) {
+        let decided = self.state.slot(slot).decided_digest();
+        if let Some(digest) = decided.filter(|digest| !self.state.has_command(slot, digest)) {
+            self.state.fetch(slot, digest, out);
+        }
+    }
+
+    fn fetch_again(&mut self, out: &mut Out<C, V>) {
+        let slots = self.state.slots.iter();
+        let decided = slots.filter_map(|(slot, it)| Some((*slot, it.decided_digest()?)));
+        let implied = self.state.implied.iter().map(|(slot, digest)| (*slot, *digest));
+        let missing: Vec<_> =
+            decided.chain(implied).filter(|(slot, digest)| self.lacks(*slot, *digest)).collect();
+        for (slot, digest) in missing {
+            self.state.fetch(slot, digest, out);
+        }
+    }
+
+    fn on_payload(&mut self, payload: Payload<C>, out: &mut Out<C, V>) {
+        let Payload { slot, command, digest } = payload;
+        if !self.lacks(slot, digest) {
+            return;
+        }
+        self.state.slot(slot).keep_payload(digest, command);
+        self.advance(out);
+        self.propose_again(out);
+        self.notify(Event::Payload, out);
+    }
+
+    // The window.
+
+    /// Learns that a slot is certified.
+    fn raise_stable(&mut self, stable: Stable, out: &mut Out<C, V>) {
+        if !self.state.window.learn(stable) {
+            return;
+        }
+        self.state.assigned = self.state.assigned.max(self.state.window.known().slot);
+        self.request_state_if_behind(out);
+        self.move_window(out);
+    }
+
+    fn request_state_if_behind(&self, out: &mut Out<C, V>) {
+        let window = &self.state.window;
+        if window.needs_state_transfer(window.committed(), window.known().slot) {
+            out.push(Effect::Behind { stable: window.known().clone() });
+        }
+    }
+
+    fn on_installed(&mut self, stable: Stable, out: &mut Out<C, V>) {
+        // The slot needs a certificate, either with this input or from earlier.
+        if stable.certificate.is_none() && stable.slot > self.state.window.known().slot {
+            return;
+        }
+        self.state.window.raise_committed(stable.slot);
+        self.state.progress.on_state_transfer(self.state.now);
+        self.raise_stable(stable, out);
+        self.advance(out);
+    }
+
+    /// Moves the window up as far as the certified and the committed slots allow.
+    fn move_window(&mut self, out: &mut Out<C, V>) {
+        let state = &mut self.state;
+        if !state.window.settle() {
+            return;
+        }
+        let (stable, lowest) = (state.window.stable().slot, state.window.lowest_kept());
+        while state.implied.first_key_value().is_some_and(|(slot, _)| *slot <= stable) {
+            state.implied.pop_first();
+        }
+        while state.slots.first_key_value().is_some_and(|(slot, _)| *slot < lowest) {
+            state.slots.pop_first();
+        }
+        if let Some(below) = state.window.forget() {
+            // The certificate goes first: it tells a restart from which slot on records are whole.
+            state.persist_stable(out);
+            restart::forget(state, &self.voting, below, out);
+        }
+        let waiting: Vec<Slot> = state.slots.range(stable.next()..).map(|(it, _)| *it).collect();
+        for slot in waiting {
+            self.judge(slot, out);
+        }
+        self.notify(Event::WindowMoved, out);
+        self.propose_again(out);
+        self.fill_window(out);
+    }
+
+    // Views.
+
+    /// Suspects the primary for a reason of this replica's own.
+    fn suspect(&mut self, out: &mut Out<C, V>) {
+        if self.state.active {
+            self.state.progress.complain();
+        }
+        self.ask_to_leave(out);
+    }
+
+    /// Tells the peers that this replica wants another view. It keeps voting meanwhile.
+    fn ask_to_leave(&mut self, out: &mut Out<C, V>) {
+        if self.state.active && self.state.progress.suspect(self.state.now) {
+            status::broadcast(&self.state, out);
+        }
+        self.leave_if_suspected(out);
+    }
+
+    fn leave_if_suspected(&mut self, out: &mut Out<C, V>) {
+        let OrderingState { active, now, view, ref config, ref progress, ref peers, .. } =
+            self.state;
+        if !active {
+            return;
+        }
+        let mut suspecting = Tally::new(config.committee);
+        suspecting.extend(progress.suspects(now).then_some(config.me));
+        suspecting.extend(peers.suspecting(now, view, progress.suspicion_period()));
+        if self.voting.should_leave(view, suspecting) {
+            self.leave(view.next(), out);
+        }
+    }
+
+    fn leave(&mut self, to: View, out: &mut Out<C, V>) {
+        let step = self.voting.leave(&mut self.state, to, out);
+        self.apply(step, out);
+    }
+
+    /// Starts to work in the view that the voting has entered.
+    fn enter(&mut self, start: ViewStart, out: &mut Out<C, V>) {
+        let view = self.state.view;
+        let primary = self.state.primary(view);
+        out.push(Effect::Enter { view, primary, proposer: primary });
+        let stable = self.adopt(start);
+        self.raise_stable(stable, out);
+        self.propose_again(out);
+        for (signer, body) in self.state.early.take(view) {
+            self.on_message(signer, self.state.message(body), out);
+        }
+        self.notify(Event::Entered, out);
+    }
+
+    /// Takes over what a view's start implies, and returns the slot above which the view begins.
+    fn adopt(&mut self, ViewStart { stable, implied }: ViewStart) -> Stable {
+        let last = implied.last_key_value().map_or(stable.slot, |(slot, _)| *slot);
+        self.state.assigned = match seeded(Bug::NewPrimaryReusesSlots) {
+            true => stable.slot,
+            false => last.max(self.state.window.known().slot),
+        };
+        self.state.window.open_above(stable.slot);
+        self.state.implied = implied;
+        stable
+    }
+
+    // Statuses and timers.
+
+    fn on_status(&mut self, from: ReplicaId, status: &Status, out: &mut Out<C, V>) {
+        let state = &mut self.state;
+        let stages_max = state.window.size().saturating_mul(2).saturating_add(1);
+        if u64::try_from(status.stages.len()).is_ok_and(|stages| stages > stages_max) {
+            return state.accuse_malformed(from, out);
+        }
+        let is_alone = state.peer_is_alone(status);
+        state.peers.record(state.now, from, status, is_alone);
+        retransmission::on_status(state, &self.voting, from, status, out);
+        self.status.catch_up(state, from, status, out);
+        self.leave_if_suspected(out);
+    }
+
+    fn on_status_timer(&mut self, out: &mut Out<C, V>) {
+        self.status.on_timer(&mut self.state, out);
+        if status::is_state_lost(&self.state) {
+            self.suspect(out);
+        }
+        self.notify(Event::StatusTimer, out);
+        self.fetch_again(out);
+        if self.state.peers.follow_alone(self.state.now, V::PURSUIT_VIEWS) {
+            self.ask_to_leave(out);
+        }
+    }
+
+    /// PBFT, section 4.5.2: suspects or skips a primary that has run out of time.
+    fn on_progress_timer(&mut self, out: &mut Out<C, V>) {
+        let transfer_time = transfer_time(self.state.open_sizes());
+        match self.state.progress.on_timer(self.state.now, transfer_time) {
+            Expiry::Idle => {}
+            Expiry::Rearm(after) => {
+                out.push(Effect::Timer { timer: Timer::Progress, after: Some(after) });
+            }
+            Expiry::TimedOut if self.state.active => {
+                self.state.progress.stop_waiting();
+                self.suspect(out);
+            }
+            Expiry::TimedOut => self.leave(self.state.view.next(), out),
+        }
+    }
+
+    /// Arms the timers and reports the room, after each input.
+    fn settle(&mut self, out: &mut Out<C, V>) {
+        let state = &mut self.state;
+        let has_open_slot = state.has_open_slot();
+        let waits = match state.active {
+            true => has_open_slot,
+            false if seeded(Bug::NextPrimaryNotAwaited) => false,
+            false => self.voting.awaits_new_view(&state.config, state.view),
+        };
+        if let Some(after) = state.progress.set_waiting(state.now, waits) {
+            out.push(Effect::Timer { timer: Timer::Progress, after: Some(after) });
+        }
+        self.status.arm(state, has_open_slot, out);
+        let room = state.room();
+        if self.room.replace(room) != Some(room) {
+            out.push(Effect::Room(room));
+        }
+    }
+
+    // Restart.
+
+    fn start(&mut self, records: Vec<Record<C>>, stable: Stable, out: &mut Out<C, V>) {
+        self.state.started = true;
+        self.state.window.raise_committed(stable.slot);
+        self.state.window.learn(stable);
+        self.state.window.settle();
+        let records = restart::read(&mut self.state, records);
+        if let Some(start) = self.voting.restore_view(&mut self.state, records.others) {
+            let stable = self.adopt(start);
+            self.state.window.learn(stable);
+        }
+        self.state.window.settle();
+        for proposal in records.proposals {
+            self.voting.restore_votes(&mut self.state, proposal);
+        }
+        if !self.state.active {
+            self.state.implied.clear();
+        }
+        self.state.slots = self.state.slots.split_off(&self.state.window.lowest_kept());
+        self.resume(out);
+    }
+
+    /// Tells the replica again what it must know, and asks the peers for what is new.
+    fn resume(&mut self, out: &mut Out<C, V>) {
+        let view = self.state.view;
+        let primary = self.state.primary(view);
+        out.push(match self.state.active {
+            true => Effect::Enter { view, primary, proposer: primary },
+            false => Effect::Leave { to: view, proposer: None },
+        });
+        self.advance(out);
+        self.request_state_if_behind(out);
+        restart::judge_again(&self.state, out);
+        self.notify(Event::Resuming, out);
+        status::broadcast(&self.state, out);
+        self.propose_again(out);
+        for slot in self.state.slots.keys().copied().collect::<Vec<_>>() {
+            self.fetch_decided(slot, out);
+        }
+        self.notify(Event::Resumed, out);
+    }
+}
+
+impl<C: Command, V: Voting> Protocol for SlotEngine<C, V> {
+    type Command = C;
+    type Message = Message<C>;
+    type Record = Record<C>;
+    type Timer = Timer;
+
+    fn wants(&self, from: ReplicaId, message: &Message<C>) -> bool {
+        let state = &self.state;
+        if !state.started || !self.is_from_peer(from, message) {
+            return false;
+        }
+        let n = state.config.committee.n();
+        match &message.body {
+            Body::PrePrepare(proposal) => self.wants_proposal(proposal),
+            Body::Decided(decided) => self.wants_decided(decided),
+            Body::Payload(payload) => self.lacks(payload.slot, payload.digest),
+            Body::Stable(certificate) => {
+                certificate.position(state.config.instance) > Some(state.window.known().slot)
+            }
+            Body::Status(_) | Body::Fetch(_) => true,
+            // The owner of several instances unpacks these two before it calls `handle`.
+            Body::Statuses(all) => all.len() <= n.saturating_mul(bounds::STATUSES_PER_REPLICA_MAX),
+            Body::ReinstateVotes(votes) => votes.len() <= n,
+            body => self.voting.wants(state, body),
+        }
+    }
+
+    fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Out<C, V>) {
+        self.state.now = self.state.now.max(at.now);
+        let (started, own_instance) = (self.state.started, self.state.config.instance);
+        match input {
+            Input::Start { records, stable } if !started => self.start(records, stable, out),
+            Input::Propose(command) if !started => return out.push(Effect::Returned(command)),
+            _ if !started => return,
+            Input::Start { .. } | Input::FromOrderer(_) => {}
+            Input::Message { via, message, .. } => self.on_message(via, message.into_inner(), out),
+            Input::Attested { request, .. } if request.instance != own_instance => return,
+            Input::Attested { request, answer } => {
+                self.notify(Event::Attested(request, answer), out);
+            }
+            Input::Timer(Timer::Progress) => self.on_progress_timer(out),
+            Input::Timer(Timer::Status) => self.on_status_timer(out),
+            Input::Propose(command) => self.on_propose(command, out),
+            Input::Verdict { instance, .. } if instance != own_instance => return,
+            Input::Verdict { slot, view, digest, verdict, .. } => {
+                self.on_verdict(Header { view, slot, digest }, verdict, out);
+            }
+            Input::Stable(stable) => self.raise_stable(stable, out),
+            Input::Installed(stable) => self.on_installed(stable, out),
+            Input::Suspect | Input::SuspectPrimary => self.suspect(out),
+            Input::Change { to } => self.leave(to, out),
+            Input::Fill { through } => self.on_fill(through, out),
+            Input::Renew { below } => restart::renew(&self.state, &self.voting, below, out),
+        }
+        self.settle(out);
+    }
+}
+
+impl<C: Command, V: Voting> fmt::Debug for SlotEngine<C, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct(V::NAME)
+            .field("me", &self.state.config.me)
+            .field("view", &self.state.view)
+            .field("active", &self.state.active)
+            .field("stable", &self.state.window.stable().slot)
+            .field("committed", &self.committed())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,213 @@
+//! Tracks what each peer last reported, and limits how much it can make this replica send.
+
+use super::{OrderingConfig, padding};
+use crate::wire::{Stage, Status};
+use quorate_types::{ReplicaId, Slot, Time, View};
+use std::{collections::BTreeMap, time::Duration};
+
+/// After this many view timeouts, replicas follow a peer that waits alone in a higher view.
+const ALONE_TIMEOUTS: u32 = 8;
+/// That delay doubles each time, at most this often. Otherwise a faulty replica could end every
+/// view.
+const ALONE_DOUBLINGS_MAX: u32 = 10;
+/// The delay before a peer gets the messages of a view change again doubles at most this often.
+/// They are the largest messages: without the back-off they would fill slow links until the next
+/// view change.
+const VIEW_RESEND_DOUBLINGS_MAX: u32 = 5;
+/// How many answers a peer may cause within one busy interval, in windows.
+const QUOTA_WINDOWS: u64 = 4;
+/// How many answers one MiB of a large answer counts as.
+const ANSWERS_PER_MEBIBYTE: u64 = 16;
+
+/// The peers that this replica has heard from.
+#[derive(Clone, Debug)]
+pub(super) struct Peers {
+    view_timeout: Duration,
+    status_busy: Duration,
+    resend_after: Duration,
+    quota: u64,
+    peers: BTreeMap<ReplicaId, Peer>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    heard_at: Time,
+    view: View,
+    suspects: bool,
+    committed: Slot,
+    /// Since when it has waited for a view above this replica's.
+    alone_since: Option<Time>,
+    /// Whether this replica wants to follow it now.
+    is_followed: bool,
+    times_followed: u32,
+    /// Through how many more views this replica follows it this time.
+    pursuit: u32,
+    /// When this replica last told it that it lags.
+    updated_at: Option<Time>,
+    /// The highest slot for which it had a proposal, and when that last rose.
+    reached: Option<Slot>,
+    reached_at: Time,
+    view_resend: ViewResend,
+    /// How many answers it may still cause in the interval that began at `quota_at`.
+    quota: u64,
+    quota_at: Option<Time>,
+}
+
+/// How often, and when last, a peer was sent the messages of the change to `view`.
+#[derive(Clone, Copy, Debug, Default)]
+struct ViewResend {
+    view: View,
+    sent_at: Option<Time>,
+    times: u32,
+}
+
+impl Peers {
+    pub(super) fn new(config: &OrderingConfig, window: u64) -> Self {
+        Self {
+            view_timeout: config.view_timeout,
+            status_busy: config.status_busy,
+            resend_after: config.resend_after(),
+            quota: window.saturating_mul(QUOTA_WINDOWS),
+            peers: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.peers.len()
+    }
+
+    /// Stores a peer's status. `is_alone` says that the peer waits for a view above this replica's.
+    pub(super) fn record(&mut self, now: Time, from: ReplicaId, status: &Status, is_alone: bool) {
+        let peer = self.peers.entry(from).or_default();
+        peer.heard_at = now;
+        peer.view = status.view;
+        peer.suspects = status.suspects && status.active;
+        peer.committed = status.committed;
+        let proposed = status.stages.iter().rposition(|stage| *stage > Stage::Nothing);
+        let proposed = proposed.map_or(0, |at| u64::try_from(at).unwrap_or(0).saturating_add(1));
+        let reached = Slot(status.committed.0.saturating_add(proposed));
+        if peer.reached.is_some_and(|before| reached > before) {
+            peer.reached_at = now;
+        }
+        peer.reached = peer.reached.max(Some(reached));
+        if is_alone {
+            peer.alone_since.get_or_insert(now);
+        } else {
+            peer.alone_since = None;
+            peer.is_followed = false;
+        }
+    }
+
+    /// The peers that said within `period` that they suspect the primary of this view.
+    pub(super) fn suspecting(
+        &self,
+        now: Time,
+        view: View,
+        period: Duration,
+    ) -> impl Iterator<Item = ReplicaId> {
+        self.matching(move |it| it.suspects && it.view == view && now.since(it.heard_at) <= period)
+    }
+
+    /// The peers that have committed more than this slot.
+    pub(super) fn ahead_of(&self, slot: Slot) -> impl Iterator<Item = ReplicaId> {
+        self.matching(move |peer| peer.committed > slot)
+    }
+
+    /// The peers that have committed this slot.
+    pub(super) fn holding(&self, slot: Slot) -> impl Iterator<Item = ReplicaId> {
+        self.matching(move |peer| peer.committed >= slot)
+    }
+
+    fn matching(&self, test: impl Fn(&Peer) -> bool) -> impl Iterator<Item = ReplicaId> {
+        self.peers.iter().filter(move |(_, peer)| test(peer)).map(|(replica, _)| *replica)
+    }
+
+    /// Whether the proposal for this slot may still be in transit to the peer. Links keep their
+    /// order, so later proposals are on their way as long as earlier ones keep arriving.
+    pub(super) fn may_be_in_transit(&self, now: Time, peer: ReplicaId, slot: Slot) -> bool {
+        let peer = self.peers.get(&peer).map(|peer| (peer.reached, peer.reached_at));
+        let (reached, reached_at) = peer.unwrap_or_default();
+        Some(slot) > reached && now.since(reached_at) < self.status_busy.saturating_mul(2)
+    }
+
+    /// Starts to follow each peer that has waited alone for long enough, because it cannot return
+    /// to the view that it left. Returns whether this replica follows any peer.
+    pub(super) fn follow_alone(&mut self, now: Time, pursuit: u32) -> bool {
+        let mut follows = false;
+        for peer in self.peers.values_mut() {
+            let delay = self.view_timeout.saturating_mul(ALONE_TIMEOUTS);
+            let delay = delay.saturating_mul(1 << peer.times_followed.min(ALONE_DOUBLINGS_MAX));
+            let is_due = peer.alone_since.is_some_and(|since| now.since(since) >= delay);
+            if is_due && !peer.is_followed {
+                peer.is_followed = true;
+                peer.pursuit = pursuit;
+                // This counts even if the peer reports something else next.
+                peer.times_followed = peer.times_followed.saturating_add(1);
+            }
+            follows |= peer.is_followed;
+        }
+        follows
+    }
+
+    /// Whether a peer has waited alone for at least one view timeout.
+    pub(super) fn any_waits_alone(&self, now: Time) -> bool {
+        let is_long = |since: Time| now.since(since) >= self.view_timeout;
+        self.peers.values().any(|peer| peer.alone_since.is_some_and(is_long))
+    }
+
+    /// Notes that this replica leaves for the view `to`. It stops following a peer, unless that one
+    /// is further ahead and its pursuit is not over.
+    pub(super) fn leave_view(&mut self, to: View) {
+        for peer in self.peers.values_mut() {
+            if peer.pursuit > 0 && peer.view > to {
+                peer.pursuit = peer.pursuit.saturating_sub(1);
+            } else if std::mem::take(&mut peer.is_followed) {
+                peer.alone_since = None;
+            }
+        }
+    }
+
+    /// Takes one answer from the peer's quota. Returns `false` if the quota is used up.
+    pub(super) fn may_answer(&mut self, now: Time, peer: ReplicaId) -> bool {
+        let peer = self.peers.entry(peer).or_default();
+        if peer.quota_at.is_none_or(|at| now.since(at) >= self.status_busy) {
+            peer.quota = self.quota;
+            peer.quota_at = Some(now);
+        }
+        let may = peer.quota > 0;
+        peer.quota = peer.quota.saturating_sub(1);
+        may
+    }
+
+    /// Takes more from the peer's quota if an answer of this size is large.
+    pub(super) fn charge_bytes(&mut self, peer: ReplicaId, bytes: usize) {
+        let peer = self.peers.entry(peer).or_default();
+        peer.quota = peer.quota.saturating_sub(padding(bytes).saturating_mul(ANSWERS_PER_MEBIBYTE));
+    }
+
+    /// Whether a lagging peer may be sent another update now. If so, notes the time.
+    pub(super) fn may_update(&mut self, now: Time, peer: ReplicaId) -> bool {
+        let peer = self.peers.entry(peer).or_default();
+        let is_due = peer.updated_at.is_none_or(|at| now.since(at) >= self.resend_after);
+        if is_due {
+            peer.updated_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Whether a peer may be sent the messages of the change to `view` now. If so, notes the time.
+    pub(super) fn may_resend_view(&mut self, now: Time, peer: ReplicaId, view: View) -> bool {
+        let resend = &mut self.peers.entry(peer).or_default().view_resend;
+        if resend.view != view {
+            *resend = ViewResend { view, ..ViewResend::default() };
+        }
+        let doublings = resend.times.saturating_sub(1).min(VIEW_RESEND_DOUBLINGS_MAX);
+        let delay = self.resend_after.saturating_mul(1 << doublings);
+        let is_due = resend.sent_at.is_none_or(|at| now.since(at) >= delay);
+        if is_due {
+            resend.sent_at = Some(now);
+            resend.times = resend.times.saturating_add(1);
+        }
+        is_due
+    }
+}

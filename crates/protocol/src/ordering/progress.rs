@@ -1,0 +1,165 @@
+//! Tracks how long this replica has waited for progress, and whether it suspects the primary.
+
+use super::ViewTimeout;
+use quorate_types::Time;
+use std::time::Duration;
+
+/// A suspicion expires after this many view timeouts, unless the replica renews it.
+const SUSPICION_TIMEOUTS: u32 = 4;
+
+/// The state behind the progress timer.
+#[derive(Clone, Debug)]
+pub(crate) struct Progress {
+    timeout: ViewTimeout,
+    /// Extra time for the primary, because other instances on the same disk write large proposals.
+    extension: Duration,
+    waiting_since: Option<Time>,
+    is_armed: bool,
+    suspects_until: Option<Time>,
+    /// Whether this replica had a reason of its own to suspect the primary of this view.
+    has_complained: bool,
+    committed_at: Time,
+    /// How often this replica has asked for a state transfer without success.
+    failed_transfers: u32,
+}
+
+/// What to do when the progress timer fires.
+pub(super) enum Expiry {
+    /// Nothing: the replica no longer waits.
+    Idle,
+    /// Arm the timer again, because there was progress in between.
+    Rearm(Duration),
+    /// The primary has run out of time.
+    TimedOut,
+}
+
+impl Progress {
+    pub(super) fn new(view_timeout: Duration) -> Self {
+        Self {
+            timeout: ViewTimeout::new(view_timeout),
+            extension: Duration::ZERO,
+            waiting_since: None,
+            is_armed: false,
+            suspects_until: None,
+            has_complained: false,
+            committed_at: Time(0),
+            failed_transfers: 0,
+        }
+    }
+
+    /// The current view timeout.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.timeout()
+    }
+
+    /// How long this replica has waited for an open slot or a new view, if it waits.
+    pub(super) fn waited(&self, now: Time) -> Option<Duration> {
+        self.waiting_since.map(|since| now.since(since))
+    }
+
+    /// Whether this replica has waited for at least the view timeout divided by `parts`.
+    pub(crate) fn has_waited_part(&self, now: Time, parts: u32) -> bool {
+        self.waited(now).unwrap_or_default().saturating_mul(parts) >= self.timeout()
+    }
+
+    pub(crate) fn failed_transfers(&self) -> u32 {
+        self.failed_transfers
+    }
+
+    pub(super) fn extend_timeout(&mut self, extension: Duration) {
+        self.extension = extension;
+    }
+
+    /// Notes whether this replica waits now. Returns the delay if the timer must be armed.
+    pub(super) fn set_waiting(&mut self, now: Time, waits: bool) -> Option<Duration> {
+        let begins = waits && self.waiting_since.is_none();
+        self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
+        (begins && !std::mem::replace(&mut self.is_armed, true)).then(|| self.timeout())
+    }
+
+    /// Handles the timer. The open proposals add `transfer_time` to the timeout.
+    pub(super) fn on_timer(&mut self, now: Time, transfer_time: Duration) -> Expiry {
+        self.is_armed = false;
+        let Some(waited) = self.waited(now) else { return Expiry::Idle };
+        let timeout = self.timeout().saturating_add(transfer_time.max(self.extension));
+        if waited < timeout {
+            self.is_armed = true;
+            return Expiry::Rearm(timeout.saturating_sub(waited));
+        }
+        Expiry::TimedOut
+    }
+
+    pub(super) fn stop_waiting(&mut self) {
+        self.waiting_since = None;
+    }
+
+    /// Notes that the current view has decided a slot.
+    pub(super) fn on_decision(&mut self) {
+        self.timeout.worked();
+    }
+
+    /// Notes that this replica has committed a slot, which restarts the wait.
+    pub(super) fn on_commit(&mut self, now: Time) {
+        self.on_state_transfer(now);
+        self.waiting_since = self.waiting_since.map(|_| now);
+    }
+
+    /// Notes that a state transfer has succeeded.
+    pub(super) fn on_state_transfer(&mut self, now: Time) {
+        self.committed_at = now;
+        self.failed_transfers = 0;
+    }
+
+    /// Notes that this replica asks for a state transfer because it has stalled.
+    pub(super) fn on_transfer_request(&mut self, now: Time) {
+        self.committed_at = now;
+        self.failed_transfers = self.failed_transfers.saturating_add(1);
+    }
+
+    pub(super) fn has_stalled_for(&self, now: Time, time: Duration) -> bool {
+        now.since(self.committed_at) >= time
+    }
+
+    pub(crate) fn suspects(&self, now: Time) -> bool {
+        self.suspects_until.is_some_and(|until| until > now)
+    }
+
+    /// How long a suspicion lasts.
+    pub(super) fn suspicion_period(&self) -> Duration {
+        self.timeout().saturating_mul(SUSPICION_TIMEOUTS)
+    }
+
+    /// Notes that this replica has a reason of its own to suspect the primary.
+    pub(super) fn complain(&mut self) {
+        self.has_complained = true;
+    }
+
+    /// Starts or renews the suspicion. Returns whether it is new.
+    pub(super) fn suspect(&mut self, now: Time) -> bool {
+        let is_new = !self.suspects(now);
+        self.suspects_until = Some(now.plus(self.suspicion_period()));
+        is_new
+    }
+
+    /// Ends the current view. `for_peer` says that the view is idle and that a peer waits in a
+    /// higher one.
+    pub(super) fn leave_view(&mut self, for_peer: bool) {
+        // Such a view has not failed. Otherwise a faulty replica that stays ahead of idle views
+        // could raise the timeout to its maximum, and then stall its own view for that long.
+        if for_peer && !self.has_complained {
+            self.timeout.worked();
+        }
+        self.timeout.left();
+        self.has_complained = false;
+        self.suspects_until = None;
+        self.waiting_since = None;
+        self.is_armed = false;
+    }
+
+    /// Starts a view, which gets its full time.
+    pub(super) fn enter_view(&mut self) {
+        self.waiting_since = None;
+        self.is_armed = false;
+        self.failed_transfers = 0;
+    }
+}

@@ -1,0 +1,149 @@
+//! Sends a peer what its `Status` or `Fetch` shows it to lack. No other message is ever repeated.
+
+use super::{OrderingState, Out, SlotVotes, Voting, status};
+use crate::{
+    To,
+    wire::{Body, Command, Fetch, Payload, Stage, Status},
+};
+use quorate_types::{ReplicaId, Slot};
+
+/// Answers a peer's status.
+pub(super) fn on_status<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    voting: &V,
+    from: ReplicaId,
+    status: &Status,
+    out: &mut Out<C, V>,
+) {
+    update_lagging_peer(state, voting, from, status, out);
+    if status.pull {
+        send_decisions(state, from, status, out);
+    }
+    if status.active && state.is_current(status.view) {
+        for body in missing_votes(state, voting, from, status) {
+            if state.may_answer(from) {
+                answer(state, from, body, out);
+            }
+        }
+    }
+}
+
+/// Answers a request for a payload.
+pub(super) fn on_fetch<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    from: ReplicaId,
+    Fetch { slot, digest }: Fetch,
+    out: &mut Out<C, V>,
+) {
+    let Some(known) = state.slots.get(&slot) else { return };
+    let Some(command) = known.payload(&digest).cloned() else { return };
+    let proposal = known.proposed(&digest, &state.noop);
+    if !state.may_answer(from) {
+        return;
+    }
+    // A replica votes to order a lane's batch only after it has seen the lane's signed proposal.
+    if let Some(proposal) = proposal.filter(|_| state.config.instance != 0) {
+        state.send(To::One(from), Body::PrePrepare(proposal), out);
+    }
+    answer(state, from, Body::Payload(Payload { slot, command, digest }), out);
+}
+
+/// Sends what a peer needs first: the messages of the view change, the stable certificate, and the
+/// news that this replica is ahead.
+fn update_lagging_peer<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    voting: &V,
+    from: ReplicaId,
+    status: &Status,
+    out: &mut Out<C, V>,
+) {
+    let needs_view = V::needs_view_messages(state, status);
+    // The certificate goes to a peer below its slot, or to one whose window is far behind.
+    let known = state.window.known();
+    let is_below = status.stable < known.slot && status.committed < known.slot;
+    let is_far = status.stable.0.saturating_add(state.window.size() / 2) < known.slot.0;
+    let certificate = known.certificate.clone().filter(|_| is_below || is_far);
+    let is_ahead = status.committed < state.window.committed() && !status.pull;
+    let lags = needs_view || certificate.is_some() || is_ahead;
+    if !lags || !state.peers.may_update(state.now, from) {
+        return;
+    }
+    if needs_view && state.peers.may_resend_view(state.now, from, state.view) {
+        for body in voting.view_messages(state, from, status.view) {
+            state.send(To::One(from), body, out);
+        }
+    }
+    if let Some(certificate) = certificate {
+        state.send(To::One(from), Body::Stable(certificate), out);
+    }
+    if is_ahead {
+        state.send(To::One(from), Body::Status(status::current(state, false)), out);
+    }
+}
+
+/// Answers a pull with the decisions after the peer's position, and then with a status.
+fn send_decisions<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    from: ReplicaId,
+    status: &Status,
+    out: &mut Out<C, V>,
+) {
+    let far = Slot(status.committed.0.saturating_add(state.window.size()));
+    let slots = state.slots.range(status.committed.next()..=far);
+    let decisions: Vec<_> = slots.filter_map(|(_, slot)| slot.decision(&state.noop)).collect();
+    for decision in decisions {
+        if !state.may_answer(from) {
+            return;
+        }
+        answer(state, from, Body::Decided(decision), out);
+    }
+    if state.may_answer(from) {
+        state.send(To::One(from), Body::Status(status::current(state, false)), out);
+    }
+}
+
+/// The proposals, own votes and decisions of earlier views that a peer in this view lacks.
+///
+/// The primary repeats its proposals. A backup repeats them for every fourth status, because the
+/// primary may have left the peer out.
+fn missing_votes<C: Command, V: Voting>(
+    state: &OrderingState<C, V>,
+    voting: &V,
+    from: ReplicaId,
+    status: &Status,
+) -> Vec<Body<C>> {
+    let (me, now, loss_after) = (state.config.me, state.now, state.config.loss_after());
+    let (first, base) = (status.committed.next(), status.stable.max(status.committed));
+    let far = Slot(base.0.saturating_add(state.window.size().saturating_mul(2)));
+    let proposes = state.leads() || u32::from(me.0).wrapping_add(status.round).is_multiple_of(4);
+    let mut bodies = Vec::new();
+    for (&number, slot) in state.slots.range(first..=far.max(first)) {
+        let at = usize::try_from(number.0.saturating_sub(first.0)).unwrap_or(usize::MAX);
+        let stage = status.stages.get(at).copied().unwrap_or(Stage::Nothing);
+        if stage == Stage::Decided || now.since(slot.sent_at) < loss_after {
+            continue;
+        }
+        if proposes && stage == Stage::Nothing && !state.peers.may_be_in_transit(now, from, number)
+        {
+            bodies.extend(slot.preprepare(&state.noop).map(Body::PrePrepare));
+        }
+        bodies.extend(voting.votes_to_resend(state, number, from, stage));
+        // This replica does not vote on a decision of an earlier view. Peers do not pull from a
+        // lagging replica either, although it may be the only one that knows the decision.
+        if !slot.votes.has_commit_of(me) && !status.pull && number > state.window.committed() {
+            bodies.extend(slot.decision(&state.noop).map(Body::Decided));
+        }
+    }
+    bodies
+}
+
+/// Sends an answer that the peer's quota has allowed. A large one counts as many.
+fn answer<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    to: ReplicaId,
+    body: Body<C>,
+    out: &mut Out<C, V>,
+) {
+    state.peers.charge_bytes(to, borsh::object_length(&body).unwrap_or(0));
+    state.send(To::One(to), body, out);
+}

@@ -1,0 +1,150 @@
+//! Sends this replica's `Status`, and pulls the decisions that it lacks.
+
+use super::{OrderingState, Out, Timer, Voting};
+use crate::{
+    Effect, To,
+    wire::{Body, Command, Stage, Status},
+};
+use quorate_types::{ReplicaId, Slot, Tally};
+use std::time::Duration;
+
+/// A replica below a certified slot asks for a state transfer when it has committed nothing for
+/// this many busy intervals.
+const STALLED_INTERVALS: u32 = 10;
+/// After this many failed state transfers a replica wants another view. If all replicas lost power,
+/// none may hold the certified state, and the slots below it need another vote.
+const FAILED_TRANSFERS_MAX: u32 = 8;
+
+/// The status timer, and the pull that is in progress.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StatusExchange {
+    /// The interval with which the timer is armed.
+    armed: Option<Duration>,
+    /// The peer that was asked for decisions, and this replica's last committed slot at that time.
+    pull: Option<(ReplicaId, Slot)>,
+}
+
+impl StatusExchange {
+    /// Arms the timer, unless it already fires soon enough.
+    pub(super) fn arm<C: Command, V: Voting>(
+        &mut self,
+        state: &OrderingState<C, V>,
+        has_open_slot: bool,
+        out: &mut Out<C, V>,
+    ) {
+        let is_busy =
+            has_open_slot || !state.active || state.progress.suspects(state.now) || lags(state);
+        let interval = if is_busy { state.config.status_busy } else { state.config.status_idle };
+        if self.armed.is_none_or(|armed| armed > interval) {
+            self.armed = Some(interval);
+            out.push(Effect::Timer { timer: Timer::Status, after: Some(interval) });
+        }
+    }
+
+    /// Sends a status, and asks for decisions or for a state transfer if this replica lags.
+    pub(super) fn on_timer<C: Command, V: Voting>(
+        &mut self,
+        state: &mut OrderingState<C, V>,
+        out: &mut Out<C, V>,
+    ) {
+        state.round = state.round.wrapping_add(1);
+        (self.armed, self.pull) = (None, None);
+        broadcast(state, out);
+        if lags(state) && misses_decisions(state) {
+            // Peers take turns, so one that lies about its position cannot block this replica.
+            let ahead: Vec<ReplicaId> = state.peers.ahead_of(state.window.committed()).collect();
+            let turn = usize::try_from(state.round).unwrap_or(0).checked_rem(ahead.len());
+            if let Some(peer) = turn.and_then(|turn| ahead.get(turn)) {
+                self.pull_from(state, *peer, out);
+            }
+        }
+        let known = state.window.known();
+        let limit = state.config.status_busy.saturating_mul(STALLED_INTERVALS);
+        if state.window.committed() < known.slot && state.progress.has_stalled_for(state.now, limit)
+        {
+            out.push(Effect::Behind { stable: known.clone() });
+            state.progress.on_transfer_request(state.now);
+        }
+    }
+
+    /// Pulls from a peer that is ahead, and pulls again at once while its answers bring progress.
+    pub(super) fn catch_up<C: Command, V: Voting>(
+        &mut self,
+        state: &OrderingState<C, V>,
+        from: ReplicaId,
+        status: &Status,
+        out: &mut Out<C, V>,
+    ) {
+        let committed = state.window.committed();
+        if status.committed <= committed {
+            return;
+        }
+        let should_pull = match self.pull {
+            None => misses_decisions(state) || committed < state.window.known().slot,
+            Some((peer, before)) => peer == from && !status.pull && committed > before,
+        };
+        if should_pull {
+            self.pull_from(state, from, out);
+        }
+    }
+
+    fn pull_from<C: Command, V: Voting>(
+        &mut self,
+        state: &OrderingState<C, V>,
+        peer: ReplicaId,
+        out: &mut Out<C, V>,
+    ) {
+        self.pull = Some((peer, state.window.committed()));
+        state.send(To::One(peer), Body::Status(current(state, true)), out);
+    }
+}
+
+/// This replica's status. With `pull` it asks the receiver for missing decisions.
+pub(super) fn current<C: Command, V: Voting>(state: &OrderingState<C, V>, pull: bool) -> Status {
+    let committed = state.window.committed();
+    let far = Slot(committed.0.saturating_add(state.window.size().saturating_mul(2)));
+    let mut stages = Vec::new();
+    for (number, slot) in state.slots.range(committed.next()..=far) {
+        let at = usize::try_from(number.0.saturating_sub(committed.next().0)).unwrap_or(0);
+        stages.resize(at, Stage::Nothing);
+        stages.push(slot.stage(state.view));
+    }
+    Status {
+        view: state.view,
+        active: state.active,
+        suspects: state.progress.suspects(state.now),
+        pull,
+        round: state.round,
+        stable: state.window.known().slot,
+        committed,
+        stages,
+    }
+}
+
+/// Sends this replica's status to the recipients that the voting names.
+pub(super) fn broadcast<C: Command, V: Voting>(state: &OrderingState<C, V>, out: &mut Out<C, V>) {
+    state.send(V::broadcast(&state.config), Body::Status(current(state, false)), out);
+}
+
+/// Whether state transfers keep failing, and no correct replica is known to hold the state.
+pub(super) fn is_state_lost<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
+    state.progress.failed_transfers() > FAILED_TRANSFERS_MAX && {
+        let mut holders = Tally::new(state.config.committee);
+        holders.extend(state.peers.holding(state.window.known().slot));
+        !V::includes_correct(&holders)
+    }
+}
+
+fn lags<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
+    let committed = state.window.committed();
+    committed < state.window.known().slot || state.peers.ahead_of(committed).next().is_some()
+}
+
+/// Whether the votes that peers have decided on should have arrived by now. A lane is idle between
+/// two batches, so there the time counts from the proposal.
+fn misses_decisions<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
+    let after = state.config.loss_after();
+    let is_active_lane = state.config.instance != 0 && state.active;
+    let waited = state.progress.waited(state.now).filter(|_| is_active_lane);
+    state.progress.has_stalled_for(state.now, after) && waited.is_none_or(|it| it >= after)
+}

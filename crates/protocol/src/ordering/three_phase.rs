@@ -1,0 +1,372 @@
+//! PBFT's three phases, and the rules of its view change (sections 4.2 and 4.4 of the paper).
+//!
+//! A [`Voting`] that uses them supplies the quorum tests and the recipients in a [`ThreePhase`].
+
+use super::{
+    Counted, OrderingConfig, OrderingState, Out, SlotVotes, Step, VIEW_CHANGE_WINDOWS, ViewStart,
+    Voting,
+    ballots::{Ballots, distinct_signers},
+    slot::{Judgement, Proposal},
+};
+use crate::{
+    Stable, To,
+    wire::{
+        Ballot, Body, Command, Header, NewView, Phase, Prepared, Stage, UNSIGNED, ViewChange, Vote,
+    },
+};
+use quorate_types::{
+    Committee, Digest, ReplicaId, Slot, Tally, View,
+    bug::{Bug, seeded},
+};
+use std::collections::BTreeMap;
+
+/// Decides whether these signers are enough in this view.
+type QuorumTest = fn(View, &Tally) -> bool;
+
+/// The parameters of the three phases.
+#[derive(Clone, Copy)]
+pub(crate) struct ThreePhase {
+    /// The signers that prepare a slot. The primary's proposal counts as its vote.
+    pub(crate) prepare_quorum: QuorumTest,
+    /// The signers that decide a slot.
+    pub(crate) commit_quorum: QuorumTest,
+    /// The signers whose view-change messages start a view.
+    pub(crate) view_change_quorum: QuorumTest,
+    /// The recipients of this replica's vote in a phase.
+    pub(crate) recipients: fn(&OrderingConfig, Phase) -> To,
+}
+
+/// The votes on one slot in one view.
+#[derive(Clone, Debug)]
+pub struct PhaseVotes {
+    /// The backups' `Prepare` messages, and the primary's `PrePrepare`.
+    pub(crate) prepares: Ballots,
+    pub(crate) commits: Ballots,
+}
+
+impl SlotVotes for PhaseVotes {
+    fn new(committee: Committee) -> Self {
+        Self { prepares: Ballots::new(committee), commits: Ballots::new(committee) }
+    }
+
+    fn count_proposal(&mut self, _me: ReplicaId, proposal: &Vote) -> Counted {
+        self.prepares.count(proposal)
+    }
+
+    fn is_new_proposal(&self, proposal: &Vote) -> bool {
+        self.prepares.is_new(proposal)
+    }
+
+    fn has_commit_of(&self, replica: ReplicaId) -> bool {
+        self.commits.digest_of(replica).is_some()
+    }
+
+    fn proves_proposal(&self) -> bool {
+        self.prepares.find(Tally::has_one_correct).is_some()
+            || self.commits.find(Tally::has_one_correct).is_some()
+    }
+
+    fn held(&self) -> usize {
+        self.prepares.held().saturating_add(self.commits.held())
+    }
+}
+
+impl ThreePhase {
+    /// Persists the accepted proposal, and then sends it (the primary) or a `Prepare` (a backup).
+    /// This is the first of a slot's two barriers.
+    pub(crate) fn vote<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &mut OrderingState<C, V>,
+        number: Slot,
+        out: &mut Out<C, V>,
+    ) -> Option<Step> {
+        let (noop, view, now) = (state.noop, state.view, state.now);
+        let is_open = state.window.is_open(number);
+        let slot = state.slot(number);
+        let proposal = slot.preprepare(&noop).filter(|_| is_open && !slot.is_decided_in(view))?;
+        slot.sent_at = now;
+        let header = proposal.vote.header;
+        state.persist_proposal(proposal.clone(), out);
+        if state.leads() {
+            let to = (self.recipients)(&state.config, Phase::PrePrepare);
+            state.send(to, Body::PrePrepare(proposal), out);
+        } else {
+            let vote = sign(state, Phase::Prepare, header);
+            state.slot(number).votes.prepares.count(&vote);
+            state.send((self.recipients)(&state.config, Phase::Prepare), Body::Prepare(vote), out);
+            for vote in state.slot(number).votes.prepares.against(header) {
+                show_proposal(state, vote, out);
+            }
+        }
+        self.try_commit(state, number, out)
+    }
+
+    pub(crate) fn wants_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &OrderingState<C, V>,
+        vote: &Vote,
+    ) -> bool {
+        let Header { view, digest, .. } = vote.header;
+        state.wants_vote(vote, |slot| {
+            let commits = &slot.votes.commits;
+            let has_quorum = commits.passes(&digest, |it| (self.commit_quorum)(view, it));
+            commits.wants(vote, has_quorum || slot.is_decided_in(view))
+        })
+    }
+
+    pub(crate) fn on_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &mut OrderingState<C, V>,
+        vote: Vote,
+        out: &mut Out<C, V>,
+    ) -> Option<Step> {
+        let Header { view, slot, .. } = vote.header;
+        if vote.signer == state.primary(view) || !state.admit_vote(&vote, || Body::Prepare(vote)) {
+            return None;
+        }
+        match state.slot(slot).votes.prepares.count(&vote) {
+            Counted::New => {
+                show_proposal(state, vote, out);
+                return self.try_commit(state, slot, out);
+            }
+            Counted::Repeated => {}
+            Counted::Conflict(first) => {
+                state.accuse_double_vote(Phase::Prepare, first, vote, out);
+            }
+        }
+        None
+    }
+
+    pub(crate) fn on_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &mut OrderingState<C, V>,
+        vote: Vote,
+        out: &mut Out<C, V>,
+    ) -> Option<Step> {
+        if !state.admit_vote(&vote, || Body::Commit(vote)) {
+            return None;
+        }
+        match state.slot(vote.header.slot).votes.commits.count(&vote) {
+            Counted::New => return self.try_decide(state, vote.header.slot),
+            Counted::Repeated => {}
+            Counted::Conflict(first) => {
+                state.accuse_double_vote(Phase::Commit, first, vote, out);
+            }
+        }
+        None
+    }
+
+    /// Persists the certificate and sends a `Commit` once the slot is prepared. This is the second
+    /// barrier.
+    fn try_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &mut OrderingState<C, V>,
+        number: Slot,
+        out: &mut Out<C, V>,
+    ) -> Option<Step> {
+        let (view, now) = (state.view, state.now);
+        if !state.active || !state.window.is_open(number) {
+            return None;
+        }
+        let slot = state.slot(number);
+        let Some(Proposal { vote, judgement: Judgement::Accepted }) = slot.proposal else {
+            return None;
+        };
+        let (header, prepares) = (vote.header, &slot.votes.prepares);
+        if slot.is_decided_in(view)
+            || slot.is_prepared_in(view)
+            || !prepares.passes(&header.digest, |it| (self.prepare_quorum)(view, it))
+        {
+            return None;
+        }
+        let prepared = Prepared {
+            header,
+            proposal: Ballot { signer: vote.signer, signature: vote.signature },
+            prepares: prepares.of(header.digest).filter(|it| it.signer != vote.signer).collect(),
+        };
+        slot.sent_at = now;
+        state.persist_prepared(prepared, out);
+        let commit = sign(state, Phase::Commit, header);
+        state.slot(number).votes.commits.count(&commit);
+        state.send((self.recipients)(&state.config, Phase::Commit), Body::Commit(commit), out);
+        self.try_decide(state, number)
+    }
+
+    fn try_decide<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &OrderingState<C, V>,
+        slot: Slot,
+    ) -> Option<Step> {
+        let (view, commits) = (state.view, &state.slots.get(&slot)?.votes.commits);
+        let digest = commits.find(|it| (self.commit_quorum)(view, it))?;
+        Some(Step::Decided(Header { view, slot, digest }, commits.of(digest).collect()))
+    }
+
+    /// Whether these `Commit` votes decide a slot in this view.
+    pub(crate) fn proves_decision(
+        &self,
+        committee: Committee,
+        view: View,
+        votes: &[Ballot],
+    ) -> bool {
+        distinct_signers(committee, votes).is_some_and(|it| (self.commit_quorum)(view, &it))
+    }
+
+    /// Whether a certificate has the primary's proposal and enough votes of distinct backups.
+    fn proves_prepared(&self, committee: Committee, prepared: &Prepared) -> bool {
+        let (view, votes) = (prepared.header.view, [&prepared.proposal].into_iter());
+        let signers = distinct_signers(committee, votes.chain(&prepared.prepares));
+        prepared.proposal.signer == committee.primary(view)
+            && signers.is_some_and(|it| (self.prepare_quorum)(view, &it))
+    }
+
+    /// Whether a correct replica could send this view-change message. Its certificates must be of
+    /// earlier views, one per slot, in slot order, and within [`VIEW_CHANGE_WINDOWS`].
+    pub(crate) fn is_valid_view_change(
+        &self,
+        config: &OrderingConfig,
+        message: &ViewChange,
+    ) -> bool {
+        let far =
+            message.stable.0.saturating_add(config.window.saturating_mul(VIEW_CHANGE_WINDOWS));
+        let certified = message.certificate.as_ref().map(|it| it.position(config.instance));
+        let mut last = message.stable;
+        certified.unwrap_or(Some(Slot(0))) == Some(message.stable)
+            && config.committee.contains(message.signer)
+            && message.prepared.iter().all(|prepared| {
+                let Header { view, slot, .. } = prepared.header;
+                let ascends = slot > last && slot.0 <= far;
+                last = slot;
+                ascends && view < message.view && self.proves_prepared(config.committee, prepared)
+            })
+    }
+
+    /// Whether a new-view message comes from its view's primary, and holds enough valid view-change
+    /// messages for that view.
+    pub(crate) fn is_valid_new_view(&self, config: &OrderingConfig, message: &NewView) -> bool {
+        let mut signers = Tally::new(config.committee);
+        message.view > View(0)
+            && message.signer == config.committee.primary(message.view)
+            && message.view_changes.iter().all(|it| {
+                it.view == message.view
+                    && signers.add(it.signer)
+                    && self.is_valid_view_change(config, it)
+            })
+            && (self.view_change_quorum)(message.view, &signers)
+    }
+}
+
+/// Signs a vote of this replica.
+pub(crate) fn sign<C: Command, V: Voting>(
+    state: &OrderingState<C, V>,
+    phase: Phase,
+    header: Header,
+) -> Vote {
+    let OrderingConfig { me, domain, instance, .. } = &state.config;
+    Vote::sign(header, phase, *me, &state.key, domain, *instance)
+}
+
+pub(crate) fn wants_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(
+    state: &OrderingState<C, V>,
+    vote: &Vote,
+) -> bool {
+    let view = vote.header.view;
+    (vote.signer != state.primary(view) || seeded(Bug::ProposalFromAnybody))
+        && state.wants_vote(vote, |slot| {
+            slot.votes.prepares.wants(vote, slot.is_prepared_in(view) || slot.decided.is_some())
+        })
+}
+
+/// Sends this replica's proposal to a backup that prepared another one. That backup then holds two
+/// proposals, which convict the primary.
+fn show_proposal<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    vote: Vote,
+    out: &mut Out<C, V>,
+) {
+    let noop = state.noop;
+    let Some(own) = state.slot(vote.header.slot).preprepare(&noop) else { return };
+    if own.vote.header.digest != vote.header.digest && state.may_answer(vote.signer) {
+        state.send(To::One(vote.signer), Body::PrePrepare(own), out);
+    }
+}
+
+/// This replica's votes that a peer at `stage` still needs.
+pub(crate) fn own_votes<C: Command, V: Voting<Votes = PhaseVotes>>(
+    state: &OrderingState<C, V>,
+    number: Slot,
+    stage: Stage,
+) -> Vec<Body<C>> {
+    let Some(slot) = state.slots.get(&number) else { return Vec::new() };
+    let own = |ballots: &Ballots| ballots.vote_of(state.config.me, state.view, number);
+    let prepare = own(&slot.votes.prepares).filter(|_| stage < Stage::Prepared && !state.leads());
+    let commit = own(&slot.votes.commits);
+    prepare.map(Body::Prepare).into_iter().chain(commit.map(Body::Commit)).collect()
+}
+
+/// Restores the votes that this replica cast for a recorded proposal of the current view.
+/// Signatures are deterministic, so the votes have the same bytes as before.
+pub(crate) fn restore_votes<C: Command, V: Voting<Votes = PhaseVotes>>(
+    state: &mut OrderingState<C, V>,
+    proposal: Vote,
+) {
+    let header = proposal.header;
+    if !state.is_current(header.view) || seeded(Bug::VotesForgottenAtRestart) {
+        return;
+    }
+    state.restore_proposal(proposal);
+    let (me, leads) = (state.config.me, state.leads());
+    let [prepare, commit] = [Phase::Prepare, Phase::Commit].map(|it| sign(state, it, header));
+    let slot = state.slot(header.slot);
+    if !leads {
+        slot.votes.prepares.count(&prepare);
+    }
+    if let Some(prepared) = slot.prepared.as_ref().filter(|it| it.header.view == header.view) {
+        for ballot in prepared.prepares.iter().filter(|ballot| ballot.signer != me) {
+            slot.votes.prepares.count(&ballot.vote(header));
+        }
+        slot.votes.commits.count(&commit);
+    }
+}
+
+/// This replica's signed view-change message for the view that it waits for.
+pub(crate) fn view_change<C: Command, V: Voting>(state: &OrderingState<C, V>) -> ViewChange {
+    let Stable { slot: stable, certificate } = state.window.stable().clone();
+    let above = state.slots.range(stable.next()..);
+    let mut message = ViewChange {
+        view: state.view,
+        stable,
+        certificate,
+        prepared: above.filter_map(|(_, slot)| slot.prepared.clone()).collect(),
+        signer: state.config.me,
+        signature: UNSIGNED,
+    };
+    let OrderingConfig { domain, instance, .. } = &state.config;
+    message.signature = state.key.sign(&message.statement(domain, *instance));
+    message
+}
+
+/// Computes how a view starts. Every replica gets the same result from the same messages.
+///
+/// The view begins above the highest stable slot. Each slot through the last prepared one gets the
+/// digest that was prepared in the highest view, or the no-op if no message has a certificate.
+pub(crate) fn choose(view_changes: &[ViewChange], noop: Digest) -> ViewStart {
+    let highest = view_changes.iter().max_by_key(|it| it.stable);
+    let stable = highest.map_or_else(Stable::genesis, |it| Stable {
+        slot: it.stable,
+        certificate: it.certificate.clone(),
+    });
+    let mut best: BTreeMap<Slot, (View, Digest)> = BTreeMap::new();
+    for prepared in view_changes.iter().flat_map(|it| &it.prepared) {
+        let candidate = (prepared.header.view, prepared.header.digest);
+        let known = best.entry(prepared.header.slot).or_insert(candidate);
+        *known = candidate.max(*known);
+    }
+    if seeded(Bug::NewViewForgetsPrepared) {
+        best.values_mut().for_each(|(_, digest)| *digest = noop);
+    }
+    let last = best.last_key_value().map_or(stable.slot, |(slot, _)| *slot);
+    let digest = |slot| best.get(&slot).map_or(noop, |(_, digest)| *digest);
+    let above = (stable.slot.next().0..=last.0).map(Slot);
+    ViewStart { implied: above.map(|slot| (slot, digest(slot))).collect(), stable }
+}

@@ -1,0 +1,75 @@
+//! The layers inside the crate `protocol`: engines are siblings, and only `engine` composes them.
+
+use crate::tree::{Text, files, none};
+
+const SOURCES: &str = "crates/protocol/src/";
+
+/// The modules that any module may use. Every other module is an engine, except [`COMPOSER`].
+const SHARED: [&str; 6] = ["adversary", "conformance", "orderer", "ordering", "protocol", "wire"];
+
+/// The module that may use all engines.
+const COMPOSER: &str = "engine";
+
+/// The top-level module of a source file, unless the file holds tests or is the crate's root.
+fn module_of(source: &Text) -> Option<&str> {
+    let path = source.path.strip_prefix(SOURCES)?;
+    let is_exempt = path.contains("/tests/") || path.ends_with("/tests.rs") || path == "lib.rs";
+    path.split(['/', '.']).next().filter(|_| !is_exempt)
+}
+
+/// The words in a file's `use crate::` statements and other paths that leave its module.
+fn imported_words(source: &Text) -> Vec<String> {
+    let lines = source.text.lines().take_while(|line| *line != "#[cfg(test)]");
+    let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();
+    let code = code.join(" ");
+    // In a module's root file, `super` is the crate.
+    let is_root = source.path.ends_with("/mod.rs") || !source.path[SOURCES.len()..].contains('/');
+    let parent = if is_root { "super::" } else { "super::super::" };
+    let paths = ["crate::", parent].into_iter().flat_map(|start| code.split(start).skip(1));
+    let paths = paths.map(|rest| match rest.starts_with('{') {
+        true => rest.split(';').next().unwrap_or_default(),
+        false => rest.split([':', ';', ' ']).next().unwrap_or_default(),
+    });
+    let words = paths.flat_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_'));
+    words.map(str::to_owned).collect()
+}
+
+fn forbidden_imports(sources: &[Text]) -> Vec<String> {
+    let is_private = |word: &str| {
+        let is_module = sources.iter().any(|source| module_of(source) == Some(word));
+        // The crate's root re-exports these two from the composer.
+        is_module && !SHARED.contains(&word) || ["Engine", "EngineKind"].contains(&word)
+    };
+    let mut found = Vec::new();
+    for source in sources {
+        let Some(module) = module_of(source).filter(|it| *it != COMPOSER) else { continue };
+        let words = imported_words(source).into_iter();
+        let words = words.filter(|word| word != module && is_private(word));
+        found.extend(words.map(|word| format!("{} uses {word}", source.path)));
+    }
+    found
+}
+
+#[test]
+fn no_module_but_engine_imports_an_engine() {
+    let sources = files(".rs");
+    for module in ["pbft", "hybster", "dqbft", "cometbft", "ordering", "wire", COMPOSER] {
+        assert!(sources.iter().any(|it| module_of(it) == Some(module)), "{module} is missing");
+    }
+    none(forbidden_imports(&sources), "only `engine` may import an engine");
+}
+
+#[test]
+fn an_import_of_an_engine_is_noticed_in_any_form() {
+    let count = |path: &str, text: &str| {
+        let source =
+            |path, text: &str| Text { path: format!("{SOURCES}{path}"), text: text.into() };
+        forbidden_imports(&[source("pbft/mod.rs", ""), source(path, text)]).len()
+    };
+    assert_eq!(count("wire/a.rs", "use crate::{\n    To,\n    pbft::Pbft,\n};"), 1);
+    assert_eq!(count("hybster/a.rs", "let x = crate::pbft::f();"), 1);
+    assert_eq!(count("hybster/mod.rs", "use super::pbft;"), 1);
+    assert_eq!(count("ordering/a.rs", "use crate::Engine;"), 1);
+    assert_eq!(count("ordering/a.rs", "use crate::wire::Body; // See crate::pbft."), 0);
+    assert_eq!(count("engine.rs", "use crate::pbft::Pbft;"), 0);
+}
