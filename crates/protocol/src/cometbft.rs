@@ -221,6 +221,22 @@ impl CometBft {
         ]
     }
 
+    /// Checks the invariants behind rules 1 to 3 and 5.
+    ///
+    /// # Panics
+    /// If an invariant is broken.
+    pub fn check_invariants(&self) {
+        let ahead_max = self.config.window.saturating_mul(WINDOWS_AHEAD_MAX);
+        let ahead = self.slot.0.checked_sub(self.stable.0);
+        assert!(ahead.is_some_and(|it| it <= ahead_max), "the last slot is outside the window");
+        assert!(self.position.block <= self.passed.saturating_add(1), "the log skipped a block");
+        let open = self.open.as_ref().map(|open| open.block.number);
+        assert!(open.is_none_or(|it| it > self.passed), "a finished block is open again");
+        assert!(self.judged.is_none() || open.is_some(), "a command without a block is judged");
+        let own_max = self.config.own_max().saturating_add(1);
+        assert!(self.own.len() <= own_max, "too many own commands are undecided");
+    }
+
     /// Goes on from a certified slot that lies above the last one passed on.
     fn skip_to(&mut self, stable: &Stable) {
         self.stable = self.stable.max(stable.slot);
@@ -485,6 +501,8 @@ impl Protocol for CometBft {
             | Input::Fill { .. }
             | Input::Renew { .. } => {}
         }
+        #[cfg(test)]
+        self.check_invariants();
     }
 }
 

@@ -214,6 +214,15 @@ impl Engine {
     pub fn held(&self) -> Vec<QueueUsage> {
         each!(self, it => it.held())
     }
+
+    /// Checks the engine's invariants. It allocates nothing and verifies no signature, so it is
+    /// cheap enough to follow every input.
+    ///
+    /// # Panics
+    /// If an invariant is broken.
+    pub fn check_invariants(&self) {
+        each!(self, it => it.check_invariants());
+    }
 }
 
 type Message = wire::Message<Batch>;

@@ -74,6 +74,9 @@ pub trait LaneEngine: Protocol<Command = Batch> {
     /// How much it keeps, with its bounds.
     fn held(&self) -> Vec<QueueUsage>;
 
+    /// Panics if an invariant is broken.
+    fn check_invariants(&self);
+
     /// Says how much longer than usual its leader may take: all instances share a disk, and some
     /// have large proposals to write.
     fn extend_timeout(&mut self, transfer_time: Duration);
@@ -163,6 +166,10 @@ impl<V: Voting> LaneEngine for SlotEngine<Batch, V> {
 
     fn held(&self) -> Vec<QueueUsage> {
         self.held()
+    }
+
+    fn check_invariants(&self) {
+        self.check_invariants();
     }
 
     fn extend_timeout(&mut self, transfer_time: Duration) {

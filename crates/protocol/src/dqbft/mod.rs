@@ -244,6 +244,8 @@ pub struct Dqbft<D: LaneEngine, O> {
     statuses: Statuses<D::Message>,
     /// Whether an instance did anything that others may wait for. Most votes lead to nothing.
     had_effects: bool,
+    /// The instance that got the last input.
+    last_instance: u32,
 }
 
 impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
@@ -280,6 +282,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             bootstrap_deadline: None,
             statuses: Statuses::default(),
             had_effects: false,
+            last_instance: 0,
             config,
         }
     }
@@ -305,6 +308,34 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             pairs.filter(|(most, it)| it.count > most.count).for_each(|(most, it)| *most = it);
         }
         held
+    }
+
+    /// Checks the engine's invariants. Of the instances it checks only the one that got the last
+    /// input, so that the cost does not grow with the cluster.
+    ///
+    /// # Panics
+    /// If an invariant is broken.
+    pub fn check_invariants(&self) {
+        if self.lanes.is_empty() {
+            return;
+        }
+        assert!(self.lanes.len() == self.config.committee.n(), "a replica has no lane");
+        assert!(self.retired.len() <= RETIRED_MAX, "too many generations of lanes");
+        let first_decided = self.decided.first_key_value().map(|(slot, _)| *slot);
+        assert!(first_decided.is_none_or(|it| it > self.committed), "a committed slot still waits");
+        let is_in_view = self.primary.is_some() || self.pending_verdicts.is_empty();
+        assert!(is_in_view, "a proposal of a view that was left waits for a verdict");
+        let Some(at) = self.state.owner(self.last_instance).map(ReplicaId::position) else {
+            return self.order.check_invariants();
+        };
+        if let (Some(lane), Some(position)) = (self.lanes.get(at), self.state.positions.get(at)) {
+            let first = lane.decided.first_key_value();
+            assert!(
+                first.is_none_or(|it| it.0 > position),
+                "a committed lane position still waits"
+            );
+            lane.engine.check_invariants();
+        }
     }
 
     /// The engine of a lane that works now.
@@ -335,6 +366,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     fn dispatch(&mut self, at: Moment, instance: u32, input: Input<D>, out: &mut Out<D, O>) {
         let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
         let mut outbox = Outbox::new();
+        self.last_instance = instance;
         while let Some((instance, input)) = next {
             if instance == 0 {
                 delegate(&mut self.order, at, input, &mut outbox);
@@ -650,6 +682,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
             Input::Fill { through } => self.dispatch(at, 0, Input::Fill { through }, out),
         }
         self.settle(at, out);
+        #[cfg(test)]
+        self.check_invariants();
     }
 }
 

@@ -31,6 +31,15 @@ impl OwnCounter {
         Self { key, value, voted: Slot(0), moves: Vec::new(), pending_moves: Vec::new() }
     }
 
+    pub(super) fn voted(&self) -> Slot {
+        self.voted
+    }
+
+    /// The highest view that the counter was asked to reach.
+    pub(super) fn highest_view(&self) -> View {
+        self.pending_moves.last().map_or(self.value.view, |to| self.value.view.max(*to))
+    }
+
     /// Forgets the votes and moves from before a view that this replica enters.
     pub(super) fn enter_view(&mut self) {
         self.voted = Slot(0);

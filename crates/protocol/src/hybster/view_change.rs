@@ -127,6 +127,21 @@ impl Views {
         ]
     }
 
+    pub(super) fn check_invariants<C: Command>(&self, state: &State<C>) {
+        let view = state.view();
+        if state.is_active() {
+            assert!(self.base_view() == Some(view), "the current view is not established");
+            assert!(self.may_vote(state.config.me), "the current view does not list the counter");
+            assert!(self.own.is_none(), "the replica is in a view that it has left");
+        }
+        assert!(self.base_view() <= Some(view), "the base is above the replica's view");
+        assert!(self.counter.highest_view() <= view, "the counter is above the replica's view");
+        assert!(self.acked.is_none_or(|it| it.0 <= view), "a later view was acknowledged");
+        let opened = self.opened.as_ref().map(|(it, _)| it.summary.view);
+        let is_awaited = opened.is_none_or(|it| it == view && !state.is_active());
+        assert!(is_awaited, "the new-view message is not for the awaited view");
+    }
+
     // Leaving a view.
 
     /// Leaves for a higher view. The counter moves there first, which ends this replica's part in

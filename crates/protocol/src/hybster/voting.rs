@@ -410,4 +410,26 @@ impl Voting for CounterVoting {
     fn held(&self, config: &OrderingConfig) -> Vec<QueueUsage> {
         self.views.held(config.committee)
     }
+
+    fn check_invariants<C: Command>(&self, state: &State<C>) {
+        self.views.check_invariants(state);
+    }
+
+    fn check_slot<C: Command>(
+        &self,
+        state: &State<C>,
+        number: Slot,
+        slot: &SlotState<C, CounterVotes>,
+    ) {
+        let has_voted = slot.is_prepared_in(state.view());
+        if let Some(digest) = slot.votes.commits.digest_of(state.config.me) {
+            let is_recorded = has_voted && slot.prepared_digest() == Some(digest);
+            assert!(is_recorded, "own vote in slot {number} without a persisted proposal");
+        }
+        let is_in_order = !has_voted || !state.is_active() || number <= self.views.counter.voted();
+        assert!(is_in_order, "own vote in slot {number} was not requested from the counter");
+        let (votes, quorum) =
+            (slot.decided.as_ref().map(|it| it.1.len()), state.config.committee.quorum());
+        assert!(votes.is_none_or(|it| it >= quorum), "slot {number} is decided by too few");
+    }
 }

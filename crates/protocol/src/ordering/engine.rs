@@ -2,7 +2,7 @@
 
 use super::{
     Counted, Event, OrderingConfig, OrderingState, Out, SlotVotes, Step, Timer, ViewStart, Voting,
-    bounds, padding,
+    bounds, invariants, padding,
     progress::Expiry,
     restart, retransmission,
     slot::{Judgement, Proposal},
@@ -68,6 +68,19 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         let mut held = bounds::held(&self.state);
         held.extend(self.voting.held(&self.state.config));
         held
+    }
+
+    /// Checks the invariants of the engine and its voting. Of the slots it checks only the one that
+    /// is committed next, so that it is cheap enough to follow every input.
+    ///
+    /// # Panics
+    /// If an invariant is broken.
+    pub fn check_invariants(&self) {
+        if self.state.started {
+            let is_reported = self.room == Some(self.state.room());
+            assert!(is_reported, "the replica was not told the current room");
+            invariants::check(&self.state, &self.voting);
+        }
     }
 
     pub(crate) fn state(&self) -> &OrderingState<C, V> {
@@ -739,6 +752,8 @@ impl<C: Command, V: Voting> Protocol for SlotEngine<C, V> {
             Input::Renew { below } => restart::renew(&self.state, &self.voting, below, out),
         }
         self.settle(out);
+        #[cfg(test)]
+        self.check_all_slots();
     }
 }
 
@@ -751,5 +766,19 @@ impl<C: Command, V: Voting> fmt::Debug for SlotEngine<C, V> {
             .field("stable", &self.state.window.stable().slot)
             .field("committed", &self.committed())
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+impl<C: Command, V: Voting> SlotEngine<C, V> {
+    /// The thorough check, which follows every input in this crate's tests. It is off while a bug
+    /// is seeded, because the model check must reach the harm that the bug does.
+    fn check_all_slots(&self) {
+        if !Bug::ALL.iter().any(|bug| seeded(*bug)) {
+            self.check_invariants();
+            for (number, slot) in &self.state.slots {
+                invariants::check_slot(&self.state, &self.voting, *number, slot);
+            }
+        }
     }
 }

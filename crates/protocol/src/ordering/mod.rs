@@ -45,7 +45,7 @@
 //! | `status` | sending `Status`, and pulling missing decisions |
 //! | `retransmission` | sending a peer what it lacks |
 //! | `restart` | reading and rewriting records |
-//! | `bounds` | memory in use, with its bounds |
+//! | `bounds`, `invariants` | memory in use, with its bounds; the checks of the invariants above |
 //! | `ballots`, `view_changes` | for a `Voting`: counting votes and view-change messages |
 //! | `three_phase` | for a `Voting`: PBFT's phases, and the choice of what a new view proposes |
 //! | `collector` | for a `Voting`: votes that travel through a collector |
@@ -56,6 +56,7 @@ pub(crate) mod collector;
 mod config;
 mod early;
 mod engine;
+mod invariants;
 mod peers;
 mod progress;
 mod restart;

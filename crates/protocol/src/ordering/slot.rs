@@ -141,6 +141,12 @@ impl<C: Clone, S: SlotVotes> SlotState<C, S> {
         self.payload(digest).map(|command| Some(Arc::clone(command)))
     }
 
+    /// The digest of the accepted proposal of the current view.
+    pub(crate) fn accepted_digest(&self) -> Option<Digest> {
+        let accepted = self.proposal.as_ref().filter(|it| it.judgement == Judgement::Accepted);
+        accepted.map(|proposal| proposal.vote.header.digest)
+    }
+
     /// The accepted proposal of the current view. It may still lack its signature.
     pub(crate) fn accepted(&self, noop: &Digest) -> Option<PrePrepare<C>> {
         let proposal = self.proposal.filter(|it| it.judgement == Judgement::Accepted)?;

@@ -160,8 +160,21 @@ pub trait Voting: Clone + Debug {
     /// Restores this replica's votes for a recorded proposal.
     fn restore_votes<C: Command>(&mut self, state: &mut OrderingState<C, Self>, proposal: Vote);
 
+    // Checks.
+
     /// What this voting keeps in memory, with the bounds.
     fn held(&self, config: &OrderingConfig) -> Vec<QueueUsage>;
+
+    /// Panics if this voting's state breaks an invariant. It must take constant time.
+    fn check_invariants<C: Command>(&self, state: &OrderingState<C, Self>);
+
+    /// Panics if the votes of a slot break an invariant. It must take constant time.
+    fn check_slot<C: Command>(
+        &self,
+        state: &OrderingState<C, Self>,
+        number: Slot,
+        slot: &SlotState<C, Self::Votes>,
+    );
 }
 
 /// The votes on one slot in one view.

@@ -356,4 +356,38 @@ impl Voting for PbftVoting {
         let n = u64::try_from(config.committee.n()).unwrap_or(u64::MAX);
         vec![QueueUsage::new("engine.reports", self.view_changes.len(), n)]
     }
+
+    fn check_invariants<C: Command>(&self, state: &State<C>) {
+        let entered = self.new_view.as_ref().map_or(View(0), |it| it.view);
+        let left_for = self.own_view_change.as_ref().map(|it| it.view);
+        if state.is_active() {
+            assert!(entered == state.view(), "the replica is in a view without its NewView");
+            assert!(left_for.is_none(), "the replica is in a view that it has left");
+        } else {
+            assert!(entered < state.view(), "the replica waits for a view that it has entered");
+            assert!(left_for == Some(state.view()), "the replica left without a ViewChange");
+        }
+    }
+
+    fn check_slot<C: Command>(
+        &self,
+        state: &State<C>,
+        number: Slot,
+        slot: &SlotState<C, PhaseVotes>,
+    ) {
+        let (me, quorum) = (state.config.me, state.config.committee.quorum());
+        if let Some(digest) = slot.votes.prepares.digest_of(me).filter(|_| !state.leads()) {
+            let is_accepted = slot.accepted_digest() == Some(digest);
+            assert!(is_accepted, "own Prepare in slot {number} without an accepted proposal");
+        }
+        if let Some(digest) = slot.votes.commits.digest_of(me) {
+            let is_prepared =
+                slot.is_prepared_in(state.view()) && slot.prepared_digest() == Some(digest);
+            assert!(is_prepared, "own Commit in slot {number} without a prepared certificate");
+        }
+        let prepares = slot.prepared.as_ref().map(|it| it.prepares.len().saturating_add(1));
+        assert!(prepares.is_none_or(|it| it >= quorum), "slot {number} is prepared by too few");
+        let commits = slot.decided.as_ref().map(|(_, commits)| commits.len());
+        assert!(commits.is_none_or(|it| it >= quorum), "slot {number} is decided by too few");
+    }
 }

@@ -285,3 +285,13 @@ fn before_it_starts_an_engine_does_nothing() {
     engine.handle(Time(0).into(), Input::Propose(Word(1)), &mut out);
     assert!(matches!(out.effects(), [Effect::Returned(Word(1))]));
 }
+
+#[test]
+#[should_panic(expected = "slot 1 is prepared by too few")]
+fn the_invariant_check_notices_a_certificate_without_a_quorum() {
+    let mut rig = Rig::new(4, 1);
+    let mut prepared = rig.prepared(0, 1, 5);
+    prepared.prepares.pop();
+    rig.records.push(Record::Prepared(prepared));
+    rig.restart();
+}
