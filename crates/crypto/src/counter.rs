@@ -8,9 +8,7 @@
 //! | operation | the new value is | what it shows |
 //! |---|---|---|
 //! | [`Operation::Share`] | the next one of its view | one message a value; the same text for all signers |
-//! | [`Operation::Independent`] | above the last | one message a value, and the value before |
 //! | [`Operation::Continuing`] | the last, or above it | where the counter stood: nothing lies between |
-//! | [`Backend::advance_epoch`] | none: all begin anew | that earlier certificates end here |
 //!
 //! # Rules
 //!
@@ -74,13 +72,13 @@ impl fmt::Display for Value {
 
 /// What is asked for.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[borsh(use_discriminant = true)]
 pub enum Operation {
     /// A vote, in the same words as everybody's.
-    Share,
-    /// A message with a value of its own.
-    Independent,
+    Share = 0,
+    // Number 1 is reserved: earlier versions gave it to another operation.
     /// A message that shows where the counter stood.
-    Continuing,
+    Continuing = 2,
 }
 
 /// A message to certify.
@@ -132,13 +130,6 @@ pub trait Backend: Send {
     /// # Errors
     /// [`CounterError`].
     fn certify(&mut self, request: &Request) -> Result<Certified, CounterError>;
-
-    /// Ends what it signed so far: from here on it has another key, and all counters begin anew.
-    /// The new key depends on the anchor, too, so that whoever drew that knows the key to be later.
-    ///
-    /// # Errors
-    /// [`CounterError::Gone`].
-    fn advance_epoch(&mut self, anchor: &Digest) -> Result<PublicKey, CounterError>;
 }
 
 /// The bytes that a counter of the chain of this origin signs.
@@ -146,7 +137,6 @@ pub trait Backend: Send {
 pub fn statement(origin: &str, request: &Request, old: Value) -> Vec<u8> {
     let kind = match request.operation {
         Operation::Share => "quorate-counter-share/1",
-        Operation::Independent => "quorate-counter-independent/1",
         Operation::Continuing => "quorate-counter-continuing/1",
     };
     // What all signers of one vote sign must be equal, and they need not come from one value.
@@ -273,7 +263,6 @@ impl Backend for Counter {
             Operation::Share => {
                 new.view == at.view && new.slot > at.slot && new.slot == at.slot.next()
             }
-            Operation::Independent => new > at,
             Operation::Continuing => new >= at,
         };
         if !may {
@@ -286,16 +275,6 @@ impl Backend for Counter {
         }
         debug_assert!(row.at >= at, "a counter never falls");
         Ok(self.sign(request, at))
-    }
-
-    fn advance_epoch(&mut self, anchor: &Digest) -> Result<PublicKey, CounterError> {
-        let mut hash = Sha256::new_with_prefix(b"quorate-counter-epoch/1");
-        hash.update(*self.seed);
-        hash.update(anchor.0);
-        let seed = Zeroizing::new(hash.finalize().into());
-        let scheme = self.scheme.clone();
-        *self = Self::with(&self.origin.clone(), scheme, &seed);
-        Ok(self.key())
     }
 }
 
@@ -311,6 +290,14 @@ mod tests {
             Box::new(Counter::new(origin, &seed))
         });
         conformance::remembers_what_it_issued(&mut Counter::mac("a", MacKeyring::new(1), &[7; 32]));
+    }
+
+    #[test]
+    fn operations_keep_their_numbers() {
+        let numbers =
+            [Operation::Share, Operation::Continuing].map(|it| borsh::to_vec(&it).unwrap());
+        assert_eq!(numbers, [[0], [2]]);
+        assert!(borsh::from_slice::<Operation>(&[1]).is_err());
     }
 
     #[test]

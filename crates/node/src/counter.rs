@@ -59,7 +59,8 @@ const FRAME_BYTES_MAX: usize = 4_096;
 enum Order {
     Key,
     Certify(Request),
-    AdvanceEpoch(Digest),
+    /// Keeps the number of an order that no longer exists. The process refuses it.
+    Reserved(Digest),
     End,
     /// Endorse the key with the identity in the file of this path.
     Endorse(Vec<u8>),
@@ -261,10 +262,6 @@ impl Backend for CounterProcess {
 
     fn certify(&mut self, request: &Request) -> Result<Certified, CounterError> {
         Self::certify(self, request)
-    }
-
-    fn advance_epoch(&mut self, anchor: &Digest) -> Result<PublicKey, CounterError> {
-        self.key(&Order::AdvanceEpoch(*anchor))
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::{Backend, Certified, CounterError, Operation, Request, Value, statement};
 use crate::batch::zip215;
-use quorate_types::{Digest, PublicKey, Slot, View};
+use quorate_types::{PublicKey, Slot, View};
 use sha2::{Digest as _, Sha256};
 
 fn value(view: u64, slot: u64) -> Value {
@@ -32,7 +32,6 @@ pub fn passes(origin: &str, mut make: impl FnMut(&str) -> Box<dyn Backend>) {
     };
     certificates_say_what_was_asked(&mut *make(origin), holds);
     no_two_messages_share_a_value(&mut *make(origin), holds);
-    a_new_epoch_ends_the_old_one(&mut *make(origin), holds);
     remembers_what_it_issued(&mut *make(origin));
     let [mut first, mut second] = [make(origin), make(origin)];
     assert_ne!(first.public(), second.public(), "a start has a key of its own");
@@ -52,7 +51,7 @@ fn certificates_say_what_was_asked(
     }
     assert_eq!(refused(counter.certify(&request(Operation::Share, value(2, 5), b""))), value(2, 3));
     assert_eq!(refused(counter.certify(&request(Operation::Share, value(3, 1), b""))), value(2, 3));
-    let alone = request(Operation::Independent, value(2, 9), b"alone");
+    let alone = request(Operation::Continuing, value(2, 9), b"alone");
     let certified = counter.certify(&alone).unwrap();
     assert!(certified.old == value(2, 3) && holds(&key, &alone, &certified));
     let ask = request(Operation::Continuing, value(4, 0), b"left");
@@ -60,7 +59,7 @@ fn certificates_say_what_was_asked(
     assert_eq!(left.old, value(2, 9), "where it stood cannot be hidden");
     assert!(!holds(&key, &ask, &Certified { old: value(2, 0), ..left }));
     // The highest slot of a view lies below the first of the next.
-    let far = request(Operation::Independent, value(4, u64::MAX), b"");
+    let far = request(Operation::Continuing, value(4, u64::MAX), b"");
     counter.certify(&far).unwrap();
     assert_eq!(
         refused(counter.certify(&request(Operation::Share, value(4, 0), b""))).slot.0,
@@ -79,31 +78,16 @@ fn no_two_messages_share_a_value(
 ) {
     let key = counter.public().unwrap();
     let mut first: [u8; 32] = Sha256::digest(b"pay alice").into();
-    let one = request(Operation::Independent, value(0, 1), &first);
+    let one = request(Operation::Share, value(0, 1), &first);
     let certified = counter.certify(&one).unwrap();
     first[31] ^= 1 ^ 2;
-    let two = request(Operation::Independent, value(0, 2), &first);
+    let two = request(Operation::Share, value(0, 2), &first);
     assert!(holds(&key, &one, &certified) && !holds(&key, &two, &certified));
     let next = counter.certify(&two).unwrap();
     assert!(!holds(&key, &one, &next), "one signature, two messages for one value");
-    let longer = request(Operation::Independent, value(0, 1), &[&one.message[..], &[0]].concat());
+    let longer = request(Operation::Share, value(0, 1), &[&one.message[..], &[0]].concat());
     assert!(!holds(&key, &longer, &certified));
     assert_eq!(refused(counter.certify(&longer)), value(0, 2));
-}
-
-fn a_new_epoch_ends_the_old_one(
-    counter: &mut dyn Backend,
-    holds: impl Fn(&PublicKey, &Request, &Certified) -> bool,
-) {
-    let old = counter.public().unwrap();
-    let vote = request(Operation::Share, value(0, 1), b"vote");
-    counter.certify(&vote).unwrap();
-    let key = counter.advance_epoch(&Digest([3; 32])).unwrap();
-    assert!(key != old && counter.public() == Ok(key));
-    let other = request(Operation::Share, value(0, 1), b"another vote");
-    let certified = counter.certify(&other).unwrap();
-    assert!(holds(&key, &other, &certified) && !holds(&old, &other, &certified));
-    assert_ne!(counter.advance_epoch(&Digest([3; 32])).unwrap(), key);
 }
 
 /// Who died before it sent a certificate gets it again, and no other for the same value.

@@ -193,10 +193,7 @@ impl Served {
             Order::Open(_) => Answer::Serves(origin.clone()),
             Order::Key => Answer::Key(counter.key()),
             Order::Certify(request) => Answer::Certified(counter.certify(request)),
-            Order::AdvanceEpoch(anchor) => match counter.advance_epoch(anchor) {
-                Ok(key) => Answer::Key(key),
-                Err(error) => Answer::Certified(Err(error)),
-            },
+            Order::Reserved(_) => return None,
             Order::Endorse(path) => {
                 let identity = SecretKey::read(Path::new(OsStr::from_bytes(path)), Role::Counter);
                 let bytes = Domain::new(origin).endorsement(&counter.key());
