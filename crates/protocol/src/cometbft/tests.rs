@@ -50,8 +50,8 @@ impl Rig {
 
     fn started(window: u64, stable: Stable) -> Self {
         let mut rig = Self::new(window);
-        rig.tell(Input::Start { records: Vec::new(), stable });
-        rig.tell(Input::FromOrderer(FromOrderer::Works(true)));
+        rig.handle(Input::Start { records: Vec::new(), stable });
+        rig.handle(Input::FromOrderer(FromOrderer::Works(true)));
         rig
     }
 
@@ -64,11 +64,11 @@ impl Rig {
         let command = |time: &u64| (*time > 0).then(|| self.verified(batch(*time)));
         let commands = times.iter().map(command).collect();
         let block = Block { number, time: UnixMillis(1_000 + number), commands };
-        self.tell(Input::FromOrderer(FromOrderer::Decided(block)))
+        self.handle(Input::FromOrderer(FromOrderer::Decided(block)))
     }
 
     /// Handles an input, and says in words what follows from it.
-    fn tell(&mut self, input: Input<CometBft>) -> String {
+    fn handle(&mut self, input: Input<CometBft>) -> String {
         let (mut inputs, mut words) = (vec![input], Vec::new());
         while !inputs.is_empty() {
             let mut out = Outbox::new();
@@ -118,12 +118,12 @@ impl Rig {
 
     fn wait(&mut self, seconds: u64) -> String {
         self.now = self.now.plus(Duration::from_secs(seconds));
-        self.tell(Input::Timer(Timer))
+        self.handle(Input::Timer(Timer))
     }
 }
 
 #[test]
-fn places_are_read_as_they_were_written_and_in_no_other_form() {
+fn positions_are_read_as_they_were_written_and_in_no_other_form() {
     let position = BlockPosition { block: 17, commands: 2 };
     assert_eq!(
         (&*position.to_string(), position.to_string().parse()),
@@ -145,20 +145,20 @@ fn good_commands_fill_slots_and_whatever_else_a_block_holds_fills_none() {
 }
 
 #[test]
-fn a_block_waits_for_certificates_and_is_answered_when_all_of_it_was_passed_on() {
+fn a_block_waits_for_certificates_and_is_confirmed_when_it_is_fully_processed() {
     let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "", "CometBFT started again meanwhile");
-    assert_eq!(rig.tell(Input::Stable(certified(1, "cometbft 1 1"))), "forget(0), 3=1 3");
-    let told = rig.tell(Input::Stable(certified(3, "cometbft 1 3")));
-    assert_eq!(told, "forget(2), 4=1 4, passed(1)");
+    assert_eq!(rig.handle(Input::Stable(certified(1, "cometbft 1 1"))), "forget(0), 3=1 3");
+    let output = rig.handle(Input::Stable(certified(3, "cometbft 1 3")));
+    assert_eq!(output, "forget(2), 4=1 4, passed(1)");
 }
 
 #[test]
 fn after_a_restart_it_goes_on_behind_the_certified_command() {
     let mut rig = Rig::new(8);
     let stable = certified(5, "cometbft 3 2");
-    assert_eq!(rig.tell(Input::Start { records: Vec::new(), stable }), "passed(2)");
+    assert_eq!(rig.handle(Input::Start { records: Vec::new(), stable }), "passed(2)");
     assert_eq!(rig.block(3, &[2, 4, 6]), "6=3 3, passed(3)");
 }
 
@@ -166,11 +166,11 @@ fn after_a_restart_it_goes_on_behind_the_certified_command() {
 fn state_transfer_passes_over_blocks_and_parts_of_them() {
     let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");
-    let told = rig.tell(Input::Installed(certified(3, "cometbft 1 3")));
-    assert_eq!(told, "forget(2), 4=1 4, passed(1)");
+    let output = rig.handle(Input::Installed(certified(3, "cometbft 1 3")));
+    assert_eq!(output, "forget(2), 4=1 4, passed(1)");
     assert_eq!(rig.block(2, &[2, 4, 6]), "5=2 1");
-    let told = rig.tell(Input::Installed(certified(40, "cometbft 9 1")));
-    assert_eq!(told, "passed(8), forget(39)");
+    let output = rig.handle(Input::Installed(certified(40, "cometbft 9 1")));
+    assert_eq!(output, "passed(8), forget(39)");
     assert_eq!(rig.block(3, &[2]), "passed(8)");
     assert_eq!(rig.block(9, &[2, 4]), "41=9 2, passed(9)");
 }
@@ -179,26 +179,26 @@ fn state_transfer_passes_over_blocks_and_parts_of_them() {
 fn a_block_behind_pruned_ones_waits_for_state_transfer() {
     let mut rig = Rig::started(8, Stable::genesis());
     assert_eq!(rig.block(9, &[2, 4]), "");
-    assert_eq!(rig.tell(Input::Installed(certified(3, "cometbft 8 1"))), "passed(7)");
-    let told = rig.tell(Input::Installed(certified(4, "cometbft 9 1")));
-    assert_eq!(told, "passed(8), forget(0), 5=9 2, passed(9)");
+    assert_eq!(rig.handle(Input::Installed(certified(3, "cometbft 8 1"))), "passed(7)");
+    let output = rig.handle(Input::Installed(certified(4, "cometbft 9 1")));
+    assert_eq!(output, "passed(8), forget(0), 5=9 2, passed(9)");
 }
 
 #[test]
-fn a_command_is_handed_over_until_it_is_decided_or_given_up() {
+fn a_command_is_submitted_until_it_is_decided_or_times_out() {
     let mut rig = Rig::started(64, Stable::genesis());
-    assert_eq!(rig.tell(Input::Propose(batch(2))), "order(2)");
-    assert_eq!(rig.tell(Input::Propose(batch(4))), "order(4)");
+    assert_eq!(rig.handle(Input::Propose(batch(2))), "order(2)");
+    assert_eq!(rig.handle(Input::Propose(batch(4))), "order(4)");
     assert_eq!((rig.wait(1), rig.wait(2)), (String::new(), "order(2), order(4)".to_owned()));
     assert_eq!(rig.block(1, &[4]), "1=1 1 own, passed(1)");
     // Its own CometBFT ends: another replica takes the requests, and what waited may be lost.
     let is_available = |is_available| Input::FromOrderer(FromOrderer::Works(is_available));
-    assert_eq!(rig.tell(is_available(false)), "enter(0, r2)");
-    assert_eq!(rig.tell(Input::Propose(batch(6))), "returned(6)");
-    assert_eq!(rig.tell(Input::Suspect), "enter(0, r3)");
-    assert_eq!(rig.tell(Input::Suspect), "enter(0, r0)");
-    assert_eq!(rig.tell(Input::Suspect), "enter(0, r2)");
-    assert_eq!(rig.tell(is_available(true)), "enter(0, r1), order(2)");
+    assert_eq!(rig.handle(is_available(false)), "enter(0, r2)");
+    assert_eq!(rig.handle(Input::Propose(batch(6))), "returned(6)");
+    assert_eq!(rig.handle(Input::Suspect), "enter(0, r3)");
+    assert_eq!(rig.handle(Input::Suspect), "enter(0, r0)");
+    assert_eq!(rig.handle(Input::Suspect), "enter(0, r2)");
+    assert_eq!(rig.handle(is_available(true)), "enter(0, r1), order(2)");
     assert_eq!(rig.wait(30), "returned(2), enter(0, r2)", "it decides on nothing");
     assert_eq!(rig.block(2, &[]), "enter(0, r1), passed(2)");
 }
@@ -206,44 +206,44 @@ fn a_command_is_handed_over_until_it_is_decided_or_given_up() {
 #[test]
 fn another_replica_takes_the_requests_of_one_whose_cometbft_never_starts() {
     let mut rig = Rig::new(8);
-    rig.tell(Input::Start { records: Vec::new(), stable: Stable::genesis() });
+    rig.handle(Input::Start { records: Vec::new(), stable: Stable::genesis() });
     assert_eq!([rig.wait(1), rig.wait(2), rig.wait(1)], ["", "enter(0, r2)", ""]);
-    assert_eq!(rig.tell(Input::FromOrderer(FromOrderer::Works(true))), "enter(0, r1)");
+    assert_eq!(rig.handle(Input::FromOrderer(FromOrderer::Works(true))), "enter(0, r1)");
 }
 
 #[test]
 fn no_more_is_under_way_than_leaves_room_for_outcomes() {
     let mut rig = Rig::started(32, Stable::genesis());
     assert_eq!(
-        (rig.tell(Input::Propose(batch(2))), rig.engine.held()[0].count),
+        (rig.handle(Input::Propose(batch(2))), rig.engine.held()[0].count),
         ("order(2)".into(), 1)
     );
-    rig.tell(Input::Propose(batch(4)));
-    assert_eq!(rig.tell(Input::Propose(batch(6))), "returned(6)");
+    rig.handle(Input::Propose(batch(4)));
+    assert_eq!(rig.handle(Input::Propose(batch(6))), "returned(6)");
 }
 
 #[test]
 fn an_outcome_behind_a_full_window_is_proposed_and_passed_on() {
     let mut rig = Rig::started(4, Stable::genesis());
-    assert_eq!(rig.tell(Input::Propose(batch(20))), "order(20)");
+    assert_eq!(rig.handle(Input::Propose(batch(20))), "order(20)");
     assert!(rig.block(1, &[2, 4, 6, 8]).ends_with("passed(1)"));
     assert_eq!((rig.backlog, rig.room), (Backlog { slots: 4, settled: Slot(0) }, 1));
 
     let outcome = Outcome { slot: Slot(1), reports: Vec::new() };
     let outcome = Batch { time: UnixMillis(22), items: vec![Item::Outcome(outcome)] };
-    assert_eq!(rig.tell(Input::Propose(outcome.clone())), "order(22)");
+    assert_eq!(rig.handle(Input::Propose(outcome.clone())), "order(22)");
     let commands = vec![Some(rig.verified(outcome))];
     let block = Block { number: 2, time: UnixMillis(1_002), commands };
-    assert_eq!(rig.tell(Input::FromOrderer(FromOrderer::Decided(block))), "5=2 1 own, passed(2)");
+    assert_eq!(rig.handle(Input::FromOrderer(FromOrderer::Decided(block))), "5=2 1 own, passed(2)");
     assert_eq!(rig.backlog, Backlog { slots: 5, settled: Slot(1) });
 
-    rig.tell(Input::Stable(certified(2, "cometbft 1 2")));
+    rig.handle(Input::Stable(certified(2, "cometbft 1 2")));
     assert_eq!((rig.backlog, rig.room), (Backlog { slots: 3, settled: Slot(2) }, 0));
 }
 
 #[test]
-fn whoever_owes_what_is_no_clients_request_is_replaced() {
+fn a_primary_that_proposes_no_outcome_is_replaced() {
     let mut rig = Rig::started(32, Stable::genesis());
-    assert_eq!(rig.tell(Input::SuspectPrimary), "enter(1, r1)");
+    assert_eq!(rig.handle(Input::SuspectPrimary), "enter(1, r1)");
     assert_eq!(rig.engine.view(), View(1));
 }

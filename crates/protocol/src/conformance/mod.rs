@@ -23,7 +23,7 @@ pub mod network;
 mod storm;
 mod suite;
 
-pub use network::{Network, Node, Weather};
+pub use network::{Conditions, Network, Node};
 pub use storm::{outlives_storms, serves_beside};
 pub use suite::{
     ignores_stale_verdicts, is_deterministic, replays_after_every_prefix_of_effects,
@@ -99,7 +99,7 @@ pub trait Subject: Clone {
     /// The same with counters that certify whatever they are asked for, so that an engine has
     /// nothing but its records to be consistent by.
     #[must_use]
-    fn gullible(&self) -> Self {
+    fn permissive(&self) -> Self {
         self.clone()
     }
 

@@ -19,7 +19,7 @@ type Loss<S> = Box<dyn Fn(ReplicaId, &Message<S>) -> bool>;
 
 /// What the network does to messages.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Conditions {
     /// Messages lost, in percent.
     pub loss_percent: u64,
     /// Messages delivered twice, in percent.
@@ -30,12 +30,12 @@ pub struct Weather {
     pub sync_ms_max: u64,
 }
 
-impl Weather {
+impl Conditions {
     /// Nothing is lost; a message takes up to 2 ms, so that they overtake each other.
-    pub const FAIR: Self =
+    pub const RELIABLE: Self =
         Self { loss_percent: 0, copies_percent: 0, delay_ms_max: 2, sync_ms_max: 2 };
     /// A fifth is lost, a fifth comes twice, the rest is late and in no order.
-    pub const FOUL: Self =
+    pub const LOSSY: Self =
         Self { loss_percent: 20, copies_percent: 20, delay_ms_max: 60, sync_ms_max: 20 };
 }
 
@@ -131,7 +131,7 @@ pub struct Network<S: Subject> {
     /// The replicas.
     pub nodes: Vec<Node<S>>,
     /// What happens to messages from now on.
-    pub weather: Weather,
+    pub conditions: Conditions,
     /// Which messages are lost whatever the weather, by their receiver and content.
     pub losses: Vec<Loss<S>>,
     /// Replicas that are not held to the protocol.
@@ -161,12 +161,12 @@ pub struct Network<S: Subject> {
 impl<S: Subject> Network<S> {
     /// All replicas of the subject's committee, started on empty disks.
     #[must_use]
-    pub fn new(subject: S, seed: u64, weather: Weather) -> Self {
+    pub fn new(subject: S, seed: u64, conditions: Conditions) -> Self {
         let n = subject.committee().n();
         let mut network = Self {
             subject,
             nodes: (0..n).map(|_| Node::new()).collect(),
-            weather,
+            conditions,
             losses: Vec::new(),
             byzantine: BTreeSet::new(),
             log: BTreeMap::new(),
@@ -337,7 +337,7 @@ impl<S: Subject> Network<S> {
 
     /// Whether all replicas that are up and correct are at the end of the log.
     #[must_use]
-    pub fn is_level(&self) -> bool {
+    pub fn is_caught_up(&self) -> bool {
         let last = self.log.last_key_value().map_or(Slot(0), |(slot, _)| *slot);
         let replicas = self.subject.committee().replicas();
         replicas.filter(|it| !self.byzantine.contains(it)).all(|replica| {
@@ -425,7 +425,7 @@ impl<S: Subject> Network<S> {
                     node.syncing = true;
                     let (life, effects) = (node.life, node.effects.len());
                     let after = Duration::from_micros(
-                        self.random.below(self.weather.sync_ms_max * 1000 + 1),
+                        self.random.below(self.conditions.sync_ms_max * 1000 + 1),
                     );
                     self.after(after, Event::Synced { replica, life, effects });
                 }
@@ -544,12 +544,12 @@ impl<S: Subject> Network<S> {
         for receiver in receivers.into_iter().filter(|receiver| *receiver != from) {
             *self.carried.entry(self.subject.word(message)).or_default() += 1;
             let is_chosen = self.losses.iter().any(|is_lost| is_lost(receiver, message));
-            if is_chosen || self.random.below(100) < self.weather.loss_percent {
+            if is_chosen || self.random.below(100) < self.conditions.loss_percent {
                 continue;
             }
-            let instances = 1 + u64::from(self.random.below(100) < self.weather.copies_percent);
+            let instances = 1 + u64::from(self.random.below(100) < self.conditions.copies_percent);
             for _ in 0..instances {
-                let delay = self.random.below(self.weather.delay_ms_max * 1000 + 1);
+                let delay = self.random.below(self.conditions.delay_ms_max * 1000 + 1);
                 let message = message.clone();
                 let event = Event::Deliver { from, to: receiver, message };
                 self.after(Duration::from_micros(delay), event);
@@ -628,7 +628,7 @@ impl<S: Subject> Network<S> {
             if node.committed >= held {
                 node.state = stable.clone();
             }
-            if self.random.below(100) >= self.weather.loss_percent {
+            if self.random.below(100) >= self.conditions.loss_percent {
                 let after = Duration::from_micros(self.random.below(20_000));
                 let input = Input::Stable(stable);
                 self.after(after, Event::Input { replica, life, input });

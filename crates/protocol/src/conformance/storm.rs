@@ -1,6 +1,6 @@
 //! Mishaps, one after the other.
 
-use super::{Network, Random, Subject, Weather};
+use super::{Conditions, Network, Random, Subject};
 use crate::{
     Input,
     adversary::{Behaviour, Byzantine, Equivocates},
@@ -9,7 +9,7 @@ use quorate_types::{ReplicaId, View};
 use std::{fmt::Debug, time::Duration};
 
 /// One random mishap, and how it ends.
-fn mishap<S: Subject>(network: &mut Network<S>, random: &mut Random) {
+fn inject_fault<S: Subject>(network: &mut Network<S>, random: &mut Random) {
     let n = u64::try_from(network.nodes.len()).unwrap();
     let f = u64::try_from(network.subject.committee().f()).unwrap();
     let any = |random: &mut Random| ReplicaId(u16::try_from(random.below(n)).unwrap());
@@ -50,16 +50,17 @@ fn mishap<S: Subject>(network: &mut Network<S>, random: &mut Random) {
 /// # Panics
 /// If it does not.
 pub fn outlives_storms<S: Subject>(subject: &S, seed: u64) {
-    let mut network = Network::new(subject.clone(), seed, Weather::FOUL);
+    let mut network = Network::new(subject.clone(), seed, Conditions::LOSSY);
     let n = network.nodes.len();
     let mut random = Random::new(seed ^ 0xabcd);
     for round in 0..12 {
         network.submit(round * 10..round * 10 + random.below(10));
         network.run_for(Duration::from_millis(random.below(800)));
-        mishap(&mut network, &mut random);
+        inject_fault(&mut network, &mut random);
     }
-    network.weather = Weather::FAIR;
-    let done = network.run_until(Duration::from_secs(200), |it| it.is_served() && it.is_level());
+    network.conditions = Conditions::RELIABLE;
+    let done =
+        network.run_until(Duration::from_secs(200), |it| it.is_served() && it.is_caught_up());
     let engines = network.nodes.iter().map(|it| &it.engine).collect::<Vec<_>>();
     assert!(done, "n = {n}, seed {seed} is stuck: {engines:?}");
     let accused = network.nodes.iter().flat_map(|node| &node.accusations).collect::<Vec<_>>();
@@ -76,7 +77,7 @@ where
     S: Subject<Engine = Byzantine<P>>,
     P: Equivocates + Debug,
 {
-    let mut network = Network::new(subject, seed, Weather::FAIR);
+    let mut network = Network::new(subject, seed, Conditions::RELIABLE);
     for (replica, behaviour) in behaviours {
         network.byzantine.insert(ReplicaId(*replica));
         network.node_mut(*replica).engine.as_mut().unwrap().set(Some(behaviour.clone()));
@@ -85,7 +86,8 @@ where
         network.submit(round * 4..round * 4 + 4);
         network.run_for(Duration::from_millis(300));
     }
-    let done = network.run_until(Duration::from_secs(120), |it| it.is_served() && it.is_level());
+    let done =
+        network.run_until(Duration::from_secs(120), |it| it.is_served() && it.is_caught_up());
     let engines: Vec<_> = network.nodes.iter().map(|it| &it.engine).collect();
     assert!(done, "seed {seed}, {behaviours:?}: stuck: {engines:?}");
     network

@@ -1,6 +1,6 @@
 //! The suite.
 
-use super::{Engine, Network, Random, Subject, Weather};
+use super::{Conditions, Engine, Network, Random, Subject};
 use crate::{Effect, Input, Outbox, Protocol, Stable, Verdict};
 use quorate_crypto::Delivery;
 use quorate_types::{Digest, ReplicaId, Time};
@@ -13,19 +13,19 @@ const LONG: Duration = Duration::from_secs(120);
 
 /// A run that goes through everything: load, foul weather, the loss of a primary, its return.
 fn eventful<S: Subject>(subject: S, seed: u64) -> Network<S> {
-    let mut network = Network::new(subject, seed, Weather::FAIR);
+    let mut network = Network::new(subject, seed, Conditions::RELIABLE);
     network.record(ReplicaId(1));
     network.submit(0..8);
     network.run_for(Duration::from_millis(100));
-    network.weather = Weather::FOUL;
+    network.conditions = Conditions::LOSSY;
     network.submit(8..14);
     network.run_for(Duration::from_millis(200));
     network.crash(ReplicaId(0));
     network.submit(14..20);
     network.run_for(Duration::from_secs(6));
     network.start(ReplicaId(0));
-    network.weather = Weather::FAIR;
-    let done = network.run_until(LONG, |it| it.is_served() && it.is_level());
+    network.conditions = Conditions::RELIABLE;
+    let done = network.run_until(LONG, |it| it.is_served() && it.is_caught_up());
     assert!(done, "seed {seed}: it gets stuck");
     network
 }
@@ -70,28 +70,28 @@ pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64)
         if at % 2 == 1 {
             order.reverse();
         }
-        let subject = &subject.gullible();
-        let mut again = Again { subject, engine: subject.engine(me), said: &said, at };
-        again.tell(Input::Start { records: records.clone(), stable: Stable::genesis() });
+        let subject = &subject.permissive();
+        let mut restarted = Restarted { subject, engine: subject.engine(me), said: &said, at };
+        restarted.handle(Input::Start { records: records.clone(), stable: Stable::genesis() });
         for Delivery { signer, via, message } in order {
-            if again.engine.wants(*via, message.get()) {
+            if restarted.engine.wants(*via, message.get()) {
                 let (signer, via, message) = (*signer, *via, message.clone());
-                again.tell(Input::Message { signer, via, message });
+                restarted.handle(Input::Message { signer, via, message });
             }
         }
     }
 }
 
 /// A restarted engine whose every proposal is accepted, and whose every word is compared.
-struct Again<'a, S: Subject> {
+struct Restarted<'a, S: Subject> {
     subject: &'a S,
     engine: Engine<S>,
     said: &'a BTreeMap<Vec<u8>, Digest>,
     at: usize,
 }
 
-impl<S: Subject> Again<'_, S> {
-    fn tell(&mut self, input: Input<Engine<S>>) {
+impl<S: Subject> Restarted<'_, S> {
+    fn handle(&mut self, input: Input<Engine<S>>) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut out = Outbox::new();
@@ -134,20 +134,20 @@ impl<S: Subject> Again<'_, S> {
 /// # Panics
 /// If it does.
 pub fn survives_garbage<S: Subject>(subject: &S, seed: u64) {
-    let mut network = Network::new(subject.clone(), seed, Weather::FAIR);
-    let liar = ReplicaId(u16::try_from(subject.committee().n() - 1).unwrap());
-    network.byzantine.insert(liar);
+    let mut network = Network::new(subject.clone(), seed, Conditions::RELIABLE);
+    let byzantine = ReplicaId(u16::try_from(subject.committee().n() - 1).unwrap());
+    network.byzantine.insert(byzantine);
     let mut random = Random::new(seed);
     for round in 0..60 {
         network.submit([round]);
         for _ in 0..20 {
-            let message = subject.garbage(liar, &mut random);
-            let to = ReplicaId(u16::try_from(random.below(u64::from(liar.0))).unwrap());
-            network.inject(liar, to, message);
+            let message = subject.garbage(byzantine, &mut random);
+            let to = ReplicaId(u16::try_from(random.below(u64::from(byzantine.0))).unwrap());
+            network.inject(byzantine, to, message);
         }
         network.run_for(Duration::from_millis(20));
     }
-    let done = network.run_until(LONG, |it| it.is_served() && it.is_level());
+    let done = network.run_until(LONG, |it| it.is_served() && it.is_caught_up());
     assert!(done, "seed {seed}: garbage stops it");
 }
 
@@ -156,9 +156,9 @@ pub fn survives_garbage<S: Subject>(subject: &S, seed: u64) {
 /// # Panics
 /// If it has.
 pub fn ignores_stale_verdicts<S: Subject>(subject: &S, seed: u64) {
-    let mut network = Network::new(subject.clone(), seed, Weather::FAIR);
+    let mut network = Network::new(subject.clone(), seed, Conditions::RELIABLE);
     network.stale_verdicts = true;
     network.submit(0..20);
-    let done = network.run_until(LONG, |it| it.is_served() && it.is_level());
+    let done = network.run_until(LONG, |it| it.is_served() && it.is_caught_up());
     assert!(done, "seed {seed}: a stale verdict stops it");
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Verdict,
     adversary::{Behaviour, Byzantine},
-    conformance::{self, Network, Random, Subject, Weather, certificate_with},
+    conformance::{self, Conditions, Network, Random, Subject, certificate_with},
     engine::DqPbft,
     ordering::OrderingConfig,
     pbft::Pbft,
@@ -143,11 +143,14 @@ impl Subject for Cluster {
             Body::PrePrepare(proposal) => (Phase::PrePrepare, &proposal.vote),
             Body::Prepare(vote) => (Phase::Prepare, vote),
             Body::Commit(vote) => (Phase::Commit, vote),
-            Body::ViewChange(report) if report.signer == from => {
-                return Some(((9u8, instance, report.view).to_wire(), whole(report.to_wire())));
+            Body::ViewChange(view_change) if view_change.signer == from => {
+                return Some((
+                    (9u8, instance, view_change.view).to_wire(),
+                    whole(view_change.to_wire()),
+                ));
             }
-            Body::NewView(opening) if opening.signer == from => {
-                return Some(((8u8, instance, opening.view).to_wire(), whole(opening.to_wire())));
+            Body::NewView(new_view) if new_view.signer == from => {
+                return Some(((8u8, instance, new_view.view).to_wire(), whole(new_view.to_wire())));
             }
             _ => return None,
         };

@@ -3,8 +3,8 @@
 use super::*;
 use crate::{
     adversary::Byzantine,
-    conformance::{self, Network, Random, Subject, Weather, certificate},
-    pbft::tests::Word,
+    conformance::{self, Conditions, Network, Random, Subject, certificate},
+    pbft::tests::TestCommand,
     wire::*,
 };
 use quorate_crypto::{
@@ -22,11 +22,11 @@ use std::{
 };
 
 mod model;
-mod reports;
 mod stories;
+mod view_changes;
 
 /// A message whose claims the tests check themselves: certificates hold by name here.
-struct Checked(Message<Word>);
+struct Checked(Message<TestCommand>);
 
 impl Claims for Checked {
     fn signer(&self) -> Option<ReplicaId> {
@@ -44,7 +44,7 @@ pub(super) struct Counters {
     verifier: Arc<Verifier>,
     /// By replica, with how often each was started.
     pub(super) counters: Arc<Mutex<Vec<(Counter, u8)>>>,
-    gullible: bool,
+    permissive: bool,
     linear: bool,
 }
 
@@ -52,7 +52,7 @@ impl Clone for Counters {
     /// A copy of everything, so that two runs do not share counters.
     fn clone(&self) -> Self {
         let mut copy = Self::new(u16::try_from(self.committee.n()).unwrap());
-        (copy.gullible, copy.linear) = (self.gullible, self.linear);
+        (copy.permissive, copy.linear) = (self.permissive, self.linear);
         copy
     }
 }
@@ -73,7 +73,7 @@ impl Counters {
         let domain = Domain::new(&origin.to_string()).trusting(CounterKeys::new());
         let counter = |replica| (started(domain.origin(), keyring, replica, 0), 0);
         let counters = Arc::new(Mutex::new(committee.replicas().map(counter).collect()));
-        Self { committee, domain, keyring, verifier, counters, gullible: false, linear: false }
+        Self { committee, domain, keyring, verifier, counters, permissive: false, linear: false }
     }
 
     /// The same with a collector of votes.
@@ -93,7 +93,7 @@ impl Counters {
         VoteSigner::Mac { keyring: self.keyring, replica }
     }
 
-    pub(super) fn hybster(&self, me: ReplicaId) -> Hybster<Word> {
+    pub(super) fn hybster(&self, me: ReplicaId) -> Hybster<TestCommand> {
         let key = self.counters.lock().unwrap()[me.position()].0.key();
         let config = OrderingConfig {
             window: 8,
@@ -118,7 +118,7 @@ impl Counters {
 }
 
 impl Subject for Counters {
-    type Engine = Byzantine<Hybster<Word>>;
+    type Engine = Byzantine<Hybster<TestCommand>>;
 
     fn committee(&self) -> Committee {
         self.committee
@@ -128,11 +128,15 @@ impl Subject for Counters {
         Byzantine::new(self.hybster(me), me, self.committee)
     }
 
-    fn command(&self, number: u64) -> Word {
-        Word(number)
+    fn command(&self, number: u64) -> TestCommand {
+        TestCommand(number)
     }
 
-    fn verify(&self, via: ReplicaId, message: Message<Word>) -> Option<Delivery<Message<Word>>> {
+    fn verify(
+        &self,
+        via: ReplicaId,
+        message: Message<TestCommand>,
+    ) -> Option<Delivery<Message<TestCommand>>> {
         let mut claims = Vec::new();
         message.claims(&self.domain, &mut claims);
         let signer = message.signer().unwrap_or(via);
@@ -144,7 +148,7 @@ impl Subject for Counters {
         Some(Delivery { signer, via, message: delivery.message.map(|checked| checked.0) })
     }
 
-    fn word(&self, message: &Message<Word>) -> &'static str {
+    fn word(&self, message: &Message<TestCommand>) -> &'static str {
         match &message.body {
             Body::PrePrepare(_) => "PrePrepare",
             Body::Prepare(_) => "Prepare",
@@ -158,7 +162,7 @@ impl Subject for Counters {
         }
     }
 
-    fn vote(&self, from: ReplicaId, message: &Message<Word>) -> Option<(Vec<u8>, Digest)> {
+    fn vote(&self, from: ReplicaId, message: &Message<TestCommand>) -> Option<(Vec<u8>, Digest)> {
         let vote = match &message.body {
             Body::PrePrepare(proposal) => &proposal.vote,
             Body::Commit(vote) => vote,
@@ -171,14 +175,14 @@ impl Subject for Counters {
         (vote.signer == from).then_some((place, vote.header.digest))
     }
 
-    fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<Word> {
+    fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<TestCommand> {
         Message { instance: 0, body: garbage(self, from, random) }
     }
 
     fn attest(&self, me: ReplicaId, request: &Request) -> Result<Certified, CounterError> {
         let mut all = self.counters.lock().unwrap();
         let counter = &mut all[me.position()].0;
-        if self.gullible {
+        if self.permissive {
             let mut fresh = started(self.domain.origin(), self.keyring, me, 0);
             let before = Value { slot: Slot(request.new.slot.0.saturating_sub(1)), ..request.new };
             let _ = fresh.certify(&move_request(request.instance, before));
@@ -187,16 +191,16 @@ impl Subject for Counters {
         counter.certify(request)
     }
 
-    fn gullible(&self) -> Self {
+    fn permissive(&self) -> Self {
         // The keys that the others know stay known.
         let domain = Domain::new(self.domain.origin());
         let known = self.domain.counters().unwrap().copied();
-        Self { gullible: true, domain: domain.trusting(known), ..self.clone() }
+        Self { permissive: true, domain: domain.trusting(known), ..self.clone() }
     }
 }
 
 /// A message with right signatures, as far as a vote key makes them, and arbitrary numbers.
-fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<Word> {
+fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<TestCommand> {
     fn number(random: &mut Random) -> u64 {
         match random.below(4) {
             0 => random.draw(),
@@ -205,7 +209,7 @@ fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<Word>
         }
     }
     let (view, slot) = (View(number(random)), Slot(number(random)));
-    let command = Word(random.below(3));
+    let command = TestCommand(random.below(3));
     let digest = digest_of(Some(&command));
     let header = Header { view, slot, digest };
     let signature = Signature([7; 64]);
@@ -298,13 +302,15 @@ fn it_outlives_storms_with_a_collector() {
 
 /// A cluster at rest, which then orders one batch; what that took, by kinds of message.
 fn one_batch(world: Counters) -> Network<Counters> {
-    let mut network = Network::new(world, 1, Weather::FAIR);
+    let mut network = Network::new(world, 1, Conditions::RELIABLE);
     let begun = |it: &Network<Counters>| it.nodes.iter().all(|node| node.entered.is_some());
     assert!(network.run_until(Duration::from_secs(5), begun));
     network.run_for(Duration::from_millis(300));
     network.carried.clear();
     network.submit([1]);
-    assert!(network.run_until(Duration::from_millis(150), |it| it.is_served() && it.is_level()));
+    assert!(
+        network.run_until(Duration::from_millis(150), |it| it.is_served() && it.is_caught_up())
+    );
     network.run_for(Duration::from_millis(40));
     network
 }

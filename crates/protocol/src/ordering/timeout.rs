@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_doubles_with_each_failed_view_and_is_restored_by_one_that_works() {
+    fn the_timeout_doubles_with_each_failed_view_and_resets_after_one_that_works() {
         let mut view_timeout = ViewTimeout::new(Duration::from_secs(1));
         let mut waits = Vec::new();
         for _ in 0..4 {

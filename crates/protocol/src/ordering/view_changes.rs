@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn f_plus_one_reports_above_mine_name_the_smallest_view_to_join() {
+    fn f_plus_one_messages_for_higher_views_name_the_view_to_join() {
         assert_eq!(
             view_changes(&[(1, 4), (2, 9)]).join(View(0)),
             None,
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_report_replaces_the_older_one_and_an_older_is_no_news() {
+    fn a_newer_message_replaces_an_older_one_and_an_older_one_is_ignored() {
         let mut view_changes = view_changes(&[(1, 4)]);
         assert!(
             !view_changes.insert(ReplicaId(1), View(4), 4)
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_view_needs_a_quorum_of_reports_for_exactly_it() {
+    fn a_new_view_needs_a_quorum_of_messages_for_exactly_that_view() {
         let view_changes = view_changes(&[(0, 2), (1, 2), (2, 2), (3, 2), (4, 3)]);
         assert!(view_changes.quorum_for(View(2)).is_none());
         assert!(view_changes.quorum_reached(View(2)) && !view_changes.quorum_reached(View(3)));

@@ -4,7 +4,7 @@ use super::{voting::PHASES, *};
 use crate::{
     Effect, Input, Outbox, Protocol, To,
     adversary::{Behaviour, Byzantine},
-    conformance::{self, Network, Random, Subject, Weather, certificate},
+    conformance::{self, Conditions, Network, Random, Subject, certificate},
     ordering::{
         SlotState, Timer,
         three_phase::{PhaseVotes, choose},
@@ -34,9 +34,9 @@ mod stuck;
 mod wire;
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Word(pub(crate) u64);
+pub(crate) struct TestCommand(pub(crate) u64);
 
-impl Claims for Word {
+impl Claims for TestCommand {
     fn signer(&self) -> Option<ReplicaId> {
         None
     }
@@ -45,7 +45,7 @@ impl Claims for Word {
 }
 
 /// A message whose claims the tests check themselves: certificates hold by name here.
-struct Checked(Message<Word>);
+struct Checked(Message<TestCommand>);
 
 impl Claims for Checked {
     fn signer(&self) -> Option<ReplicaId> {
@@ -57,7 +57,7 @@ impl Claims for Checked {
 
 /// A committee of PBFT replicas that sign by MACs.
 #[derive(Clone)]
-pub(super) struct Macs {
+pub(super) struct MacCluster {
     pub(super) committee: Committee,
     pub(super) instance: u32,
     pub(super) window: u64,
@@ -66,7 +66,7 @@ pub(super) struct Macs {
     verifier: Arc<Verifier>,
 }
 
-impl Macs {
+impl MacCluster {
     pub(super) fn new(n: u16) -> Self {
         let origin = Origin::parse("dev.localhost/quorate/0123456789abcdef/bft").unwrap();
         let committee = Committee::new(n, FaultModel::Bft).unwrap();
@@ -87,7 +87,7 @@ impl Macs {
         Vote::sign(header, phase, me, &self.key(me), &self.domain, self.instance)
     }
 
-    pub(super) fn message(&self, body: Body<Word>) -> Message<Word> {
+    pub(super) fn message(&self, body: Body<TestCommand>) -> Message<TestCommand> {
         Message { instance: self.instance, body }
     }
 
@@ -99,7 +99,7 @@ impl Macs {
         }
     }
 
-    pub(super) fn pbft(&self, me: ReplicaId) -> Pbft<Word> {
+    pub(super) fn pbft(&self, me: ReplicaId) -> Pbft<TestCommand> {
         Pbft::new(self.config(me), self.key(me))
     }
 
@@ -116,8 +116,8 @@ impl Macs {
     pub(super) fn verified(
         &self,
         via: ReplicaId,
-        message: Message<Word>,
-    ) -> Option<Delivery<Message<Word>>> {
+        message: Message<TestCommand>,
+    ) -> Option<Delivery<Message<TestCommand>>> {
         let mut claims = Vec::new();
         message.claims(&self.domain, &mut claims);
         let signer = message.signer().unwrap_or(via);
@@ -130,8 +130,8 @@ impl Macs {
     }
 }
 
-impl Subject for Macs {
-    type Engine = Byzantine<Pbft<Word>>;
+impl Subject for MacCluster {
+    type Engine = Byzantine<Pbft<TestCommand>>;
 
     fn committee(&self) -> Committee {
         self.committee
@@ -141,15 +141,19 @@ impl Subject for Macs {
         Byzantine::new(self.pbft(me), me, self.committee)
     }
 
-    fn command(&self, number: u64) -> Word {
-        Word(number)
+    fn command(&self, number: u64) -> TestCommand {
+        TestCommand(number)
     }
 
-    fn verify(&self, via: ReplicaId, message: Message<Word>) -> Option<Delivery<Message<Word>>> {
+    fn verify(
+        &self,
+        via: ReplicaId,
+        message: Message<TestCommand>,
+    ) -> Option<Delivery<Message<TestCommand>>> {
         self.verified(via, message)
     }
 
-    fn word(&self, message: &Message<Word>) -> &'static str {
+    fn word(&self, message: &Message<TestCommand>) -> &'static str {
         match &message.body {
             Body::PrePrepare(_) => "PrePrepare",
             Body::Prepare(_) => "Prepare",
@@ -165,17 +169,20 @@ impl Subject for Macs {
         }
     }
 
-    fn vote(&self, from: ReplicaId, message: &Message<Word>) -> Option<(Vec<u8>, Digest)> {
+    fn vote(&self, from: ReplicaId, message: &Message<TestCommand>) -> Option<(Vec<u8>, Digest)> {
         let (phase, vote) = match &message.body {
             Body::PrePrepare(proposal) => (Phase::PrePrepare, &proposal.vote),
             Body::Prepare(vote) => (Phase::Prepare, vote),
             Body::Commit(vote) => (Phase::Commit, vote),
             // A replica reports once for each view.
-            Body::ViewChange(report) if report.signer == from => {
-                return Some(((9u8, report.view).to_wire(), Digest(hash(&report.to_wire()))));
+            Body::ViewChange(view_change) if view_change.signer == from => {
+                return Some((
+                    (9u8, view_change.view).to_wire(),
+                    Digest(hash(&view_change.to_wire())),
+                ));
             }
-            Body::NewView(opening) if opening.signer == from => {
-                return Some(((8u8, opening.view).to_wire(), Digest(hash(&opening.to_wire()))));
+            Body::NewView(new_view) if new_view.signer == from => {
+                return Some(((8u8, new_view.view).to_wire(), Digest(hash(&new_view.to_wire()))));
             }
             _ => return None,
         };
@@ -183,7 +190,7 @@ impl Subject for Macs {
         (vote.signer == from).then_some((place, vote.header.digest))
     }
 
-    fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<Word> {
+    fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<TestCommand> {
         garbage(self, from, random)
     }
 }
@@ -194,7 +201,7 @@ fn hash(bytes: &[u8]) -> [u8; 32] {
 }
 
 /// A message with right signatures and arbitrary numbers.
-fn garbage(macs: &Macs, from: ReplicaId, random: &mut Random) -> Message<Word> {
+fn garbage(cluster: &MacCluster, from: ReplicaId, random: &mut Random) -> Message<TestCommand> {
     fn number(random: &mut Random) -> u64 {
         match random.below(4) {
             0 => random.draw(),
@@ -202,24 +209,27 @@ fn garbage(macs: &Macs, from: ReplicaId, random: &mut Random) -> Message<Word> {
             _ => random.below(40),
         }
     }
-    let command = Word(random.below(3));
-    let digest =
-        if random.below(2) == 0 { digest_of::<Word>(None) } else { digest_of(Some(&command)) };
-    let content = (digest == digest_of(Some(&command))).then(|| Arc::new(command.clone()));
+    let command = TestCommand(random.below(3));
+    let digest = if random.below(2) == 0 {
+        digest_of::<TestCommand>(None)
+    } else {
+        digest_of(Some(&command))
+    };
+    let payload = (digest == digest_of(Some(&command))).then(|| Arc::new(command.clone()));
     let (view, slot) = (number(random), number(random));
-    let vote = |phase| macs.vote(from.0, phase, view, slot, digest);
+    let vote = |phase| cluster.vote(from.0, phase, view, slot, digest);
     let signature = Signature([0; 64]);
     let ballots = vec![Ballot { signer: from, signature: vote(Phase::Commit).signature }; 3];
     let header = Header { view: View(view), slot: Slot(slot), digest };
     let body = match random.below(10) {
-        0 => Body::PrePrepare(PrePrepare { vote: vote(Phase::PrePrepare), command: content }),
+        0 => Body::PrePrepare(PrePrepare { vote: vote(Phase::PrePrepare), command: payload }),
         1 => Body::Prepare(vote(Phase::Prepare)),
         2 => Body::Commit(vote(Phase::Commit)),
-        3 => Body::Decided(Decided { header, command: content, commits: ballots }),
+        3 => Body::Decided(Decided { header, command: payload, commits: ballots }),
         4 | 5 => {
             let stable = Slot(0);
             let (view, signer) = (View(view), from);
-            let mut report = ViewChange {
+            let mut view_change = ViewChange {
                 view,
                 stable,
                 certificate: None,
@@ -227,16 +237,16 @@ fn garbage(macs: &Macs, from: ReplicaId, random: &mut Random) -> Message<Word> {
                 signer,
                 signature,
             };
-            let bytes = report.statement(&macs.domain, 0);
-            report.signature = macs.key(from).sign(&bytes);
+            let bytes = view_change.statement(&cluster.domain, 0);
+            view_change.signature = cluster.key(from).sign(&bytes);
             if random.below(2) == 0 {
-                Body::ViewChange(report)
+                Body::ViewChange(view_change)
             } else {
-                let view_changes = vec![report; 3];
-                let mut opening = NewView { view, view_changes, signer, signature };
-                let bytes = opening.statement(&macs.domain, 0);
-                opening.signature = macs.key(from).sign(&bytes);
-                Body::NewView(opening)
+                let view_changes = vec![view_change; 3];
+                let mut new_view = NewView { view, view_changes, signer, signature };
+                let bytes = new_view.statement(&cluster.domain, 0);
+                new_view.signature = cluster.key(from).sign(&bytes);
+                Body::NewView(new_view)
             }
         }
         6 => Body::Status(Status {
@@ -257,5 +267,5 @@ fn garbage(macs: &Macs, from: ReplicaId, random: &mut Random) -> Message<Word> {
         }),
         _ => Body::Stable(Arc::new(StableCertificate::clone(&certificate(Slot(0))))),
     };
-    macs.message(body)
+    cluster.message(body)
 }

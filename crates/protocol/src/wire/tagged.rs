@@ -48,7 +48,7 @@ mod tests {
     use quorate_types::Wire as _;
 
     #[test]
-    fn a_record_of_the_only_instance_is_what_it_always_was() {
+    fn a_record_of_instance_0_has_no_tag() {
         let record = Some(7_u64);
         let only = Tagged { instance: 0, record };
         assert_eq!(only.to_wire(), record.to_wire());

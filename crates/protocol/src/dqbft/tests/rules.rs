@@ -5,12 +5,12 @@ use crate::wire::{Fetch, Record};
 
 #[test]
 fn every_replica_proposes_and_one_log_comes_of_it() {
-    let mut network = Network::new(Cluster::new(4), 1, Weather::FAIR);
+    let mut network = Network::new(Cluster::new(4), 1, Conditions::RELIABLE);
     for round in 0..10 {
         network.submit(round * 8..round * 8 + 8);
         network.run_for(Duration::from_millis(40));
     }
-    let done = network.run_until(Duration::from_secs(5), |it| it.is_served() && it.is_level());
+    let done = network.run_until(Duration::from_secs(5), |it| it.is_served() && it.is_caught_up());
     assert!(done, "{:?}", network.nodes.iter().map(|it| &it.engine).collect::<Vec<_>>());
     let lanes = network.nodes[0].engine.as_ref().unwrap().engine().state.positions.clone();
     assert!(lanes.iter().all(|position| position.0 > 0), "{lanes:?}");
@@ -37,9 +37,9 @@ fn a_byzantine_replica_stops_nobody() {
 }
 
 #[test]
-fn r5_who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
+fn r5_a_leader_that_sends_only_to_the_orders_primary_deposes_only_itself() {
     for seed in 0..6 {
-        let mut network = Network::new(Cluster::new(4), seed, Weather::FAIR);
+        let mut network = Network::new(Cluster::new(4), seed, Conditions::RELIABLE);
         network.byzantine.insert(ReplicaId(3));
         let withheld = Behaviour::Withhold([ReplicaId(1), ReplicaId(2)].into());
         network.node_mut(3).engine.as_mut().unwrap().set(Some(withheld));
@@ -48,7 +48,7 @@ fn r5_who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
             network.run_for(Duration::from_millis(300));
         }
         let limit = Duration::from_secs(60);
-        assert!(network.run_until(limit, |it| it.is_served() && it.is_level()), "seed {seed}");
+        assert!(network.run_until(limit, |it| it.is_served() && it.is_caught_up()), "seed {seed}");
         for replica in 0..3 {
             let node = network.node(replica);
             assert_eq!(node.entered, Some(View(0)), "seed {seed}: r{replica} left r0's view");
@@ -60,23 +60,25 @@ fn r5_who_tells_the_orders_primary_alone_deposes_nobody_but_itself() {
 
 /// Of five or more, neither half is a quorum: the lane decides neither proposal.
 #[test]
-fn r6_who_tells_two_halves_two_things_costs_the_order_no_primary() {
-    for (n, liar) in [5, 6, 7].into_iter().flat_map(|n| (1..n).map(move |it| (n, it))) {
-        let mut network = Network::new(Cluster::new(n), 1, Weather::FAIR);
-        network.byzantine.insert(ReplicaId(liar));
-        network.node_mut(liar).engine.as_mut().unwrap().set(Some(Behaviour::Equivocate));
+fn r6_an_equivocating_lane_leader_does_not_depose_the_orders_primary() {
+    for (n, byzantine) in [5, 6, 7].into_iter().flat_map(|n| (1..n).map(move |it| (n, it))) {
+        let mut network = Network::new(Cluster::new(n), 1, Conditions::RELIABLE);
+        network.byzantine.insert(ReplicaId(byzantine));
+        network.node_mut(byzantine).engine.as_mut().unwrap().set(Some(Behaviour::Equivocate));
         network.run_for(Duration::from_millis(100));
-        network.feed(ReplicaId(liar), Input::Propose(network.subject.command(99)));
+        network.feed(ReplicaId(byzantine), Input::Propose(network.subject.command(99)));
         network.run_for(Duration::from_secs(3));
         network.submit([1]);
-        assert!(network.run_until(Duration::from_secs(60), |it| it.is_served() && it.is_level()));
-        assert_eq!(network.node(0).entered, Some(View(0)), "r{liar} of {n}");
+        assert!(
+            network.run_until(Duration::from_secs(60), |it| it.is_served() && it.is_caught_up())
+        );
+        assert_eq!(network.node(0).entered, Some(View(0)), "r{byzantine} of {n}");
     }
 }
 
 #[test]
 fn a_lane_goes_back_to_its_owner_after_a_while() {
-    let mut network = Network::new(Cluster::new(4), 5, Weather::FAIR);
+    let mut network = Network::new(Cluster::new(4), 5, Conditions::RELIABLE);
     // Its first proposals are lost, and leave a hole that only another leader can fill.
     for (cut_off, commands) in [(true, 0..8), (false, 8..16)] {
         network.node_mut(2).cut_off = cut_off;
@@ -93,12 +95,12 @@ fn a_lane_goes_back_to_its_owner_after_a_while() {
     network.start(ReplicaId(2));
     let limit = Duration::from_secs(30);
     assert!(network.run_until(limit, |it| primary(it) == Some(ReplicaId(2))));
-    assert!(network.run_until(limit, |it| it.is_served() && it.is_level()));
+    assert!(network.run_until(limit, |it| it.is_served() && it.is_caught_up()));
 }
 
 #[test]
-fn r1_only_the_lanes_decision_says_what_a_reference_stands_for() {
-    let (mut engine, reference) = told_of_a_proposal();
+fn r1_only_the_lanes_decision_says_what_a_reference_means() {
+    let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
     let named = question(reference).batch;
     assert!(engine.assemble(Some(&named)).is_none(), "a proposal is no decision");
@@ -114,8 +116,8 @@ fn r1_only_the_lanes_decision_says_what_a_reference_stands_for() {
 }
 
 #[test]
-fn r2_a_place_that_is_named_twice_or_behind_a_hole_executes_as_nothing() {
-    let (mut engine, reference) = told_of_a_proposal();
+fn r2_a_repeated_reference_or_one_after_a_gap_executes_nothing() {
+    let (mut engine, reference) = engine_with_proposal();
     let decided = (reference.digest, Some(Arc::new(Cluster::new(4).command(1))));
     engine.lanes[2].decided.extend([1, 3].map(|number| (Slot(number), decided.clone())));
     engine.state = engine.assemble(Some(&question(reference).batch)).unwrap().lanes;
@@ -128,7 +130,7 @@ fn r2_a_place_that_is_named_twice_or_behind_a_hole_executes_as_nothing() {
 
 #[test]
 fn r3_a_fresh_slot_that_names_something_out_of_turn_is_refused() {
-    let (mut engine, reference) = told_of_a_proposal();
+    let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
     let (first, second) =
         (question(reference), question(Reference { number: Slot(2), ..reference }));
@@ -142,7 +144,7 @@ fn r3_a_fresh_slot_that_names_something_out_of_turn_is_refused() {
 #[test]
 fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
     for fresh in [true, false] {
-        let (mut engine, reference) = told_of_a_proposal();
+        let (mut engine, reference) = engine_with_proposal();
         let PendingVerdict { view, digest, batch, .. } =
             question(Reference { number: Slot(5), ..reference });
         let (instance, slot, proposal) = (0, Slot(3), Some(batch));
@@ -157,7 +159,7 @@ fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
 
 #[test]
 fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_or_view_to_come() {
-    let (engine, reference) = told_of_a_proposal();
+    let (engine, reference) = engine_with_proposal();
     let at = Moment { now: Time(0), clock: UnixMillis(60_000) };
     let vet = |ms, items| engine.vet(at, Slot(1), &Batch { time: UnixMillis(ms), items });
     let named = Item::Reference(reference);
@@ -171,7 +173,7 @@ fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_or_view_to_co
 
 #[test]
 fn with_counters_a_slot_has_no_more_calls_than_instances_can_report_on() {
-    let (mut engine, reference) = told_of_a_proposal();
+    let (mut engine, reference) = engine_with_proposal();
     engine.config = engine.config.with_batches(1, 1 << 20, true);
     engine.config.committee = Committee::new(4, FaultModel::Hybrid).unwrap();
     let batch = Some(Arc::new(Cluster::new(4).command(1)));
@@ -186,7 +188,7 @@ fn with_counters_a_slot_has_no_more_calls_than_instances_can_report_on() {
 
 #[test]
 fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
-    let (mut engine, Reference { digest, .. }) = told_of_a_proposal();
+    let (mut engine, Reference { digest, .. }) = engine_with_proposal();
     engine.config.external_service = true;
     let (slot, view, mut out) = (Slot(8), View(0), Outbox::new());
     let judge = Effect::Judge { instance: 0, slot, view, digest, proposal: None, fresh: true };
@@ -196,7 +198,7 @@ fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
 
 #[test]
 fn r8_probation_follows_from_the_log_and_binds_votes() {
-    let (mut engine, reference) = told_of_a_proposal();
+    let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
     let striking = |view| {
         let items = vec![Item::Strike(reference, View(view))];
@@ -231,7 +233,7 @@ fn approve(engine: &mut DqPbft, reference: Reference) {
 }
 
 /// An engine that has just started, and a lane's first proposal as its leader sent it.
-fn told_of_a_proposal() -> (DqPbft, Reference) {
+fn engine_with_proposal() -> (DqPbft, Reference) {
     let cluster = Cluster::new(4);
     let mut engine = cluster.dqbft(ReplicaId(1));
     let start = Input::Start { records: Vec::new(), stable: Stable::genesis() };
@@ -256,7 +258,7 @@ fn question(reference: Reference) -> PendingVerdict {
 
 #[test]
 fn r6_and_r9_a_proposal_is_ordered_once_it_was_judged_whatever_its_lane_decides() {
-    let (mut engine, reference) = told_of_a_proposal();
+    let (mut engine, reference) = engine_with_proposal();
     assert_eq!(engine.verdict(Slot(1), &question(reference)), None);
     approve(&mut engine, reference);
     let other = Reference { digest: Digest([3; 32]), ..reference };
@@ -270,8 +272,8 @@ fn r6_and_r9_a_proposal_is_ordered_once_it_was_judged_whatever_its_lane_decides(
 }
 
 #[test]
-fn r7_who_leads_a_lane_fills_the_places_that_decided_slots_name() {
-    let (mut engine, reference) = told_of_a_proposal();
+fn r7_a_lanes_leader_fills_the_positions_that_decided_slots_refer_to() {
+    let (mut engine, reference) = engine_with_proposal();
     let own = Reference { instance: engine.state.instance(ReplicaId(1)), ..reference };
     let body = Body::Fetch(Fetch { slot: Slot(1), digest: own.digest });
     let command = Some(question(own).batch);
@@ -289,8 +291,8 @@ fn r7_who_leads_a_lane_fills_the_places_that_decided_slots_name() {
 }
 
 #[test]
-fn who_lags_behind_a_lost_disk_still_learns_what_the_earlier_lanes_decided() {
-    let (mut engine, reference) = told_of_a_proposal();
+fn retired_lanes_answer_until_the_rejoin_is_certified() {
+    let (mut engine, reference) = engine_with_proposal();
     let before = engine.state.clone();
     engine.committed = Slot(3);
     engine.state.begin_anew(ReplicaId(3), &Digest([5; 32]));
@@ -306,7 +308,7 @@ fn who_lags_behind_a_lost_disk_still_learns_what_the_earlier_lanes_decided() {
 
 #[test]
 fn a_lane_keeps_its_view_over_a_restart_after_the_order_forgot_its_records() {
-    let mut network = Network::new(Cluster::new(4), 1, Weather::FAIR);
+    let mut network = Network::new(Cluster::new(4), 1, Conditions::RELIABLE);
     // Its first proposal is lost, which leaves a hole.
     for cut_off in [true, false] {
         network.node_mut(2).cut_off = cut_off;
@@ -340,7 +342,7 @@ fn a_lane_keeps_its_view_over_a_restart_after_the_order_forgot_its_records() {
 
 #[test]
 fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
-    let (mut engine, reference) = told_of_a_proposal();
+    let (mut engine, reference) = engine_with_proposal();
     let (view, primary, owner) = (View(1), ReplicaId(3), ReplicaId(2));
     engine.lanes[2].unreferenced_since = Some((Slot(1), Time(0), Slot(0)));
     engine.blocked = Some((owner, Slot(1), Time(0)));
@@ -354,7 +356,7 @@ fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
 
 #[test]
 fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
-    let (mut engine, _) = told_of_a_proposal();
+    let (mut engine, _) = engine_with_proposal();
     let (owner, now) = (ReplicaId(2), Time(0).plus(Duration::from_secs(60)));
     engine.heard[2] = (now, Time(0));
     (engine.lanes[2].view, engine.lanes[2].primary) = (View(1), Some(ReplicaId(3)));
@@ -368,7 +370,7 @@ fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
 
 #[test]
 fn a_replica_sends_one_status_for_all_its_instances() {
-    let mut network = Network::new(Cluster::new(7), 1, Weather::FAIR);
+    let mut network = Network::new(Cluster::new(7), 1, Conditions::RELIABLE);
     network.run_for(Duration::from_millis(2_500));
     network.carried.clear();
     network.run_for(Duration::from_secs(10));
@@ -385,7 +387,7 @@ fn last_of_seven() -> (Cluster, DqPbft) {
 }
 
 /// That r5 get its lane back.
-fn wish_of(cluster: &Cluster, signer: u16) -> ReinstateVote {
+fn vote_of(cluster: &Cluster, signer: u16) -> ReinstateVote {
     let (signer, lane) = (ReplicaId(signer), Lanes::new(cluster.committee).instance(ReplicaId(5)));
     ReinstateVote::sign((lane, View(7)), signer, &cluster.key(signer), &cluster.domain)
 }
@@ -406,20 +408,20 @@ fn show(cluster: &Cluster, engine: &mut DqPbft, votes: Vec<ReinstateVote>) -> Ve
 }
 
 #[test]
-fn a_lane_is_left_for_its_owner_only_when_a_quorum_wishes_it() {
+fn a_lane_returns_to_its_owner_only_when_a_quorum_votes_for_it() {
     let (cluster, mut engine) = last_of_seven();
     for (from, said, view) in [(0, 0, 0), (1, 0, 0), (1, 0, 0), (2, 1, 0), (3, 5, 7)] {
-        let sent = show(&cluster, &mut engine, vec![wish_of(&cluster, from)]);
+        let sent = show(&cluster, &mut engine, vec![vote_of(&cluster, from)]);
         assert_eq!((sent.len(), engine.lanes[5].view), (said, View(view)));
     }
 }
 
 #[test]
-fn who_alone_heard_a_quorum_wish_takes_the_others_along() {
+fn a_replica_with_a_quorum_of_reinstate_votes_takes_the_others_along() {
     let ((cluster, mut first), (_, mut other)) = (last_of_seven(), last_of_seven());
-    let shown = show(&cluster, &mut first, (0..4).map(|it| wish_of(&cluster, it)).collect());
+    let shown = show(&cluster, &mut first, (0..4).map(|it| vote_of(&cluster, it)).collect());
     show(&cluster, &mut other, shown);
     assert_eq!(other.lanes[5].view, View(7));
-    let forged = ReinstateVote { signer: ReplicaId(1), ..wish_of(&cluster, 0) };
+    let forged = ReinstateVote { signer: ReplicaId(1), ..vote_of(&cluster, 0) };
     assert!(cluster.verify(ReplicaId(0), Pbft::bundle_reinstate_votes(vec![forged])).is_none());
 }

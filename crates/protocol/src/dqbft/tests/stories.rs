@@ -14,14 +14,14 @@
 //! | `propose r2` | r2 proposes one request, which nobody retries |
 //! | `depose r2` | all replicas lost patience with the leader of r2's lane |
 //! | `lose order.Prepare`, `lose lane.NewView r0` | such messages are lost; those to r0 |
-//! | `lose order.Prepare 1`, `mend` | those about place 1 are lost; none are any more |
+//! | `lose order.Prepare 1`, `stop-losing` | those about place 1 are lost; none are any more |
 //! | `rename r2` | r0, the order's primary, names the first place of r2's lane again |
 //! | `log` | each slot, and where the lanes stand after it |
 //! | `show` | where everybody stands |
 
 use super::*;
 use crate::{
-    pbft::tests::stories::{Theatre, go_as_they_say},
+    pbft::tests::stories::{StoryRunner, assert_stories_match},
     wire::Status,
 };
 
@@ -31,14 +31,14 @@ const LIMIT: Duration = Duration::from_secs(60);
 struct Stage {
     network: Network<Cluster>,
     submitted: u64,
-    told: String,
+    output: String,
     commands: usize,
 }
 
 impl Default for Stage {
     fn default() -> Self {
-        let network = Network::new(Cluster::new(4), 1, Weather::FAIR);
-        Self { network, submitted: 0, told: String::new(), commands: 0 }
+        let network = Network::new(Cluster::new(4), 1, Conditions::RELIABLE);
+        Self { network, submitted: 0, output: String::new(), commands: 0 }
     }
 }
 
@@ -50,13 +50,13 @@ impl Stage {
         known.ok_or_else(|| format!("there is no replica {word}"))
     }
 
-    fn tell(&mut self, line: &str) {
-        self.told += line;
-        self.told.push('\n');
+    fn print(&mut self, line: &str) {
+        self.output += line;
+        self.output.push('\n');
     }
 
     fn settle(&mut self) -> Result<(), String> {
-        if !self.network.run_until(LIMIT, |it| it.is_served() && it.is_level()) {
+        if !self.network.run_until(LIMIT, |it| it.is_served() && it.is_caught_up()) {
             return Err("the requests are not in the log after a minute".to_owned());
         }
         let batches = self.network.log.values().flatten();
@@ -65,9 +65,9 @@ impl Stage {
         all.sort_by_key(|item| item.to_wire());
         all.dedup();
         let repeated = count - all.len();
-        self.tell(&format!("the log has all {} requests", all.len()));
+        self.print(&format!("the log has all {} requests", all.len()));
         if repeated > 0 {
-            self.tell(&format!("{repeated} of them more than once, which are executed once"));
+            self.print(&format!("{repeated} of them more than once, which are executed once"));
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Stage {
     fn log(&mut self) {
         for (slot, state) in self.network.states.clone() {
             let what = self.network.log[&slot].as_ref().map_or("nothing", |_| "a batch");
-            self.tell(&format!("slot {slot} executes {what}; {state}"));
+            self.print(&format!("slot {slot} executes {what}; {state}"));
         }
     }
 
@@ -140,12 +140,12 @@ impl Stage {
                     format!("{replica}: order in v{view}, led by {order}; lanes led by {lanes}")
                 }
             };
-            self.tell(&line);
+            self.print(&line);
         }
     }
 }
 
-impl Theatre for Stage {
+impl StoryRunner for Stage {
     fn command(&mut self, line: &str) -> Result<(), String> {
         let mut words = line.split(' ');
         let (verb, one, other) = (words.next().unwrap_or_default(), words.next(), words.next());
@@ -173,7 +173,7 @@ impl Theatre for Stage {
                 self.network.feed(self.replica(one)?, Input::Propose(command));
             }
             "lose" => self.lose(one, other)?,
-            "mend" => self.network.losses.clear(),
+            "stop-losing" => self.network.losses.clear(),
             "rename" => self.rename(self.replica(one)?),
             "log" => self.log(),
             "depose" if one.is_some() => self.depose_lane(self.replica(one)?),
@@ -196,10 +196,10 @@ impl Theatre for Stage {
         Ok(())
     }
 
-    fn take_told(&mut self) -> String {
-        match std::mem::take(&mut self.told) {
-            told if told.is_empty() => "nothing to tell\n".to_owned(),
-            told => told,
+    fn take_output(&mut self) -> String {
+        match std::mem::take(&mut self.output) {
+            output if output.is_empty() => "nothing to tell\n".to_owned(),
+            output => output,
         }
     }
 
@@ -209,6 +209,6 @@ impl Theatre for Stage {
 }
 
 #[test]
-fn lanes_do_what_the_stories_tell() {
-    go_as_they_say::<Stage>("lanes");
+fn lanes_behave_as_the_stories_say() {
+    assert_stories_match::<Stage>("lanes");
 }

@@ -50,8 +50,13 @@ fn establish(summary: ViewSummary) -> Arc<Established> {
 }
 
 /// A report for a view, by a counter that last voted in `last`.
-fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<HybsterViewChange> {
-    let entered = told.base.summary.view;
+fn view_change(
+    counter: u8,
+    view: View,
+    output: &Correct,
+    last: Option<View>,
+) -> Arc<HybsterViewChange> {
+    let entered = output.base.summary.view;
     let voted = last.map(|view| Value { view, slot: Slot(1) });
     let from = voted.unwrap_or_default().max(Value::begin(entered));
     let entry = |digest| Prepared {
@@ -63,12 +68,12 @@ fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Hy
         view,
         stable: Slot(0),
         certificate: None,
-        entries: told.vote.map(entry).into_iter().collect(),
+        entries: output.vote.map(entry).into_iter().collect(),
         key: key(counter),
         endorsement: None,
-        base: Some(Arc::clone(&told.base)),
+        base: Some(Arc::clone(&output.base)),
         moves: vec![CounterMove { from, to: view, signature: UNSIGNED }],
-        pending_keys: told.pending_keys.clone(),
+        pending_keys: output.pending_keys.clone(),
         signer: ReplicaId(counter.min(2).into()),
         signature: UNSIGNED,
     })
@@ -76,10 +81,10 @@ fn report(counter: u8, view: View, told: &Correct, last: Option<View>) -> Arc<Hy
 
 impl State {
     /// The reports of the correct replicas first, and then every set with one of r2.
-    fn openings(&self, view: View) -> Vec<Vec<Arc<HybsterViewChange>>> {
+    fn new_views(&self, view: View) -> Vec<Vec<Arc<HybsterViewChange>>> {
         let [a, b] = [0, 1].map(|counter| {
             let it = &self.correct[usize::from(counter)];
-            report(counter, view, it, it.vote.map(|_| it.base.summary.view))
+            view_change(counter, view, it, it.vote.map(|_| it.base.summary.view))
         });
         let mut all = vec![vec![a.clone(), b.clone()]];
         for (base, (counter, last)) in
@@ -87,8 +92,8 @@ impl State {
         {
             let truth = last.filter(|it| it.0 == base.summary.view).map(|it| it.1);
             for vote in BTreeSet::from([None, truth]) {
-                let told = Correct { base: Arc::clone(base), vote, pending_keys: Vec::new() };
-                let z = report(counter, view, &told, last.map(|it| it.0));
+                let output = Correct { base: Arc::clone(base), vote, pending_keys: Vec::new() };
+                let z = view_change(counter, view, &output, last.map(|it| it.0));
                 let sets = [vec![&a, &z], vec![&b, &z], vec![&a, &b, &z]];
                 all.extend(sets.map(|set| set.into_iter().cloned().collect()));
             }
@@ -98,7 +103,7 @@ impl State {
 
     fn after(&self, view: View, keeps: Keeps) -> Result<Vec<Self>, &'static str> {
         let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
-        for (at, view_changes) in self.openings(view).into_iter().enumerate() {
+        for (at, view_changes) in self.new_views(view).into_iter().enumerate() {
             let signer = rules().committee.primary(view);
             let new_view = HybsterNewView { view, view_changes, signer, signature: UNSIGNED };
             let Some(history::OpenedView { summary, .. }) = rules().open(&new_view) else {
@@ -188,12 +193,12 @@ fn two_counters_lose_no_commit_for_long() {
 }
 
 #[test]
-fn without_doubts_the_old_counter_denies_the_new_ones_vote() {
+fn without_pending_keys_the_old_counter_denies_the_new_ones_vote() {
     assert_eq!(explore(2, |_, _| false), Err("a commit is lost"));
 }
 
 #[test]
-fn the_way_back_to_a_known_key_needs_a_doubt_too() {
+fn a_return_to_a_known_key_must_be_kept_as_pending_too() {
     let new_keys_alone: Keeps = |base, it| base.key(it.signer) != Some(it.key);
     assert_eq!(explore(3, new_keys_alone), Err("a commit is lost"));
 }

@@ -7,7 +7,7 @@ use quorate_crypto::counter::{self, Operation};
 const LONG: Duration = Duration::from_secs(60);
 
 /// Three replicas in view 3, in which r0 leads; their counters are the world's.
-pub(super) struct Three {
+pub(super) struct Fixture {
     pub(super) world: Counters,
     pub(super) rules: HistoryRules,
     pub(super) base: Arc<Established>,
@@ -17,10 +17,10 @@ fn at(view: u64, slot: u64) -> Value {
     Value { view: View(view), slot: Slot(slot) }
 }
 
-impl Three {
+impl Fixture {
     pub(super) fn new() -> Self {
         let world = Counters::new(3);
-        let (committee, noop) = (world.committee, digest_of::<Word>(None));
+        let (committee, noop) = (world.committee, digest_of::<TestCommand>(None));
         let rules = HistoryRules { instance: 0, committee, window: 8, noop };
         let keys: Vec<_> =
             world.counters.lock().unwrap().iter().map(|(it, _)| Some(it.key())).collect();
@@ -33,11 +33,11 @@ impl Three {
             all: true,
         };
         let base = Arc::new(Self::established(&world, summary));
-        let three = Self { world, rules, base };
+        let fixture = Self { world, rules, base };
         for replica in 0..3 {
-            three.moved(replica, 3, 0);
+            fixture.moved(replica, 3, 0);
         }
-        three
+        fixture
     }
 
     fn established(world: &Counters, summary: ViewSummary) -> Established {
@@ -57,7 +57,7 @@ impl Three {
     }
 
     pub(super) fn votes(&self, replica: u16, slot: u64, word: u64) -> Ballot {
-        let digest = digest_of(Some(&Word(word)));
+        let digest = digest_of(Some(&TestCommand(word)));
         let header = Header { view: View(3), slot: Slot(slot), digest };
         let request = vote_request(0, header);
         let certified = self.world.attest(ReplicaId(replica), &request).unwrap();
@@ -125,40 +125,40 @@ impl Three {
 /// r2, which was away, tells that nothing happened.
 #[test]
 fn a_commit_survives_views_that_were_skipped() {
-    let three = Three::new();
-    let proposal = three.votes(0, 1, 7);
-    three.votes(1, 1, 7);
-    let first = three.moved(0, 4, 0);
-    let second = three.moved(0, 5, 0);
-    let away = three.view_change(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
+    let fixture = Fixture::new();
+    let proposal = fixture.votes(0, 1, 7);
+    fixture.votes(1, 1, 7);
+    let first = fixture.moved(0, 4, 0);
+    let second = fixture.moved(0, 5, 0);
+    let away = fixture.view_change(2, 5, vec![fixture.moved(2, 5, 0)], Vec::new());
     assert!(away.is_complete(), "r2 certified nothing, and can prove that");
-    let lies = [
-        three.view_change(0, 5, vec![first, second], Vec::new()),
-        three.view_change(0, 5, vec![second], Vec::new()),
-        three.view_change(0, 5, vec![first], Vec::new()),
-        three.view_change(0, 5, Vec::new(), Vec::new()),
+    let incomplete = [
+        fixture.view_change(0, 5, vec![first, second], Vec::new()),
+        fixture.view_change(0, 5, vec![second], Vec::new()),
+        fixture.view_change(0, 5, vec![first], Vec::new()),
+        fixture.view_change(0, 5, Vec::new(), Vec::new()),
     ];
-    for (at, lie) in lies.iter().enumerate() {
-        assert!(!lie.is_complete(), "lie {at}");
-        assert_eq!(three.open(5, &[lie, &away]), None, "lie {at}");
+    for (at, message) in incomplete.iter().enumerate() {
+        assert!(!message.is_complete(), "lie {at}");
+        assert_eq!(fixture.open(5, &[message, &away]), None, "lie {at}");
     }
-    let digest = digest_of(Some(&Word(7)));
+    let digest = digest_of(Some(&TestCommand(7)));
     let header = Header { view: View(3), slot: Slot(1), digest };
     let entry = Prepared { header, proposal, prepares: Vec::new() };
-    let truth = three.view_change(0, 5, vec![first, second], vec![entry]);
-    let opened = three.open(5, &[&truth, &away]).unwrap();
+    let truth = fixture.view_change(0, 5, vec![first, second], vec![entry]);
+    let opened = fixture.open(5, &[&truth, &away]).unwrap();
     assert_eq!(opened.summary.implied, [digest]);
-    assert!(opened.summary.keys == three.base.summary.keys && !opened.summary.all);
+    assert!(opened.summary.keys == fixture.base.summary.keys && !opened.summary.all);
 }
 
 #[test]
-fn new_keys_take_the_reports_and_the_acknowledgements_of_all() {
-    let three = Three::new();
-    let moves: Vec<_> = (0..3).map(|replica| three.moved(replica, 4, 0)).collect();
-    three.world.restart_counter(ReplicaId(2));
+fn new_keys_need_view_changes_and_acknowledgements_from_all() {
+    let fixture = Fixture::new();
+    let moves: Vec<_> = (0..3).map(|replica| fixture.moved(replica, 4, 0)).collect();
+    fixture.world.restart_counter(ReplicaId(2));
     let view_change = |replica: u16| {
         let link = moves[usize::from(replica)];
-        three.view_change(
+        fixture.view_change(
             replica,
             4,
             if replica == 2 { Vec::new() } else { vec![link] },
@@ -166,50 +166,51 @@ fn new_keys_take_the_reports_and_the_acknowledgements_of_all() {
         )
     };
     let view_changes = [view_change(0), view_change(1), view_change(2)];
-    let without = three.open(4, &[&view_changes[0], &view_changes[1]]).unwrap();
-    assert_eq!(without.summary.keys, three.base.summary.keys, "two do without the third");
-    assert_eq!(three.open(4, &[&view_changes[0], &view_changes[2]]), None);
-    let opened = three.open(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
+    let without = fixture.open(4, &[&view_changes[0], &view_changes[1]]).unwrap();
+    assert_eq!(without.summary.keys, fixture.base.summary.keys, "two do without the third");
+    assert_eq!(fixture.open(4, &[&view_changes[0], &view_changes[2]]), None);
+    let opened = fixture.open(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
     assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(view_changes[2].key));
-    let mut established = Three::established(&three.world, opened.summary);
-    assert!(three.rules.is_established(&established));
+    let mut established = Fixture::established(&fixture.world, opened.summary);
+    assert!(fixture.rules.is_established(&established));
     established.acks.pop();
-    assert!(!three.rules.is_established(&established));
+    assert!(!fixture.rules.is_established(&established));
 }
 
 /// Its old counter lives on beside the new one. Whoever acknowledged the new key believes neither,
 /// as long as he does not know what became of it.
 #[test]
 fn a_counter_that_is_kept_beside_its_successor_is_of_no_use() {
-    let three = Three::new();
-    let old = three.view_change(2, 5, vec![three.moved(2, 5, 0)], Vec::new());
-    let known = three.view_change(0, 5, vec![three.moved(0, 5, 0)], Vec::new());
-    assert!(three.open(5, &[&known, &old]).is_some());
-    let mut doubting = HybsterViewChange::clone(&known);
-    three.world.restart_counter(ReplicaId(2));
-    doubting.pending_keys = vec![three.view_change(2, 4, Vec::new(), Vec::new()).announcement()];
-    doubting.signature =
-        three.world.key(ReplicaId(0)).sign(&doubting.statement(&three.world.domain, 0));
-    let doubting = Arc::new(doubting);
-    assert_eq!(three.open(5, &[&doubting, &old]), None);
-    let other = three.view_change(1, 5, vec![three.moved(1, 5, 0)], Vec::new());
-    let opened = three.open(5, &[&doubting, &other]).unwrap();
+    let fixture = Fixture::new();
+    let old = fixture.view_change(2, 5, vec![fixture.moved(2, 5, 0)], Vec::new());
+    let known = fixture.view_change(0, 5, vec![fixture.moved(0, 5, 0)], Vec::new());
+    assert!(fixture.open(5, &[&known, &old]).is_some());
+    let mut with_pending_key = HybsterViewChange::clone(&known);
+    fixture.world.restart_counter(ReplicaId(2));
+    with_pending_key.pending_keys =
+        vec![fixture.view_change(2, 4, Vec::new(), Vec::new()).announcement()];
+    with_pending_key.signature =
+        fixture.world.key(ReplicaId(0)).sign(&with_pending_key.statement(&fixture.world.domain, 0));
+    let with_pending_key = Arc::new(with_pending_key);
+    assert_eq!(fixture.open(5, &[&with_pending_key, &old]), None);
+    let other = fixture.view_change(1, 5, vec![fixture.moved(1, 5, 0)], Vec::new());
+    let opened = fixture.open(5, &[&with_pending_key, &other]).unwrap();
     assert_eq!(opened.summary.key(ReplicaId(2)), None, "it votes in no view before all agree");
 }
 
 #[test]
 fn a_restarted_counter_counts_again_and_others_go_on_meanwhile() {
     for seed in 0..8 {
-        let mut network = Network::new(Counters::new(3), seed, Weather::FAIR);
+        let mut network = Network::new(Counters::new(3), seed, Conditions::RELIABLE);
         network.submit(0..10);
-        assert!(network.run_until(LONG, |it| it.is_served() && it.is_level()));
+        assert!(network.run_until(LONG, |it| it.is_served() && it.is_caught_up()));
         network.crash(ReplicaId(2));
         network.subject.restart_counter(ReplicaId(2));
         network.submit(10..20);
         assert!(network.run_until(LONG, Network::is_served), "two of three are enough");
         network.start(ReplicaId(2));
         network.submit(20..30);
-        assert!(network.run_until(LONG, |it| it.is_served() && it.is_level()));
+        assert!(network.run_until(LONG, |it| it.is_served() && it.is_caught_up()));
         network.run_for(LONG);
         // Now it has to vote: one of the others is gone.
         network.crash(ReplicaId(0));
@@ -221,9 +222,9 @@ fn a_restarted_counter_counts_again_and_others_go_on_meanwhile() {
 #[test]
 fn without_any_counter_left_nothing_is_ordered_until_all_are_there() {
     for seed in 0..8 {
-        let mut network = Network::new(Counters::new(3), seed, Weather::FAIR);
+        let mut network = Network::new(Counters::new(3), seed, Conditions::RELIABLE);
         network.submit(0..10);
-        assert!(network.run_until(LONG, |it| it.is_served() && it.is_level()));
+        assert!(network.run_until(LONG, |it| it.is_served() && it.is_caught_up()));
         for replica in (0..3).map(ReplicaId) {
             network.crash(replica);
             network.subject.restart_counter(replica);
@@ -233,34 +234,34 @@ fn without_any_counter_left_nothing_is_ordered_until_all_are_there() {
         network.run_for(LONG);
         assert!(!network.is_served(), "seed {seed}: r2 may know of a commit");
         network.start(ReplicaId(2));
-        let done = network.run_until(LONG * 3, |it| it.is_served() && it.is_level());
+        let done = network.run_until(LONG * 3, |it| it.is_served() && it.is_caught_up());
         assert!(done, "seed {seed}: all are there, and nothing happens");
     }
 }
 
 #[test]
-fn a_counter_certifies_one_vote_for_a_place() {
-    let three = Three::new();
-    three.votes(1, 1, 7);
-    let digest = digest_of(Some(&Word(8)));
+fn a_counter_certifies_one_vote_per_view_and_slot() {
+    let fixture = Fixture::new();
+    fixture.votes(1, 1, 7);
+    let digest = digest_of(Some(&TestCommand(8)));
     let header = Header { view: View(3), slot: Slot(1), digest };
     let request = vote_request(0, header);
     assert_eq!(request.operation, Operation::Share);
     let refused = counter::CounterError::Refused { at: at(3, 1) };
-    assert_eq!(three.world.attest(ReplicaId(1), &request), Err(refused));
+    assert_eq!(fixture.world.attest(ReplicaId(1), &request), Err(refused));
 }
 
 /// It heard only later that view 3 was established, and never voted there.
 #[test]
-fn who_passed_an_established_view_by_can_report_from_there() {
-    let three = Three::new();
-    three.world.restart_counter(ReplicaId(1));
-    let mut base = Established::clone(&three.base);
-    base.summary.keys[1] = Some(three.world.counters.lock().unwrap()[1].0.key());
-    let named = three.moved(1, 5, 0);
+fn a_replica_that_skipped_an_established_view_can_use_it_as_its_base() {
+    let fixture = Fixture::new();
+    fixture.world.restart_counter(ReplicaId(1));
+    let mut base = Established::clone(&fixture.base);
+    base.summary.keys[1] = Some(fixture.world.counters.lock().unwrap()[1].0.key());
+    let named = fixture.moved(1, 5, 0);
     assert_eq!(named.from, at(0, 0));
     let mut view_change =
-        HybsterViewChange::clone(&three.view_change(1, 5, vec![named], Vec::new()));
+        HybsterViewChange::clone(&fixture.view_change(1, 5, vec![named], Vec::new()));
     assert!(!view_change.is_complete(), "the old view knows another counter");
     view_change.base = Some(Arc::new(base));
     assert!(view_change.is_complete());
@@ -270,43 +271,47 @@ fn who_passed_an_established_view_by_can_report_from_there() {
 
 #[test]
 fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
-    let three = Three::new();
+    let fixture = Fixture::new();
     let unsigned = |signer| Ballot { signer: ReplicaId(signer), signature: UNSIGNED };
-    let header = Header { view: View(3), slot: Slot(1), digest: three.rules.noop };
+    let header = Header { view: View(3), slot: Slot(1), digest: fixture.rules.noop };
     let verifies = |prepares| {
         let entry = Prepared { header, proposal: unsigned(0), prepares };
-        let body = Body::HybsterViewChange(three.view_change(0, 4, Vec::new(), vec![entry]));
-        three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
+        let body = Body::HybsterViewChange(fixture.view_change(0, 4, Vec::new(), vec![entry]));
+        fixture.world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
     };
     assert!(verifies(Vec::new()) && !verifies(vec![unsigned(1)]));
 }
 
 #[test]
-fn nobody_can_cast_doubt_on_a_counter_that_lives() {
-    let three = Three::new();
-    let said = three.view_change(2, 4, Vec::new(), Vec::new()).announcement();
+fn nobody_can_announce_another_key_for_a_running_counter() {
+    let fixture = Fixture::new();
+    let said = fixture.view_change(2, 4, Vec::new(), Vec::new()).announcement();
     let [first, second] =
-        [0, 1].map(|it| three.view_change(it, 5, vec![three.moved(it, 5, 0)], vec![]));
-    let doubting = |doubt| {
-        let mut view_change =
-            HybsterViewChange { pending_keys: vec![doubt], ..HybsterViewChange::clone(&first) };
-        let bytes = view_change.statement(&three.world.domain, 0);
-        view_change.signature = three.world.key(view_change.signer).sign(&bytes);
+        [0, 1].map(|it| fixture.view_change(it, 5, vec![fixture.moved(it, 5, 0)], vec![]));
+    let with_pending_key = |pending_key| {
+        let mut view_change = HybsterViewChange {
+            pending_keys: vec![pending_key],
+            ..HybsterViewChange::clone(&first)
+        };
+        let bytes = view_change.statement(&fixture.world.domain, 0);
+        view_change.signature = fixture.world.key(view_change.signer).sign(&bytes);
         Arc::new(view_change)
     };
-    let opened = three.open(5, &[&doubting(said), &second]).unwrap();
-    assert_eq!(opened.summary.keys, three.base.summary.keys);
-    let body =
-        Body::HybsterViewChange(doubting(KeyAnnouncement { key: PublicKey([9; 32]), ..said }));
-    assert!(three.world.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
+    let opened = fixture.open(5, &[&with_pending_key(said), &second]).unwrap();
+    assert_eq!(opened.summary.keys, fixture.base.summary.keys);
+    let body = Body::HybsterViewChange(with_pending_key(KeyAnnouncement {
+        key: PublicKey([9; 32]),
+        ..said
+    }));
+    assert!(fixture.world.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
 }
 
 #[test]
 fn a_key_that_no_counter_made_does_not_pass_for_a_restart() {
-    let mut three = Three::new();
+    let mut fixture = Fixture::new();
     let identities = [10, 11, 12].map(|byte| PublicKey([byte; 32]));
-    three.world.domain = three.world.domain.clone().identifying(&identities);
-    let (world, plain) = (&three.world, three.view_change(0, 4, Vec::new(), Vec::new()));
+    fixture.world.domain = fixture.world.domain.clone().identifying(&identities);
+    let (world, plain) = (&fixture.world, fixture.view_change(0, 4, Vec::new(), Vec::new()));
     let by = |identity| Some(world.keyring.mac_by(identity, &world.domain.endorsement(&plain.key)));
     let verifies = |key, endorsement| {
         let mut view_change =

@@ -5,18 +5,18 @@ use crate::Accusation;
 use std::time::Duration;
 
 /// A cluster in which the given replicas do their behaviours from the start, under load.
-fn with(n: u16, seed: u64, behaviours: &[(u16, Behaviour)]) -> Network<Macs> {
-    conformance::serves_beside(Macs::new(n), seed, behaviours)
+fn with(n: u16, seed: u64, behaviours: &[(u16, Behaviour)]) -> Network<MacCluster> {
+    conformance::serves_beside(MacCluster::new(n), seed, behaviours)
 }
 
 /// Whoever is convicted did something; everyone who did this is convicted.
-fn convicted(network: &Network<Macs>) -> BTreeSet<ReplicaId> {
-    let macs = &network.subject;
-    let honest = network.nodes.iter().zip(macs.committee.replicas());
+fn convicted(network: &Network<MacCluster>) -> BTreeSet<ReplicaId> {
+    let cluster = &network.subject;
+    let honest = network.nodes.iter().zip(cluster.committee.replicas());
     let honest = honest.filter(|(_, replica)| !network.byzantine.contains(replica));
     let charges = honest.flat_map(|(node, _)| &node.accusations);
     charges
-        .filter(|charge| evidence_holds(charge, &macs.domain, |claims| macs.holds(claims)))
+        .filter(|charge| evidence_holds(charge, &cluster.domain, |claims| cluster.holds(claims)))
         .map(|charge| charge.replica)
         .collect()
 }
@@ -63,26 +63,26 @@ fn mute_late_corrupt_and_selective_replicas_stop_nobody_and_frame_nobody() {
 }
 
 fn double_vote(rig: &Rig, by: u16, phase: Phase) -> Accusation {
-    let vote = |word| rig.macs.vote(by, phase, 0, 1, digest(word));
+    let vote = |word| rig.cluster.vote(by, phase, 0, 1, digest(word));
     evidence::charge(0, phase, vote(5), vote(6))
 }
 
 #[test]
-fn two_votes_for_one_place_are_evidence_that_anyone_can_check() {
+fn two_votes_for_one_slot_are_evidence_that_anyone_can_check() {
     for (phase, charge) in [(Phase::Prepare, "double-vote"), (Phase::Commit, "double-vote")] {
         let mut rig = Rig::new(4, 1);
         let body = |vote| match phase {
             Phase::Prepare => Body::Prepare(vote),
             _ => Body::Commit(vote),
         };
-        let vote = |rig: &Rig, word| body(rig.macs.vote(2, phase, 0, 1, digest(word)));
-        rig.hear(2, vote(&rig, 5));
-        let did = rig.hear(2, vote(&rig, 6));
-        let [accusation] = &accusations(&did)[..] else { panic!("{}", words(&did)) };
+        let vote = |rig: &Rig, word| body(rig.cluster.vote(2, phase, 0, 1, digest(word)));
+        rig.receive(2, vote(&rig, 5));
+        let effects = rig.receive(2, vote(&rig, 6));
+        let [accusation] = &accusations(&effects)[..] else { panic!("{}", summary(&effects)) };
         assert_eq!((accusation.replica, accusation.charge), (ReplicaId(2), charge));
-        let check = |claims: &[Claim]| rig.macs.holds(claims);
-        assert!(evidence_holds(accusation, &rig.macs.domain, check));
-        assert_eq!(words(&rig.hear(2, vote(&rig, 7))), "", "charged once");
+        let check = |claims: &[Claim]| rig.cluster.holds(claims);
+        assert!(evidence_holds(accusation, &rig.cluster.domain, check));
+        assert_eq!(summary(&rig.receive(2, vote(&rig, 7))), "", "charged once");
     }
 }
 
@@ -91,23 +91,23 @@ fn two_proposals_for_one_slot_are_shown_to_everyone() {
     let mut rig = Rig::new(4, 1);
     rig.accept(0, 1, 5);
     let body = rig.propose(0, 1, 6);
-    let did = rig.hear(0, body);
-    assert_eq!(words(&did), "accuse(r0, equivocation) PrePrepare(1) PrePrepare(1) Status");
-    let check = |claims: &[Claim]| rig.macs.holds(claims);
-    assert!(evidence_holds(&accusations(&did)[0], &rig.macs.domain, check));
+    let effects = rig.receive(0, body);
+    assert_eq!(summary(&effects), "accuse(r0, equivocation) PrePrepare(1) PrePrepare(1) Status");
+    let check = |claims: &[Claim]| rig.cluster.holds(claims);
+    assert!(evidence_holds(&accusations(&effects)[0], &rig.cluster.domain, check));
     let body = rig.propose(0, 1, 5);
-    assert_eq!(words(&rig.hear(2, body)), "", "the first one again, relayed, is no news");
+    assert_eq!(summary(&rig.receive(2, body)), "", "the first one again, relayed, is no news");
 }
 
 #[test]
 fn what_proves_nothing_convicts_nobody() {
     let rig = Rig::new(4, 1);
-    let check = |claims: &[Claim]| rig.macs.holds(claims);
-    let holds = |accusation: &Accusation| evidence_holds(accusation, &rig.macs.domain, check);
+    let check = |claims: &[Claim]| rig.cluster.holds(claims);
+    let holds = |accusation: &Accusation| evidence_holds(accusation, &rig.cluster.domain, check);
     let good = double_vote(&rig, 2, Phase::Commit);
     assert!(holds(&good));
 
-    let vote = |by, phase, view, slot, word| rig.macs.vote(by, phase, view, slot, digest(word));
+    let vote = |by, phase, view, slot, word| rig.cluster.vote(by, phase, view, slot, digest(word));
     let first = vote(2, Phase::Commit, 0, 1, 5);
     let seconds = [
         ("the same vote", first),
@@ -148,5 +148,5 @@ fn what_proves_nothing_convicts_nobody() {
 fn an_oversized_status_convicts_and_is_ignored() {
     let mut rig = Rig::new(4, 1);
     let status = Status { stages: vec![Stage::Nothing; 40], ..rig.status() };
-    assert_eq!(words(&rig.hear(2, Body::Status(status))), "accuse(r2, malformed)");
+    assert_eq!(summary(&rig.receive(2, Body::Status(status))), "accuse(r2, malformed)");
 }

@@ -63,15 +63,15 @@
 //! seeds and the other tests are about these.
 
 mod bugs;
-mod liar;
+mod byzantine;
 mod local;
-mod said;
+mod messages;
 mod space;
 
 use super::*;
-use local::{Local, Wrong};
+use local::{ReplicaState, Violation};
 use quorate_types::bug::Bug;
-use space::{Burst, Face, Place, Space};
+use space::{Burst, Observation, Space, StateId};
 use stateright::{
     Checker, DiscoveryClassification, HasDiscoveries, Model, Property, UniformChooser,
     report::{ReportData, ReportDiscovery, Reporter},
@@ -84,7 +84,7 @@ use std::{
 /// What is checked.
 #[derive(Clone)]
 struct Setting {
-    macs: Macs,
+    cluster: MacCluster,
     byzantine: ReplicaId,
     slots: u64,
     /// Views below this one are entered.
@@ -100,7 +100,7 @@ struct Setting {
     /// How many bursts long a run is, at most; without end if it is to be exhaustive.
     bursts: usize,
     /// Whether to keep all that others can notice, to compare two checks.
-    notices: bool,
+    records_observations: bool,
     bug: Option<Bug>,
 }
 
@@ -108,7 +108,7 @@ impl Setting {
     /// One slot and two views, without end.
     fn new(byzantine: u16) -> Self {
         Self {
-            macs: Macs { window: 1, ..Macs::new(4) },
+            cluster: MacCluster { window: 1, ..MacCluster::new(4) },
             byzantine: ReplicaId(byzantine),
             slots: 1,
             views: 2,
@@ -117,17 +117,17 @@ impl Setting {
             early: false,
             quiet: 2,
             bursts: usize::MAX,
-            notices: false,
+            records_observations: false,
             bug: None,
         }
     }
 
     fn of_slots(self, slots: u64) -> Self {
-        Self { macs: Macs { window: slots, ..self.macs }, slots, ..self }
+        Self { cluster: MacCluster { window: slots, ..self.cluster }, slots, ..self }
     }
 
     fn correct(&self) -> impl Iterator<Item = ReplicaId> {
-        self.macs.committee.replicas().filter(|it| *it != self.byzantine)
+        self.cluster.committee.replicas().filter(|it| *it != self.byzantine)
     }
 
     fn views(&self) -> impl Iterator<Item = View> + use<> {
@@ -139,16 +139,16 @@ impl Setting {
     }
 
     /// What there is to propose. No-ops come with a change of view.
-    fn commands(view: View) -> Vec<Option<Word>> {
+    fn commands(view: View) -> Vec<Option<TestCommand>> {
         let noop = (view > View(0)).then_some(None);
-        [Some(Word(1)), Some(Word(2))].into_iter().chain(noop).collect()
+        [Some(TestCommand(1)), Some(TestCommand(2))].into_iter().chain(noop).collect()
     }
 
-    fn liar_leads(&self) -> bool {
-        self.views().any(|view| self.macs.committee.primary(view) == self.byzantine)
+    fn byzantine_leads(&self) -> bool {
+        self.views().any(|view| self.cluster.committee.primary(view) == self.byzantine)
     }
 
-    fn tell(&self) -> String {
+    fn describe(&self) -> String {
         let count = |count: u64, word: &str| match count {
             0 => String::new(),
             1 => format!(", 1 {word}"),
@@ -169,32 +169,32 @@ impl Setting {
 
 /// Where the correct replicas stand.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-struct World([Place; 3]);
+struct World([StateId; 3]);
 
 /// The committee.
-struct Four(Mutex<Space>);
+struct ClusterModel(Mutex<Space>);
 
-impl Four {
+impl ClusterModel {
     fn space(&self) -> MutexGuard<'_, Space> {
         self.0.lock().unwrap()
     }
 
-    fn any(&self, world: &World, is: impl Fn(&Local) -> bool) -> bool {
+    fn any(&self, world: &World, is: impl Fn(&ReplicaState) -> bool) -> bool {
         let space = self.space();
-        world.0.iter().any(|place| is(space.local(*place)))
+        world.0.iter().any(|id| is(space.local(*id)))
     }
 
     fn commits_in(&self, world: &World, view: u64) -> bool {
         self.any(world, |it| it.committed.values().any(|(of, _)| *of == View(view)))
     }
 
-    fn never(&self, world: &World, wrong: Wrong) -> bool {
-        !self.any(world, |local| local.wrong == Some(wrong))
+    fn never(&self, world: &World, violation: Violation) -> bool {
+        !self.any(world, |local| local.violation == Some(violation))
     }
 
     fn agrees(&self, world: &World) -> bool {
         let space = self.space();
-        let committed = world.0.iter().flat_map(|place| &space.local(*place).committed);
+        let committed = world.0.iter().flat_map(|id| &space.local(*id).committed);
         let mut known = BTreeMap::new();
         committed
             .into_iter()
@@ -205,27 +205,28 @@ impl Four {
     /// replica, who proposes all there is, and no no-op in view 0.
     fn was_proposed(&self, world: &World) -> bool {
         let space = self.space();
-        let locals: Vec<&Local> = world.0.iter().map(|place| space.local(*place)).collect();
-        let noop = digest_of::<Word>(None);
+        let locals: Vec<&ReplicaState> = world.0.iter().map(|id| space.local(*id)).collect();
+        let noop = digest_of::<TestCommand>(None);
         let mut committed = locals.iter().flat_map(|local| local.committed.values());
         committed.all(|(view, digest)| match *digest == noop {
             true => *view > View(0),
             false => {
-                space.setting.liar_leads() || locals.iter().any(|it| it.proposed.contains(digest))
+                space.setting.byzantine_leads()
+                    || locals.iter().any(|it| it.proposed.contains(digest))
             }
         })
     }
 }
 
-impl Model for Four {
+impl Model for ClusterModel {
     type State = World;
     type Action = Burst;
 
     fn init_states(&self) -> Vec<World> {
         let mut space = self.space();
         let correct: Vec<ReplicaId> = space.setting.correct().collect();
-        let places: Vec<Place> = correct.into_iter().map(|me| space.begin(me)).collect();
-        vec![World(places.try_into().unwrap())]
+        let ids: Vec<StateId> = correct.into_iter().map(|me| space.begin(me)).collect();
+        vec![World(ids.try_into().unwrap())]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Burst>) {
@@ -240,58 +241,61 @@ impl Model for Four {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let restarts = self.space().setting.restarts > 0;
-        let came_back = Property::sometimes("a replica restarts and commits", |four: &Self, at| {
-            four.any(at, |it| it.came_back)
-        });
+        let committed_after_restart =
+            Property::sometimes("a replica restarts and commits", |model: &Self, at| {
+                model.any(at, |it| it.committed_after_restart)
+            });
         let always = vec![
             Property::always("agreement", Self::agrees),
             Property::always("what is committed was proposed", Self::was_proposed),
-            Property::always("nobody panics", |four: &Self, at| four.never(at, Wrong::Panics)),
-            Property::always("nobody correct contradicts himself", |four: &Self, at| {
-                four.never(at, Wrong::ContradictsItself)
+            Property::always("nobody panics", |model: &Self, at| {
+                model.never(at, Violation::Panics)
             }),
-            Property::always("nobody correct commits two things", |four: &Self, at| {
-                four.never(at, Wrong::CommitsTwoThings)
+            Property::always("nobody correct contradicts itself", |model: &Self, at| {
+                model.never(at, Violation::ContradictsItself)
             }),
-            Property::always("nobody correct leaves a gap", |four: &Self, at| {
-                four.never(at, Wrong::LeavesAGap)
+            Property::always("nobody correct commits two things", |model: &Self, at| {
+                model.never(at, Violation::CommitsTwoThings)
             }),
-            Property::always("nobody correct is accused", |four: &Self, at| {
-                four.never(at, Wrong::AccusesTheCorrect)
+            Property::always("nobody correct leaves a gap", |model: &Self, at| {
+                model.never(at, Violation::LeavesAGap)
             }),
-            Property::always("no view is entered that is not checked", |four: &Self, at| {
-                four.never(at, Wrong::GoesTooFar)
+            Property::always("nobody correct is accused", |model: &Self, at| {
+                model.never(at, Violation::AccusesTheCorrect)
+            }),
+            Property::always("no view is entered that is not checked", |model: &Self, at| {
+                model.never(at, Violation::GoesTooFar)
             }),
         ];
         let sometimes = vec![
-            Property::sometimes("view 0 commits", |four: &Self, at| four.commits_in(at, 0)),
-            Property::sometimes("view 1 commits", |four: &Self, at| four.commits_in(at, 1)),
-            Property::sometimes("view 1 commits what view 0 prepared", |four: &Self, at| {
-                four.any(at, |it| it.carried)
+            Property::sometimes("view 0 commits", |model: &Self, at| model.commits_in(at, 0)),
+            Property::sometimes("view 1 commits", |model: &Self, at| model.commits_in(at, 1)),
+            Property::sometimes("view 1 commits what view 0 prepared", |model: &Self, at| {
+                model.any(at, |it| it.carried)
             }),
         ];
-        let came_back = restarts.then_some(came_back);
-        always.into_iter().chain(sometimes).chain(came_back).collect()
+        let committed_after_restart = restarts.then_some(committed_after_restart);
+        always.into_iter().chain(sometimes).chain(committed_after_restart).collect()
     }
 }
 
 /// What a check came to.
 #[derive(Debug, Default)]
-struct Tape {
+struct CheckResult {
     generated: usize,
     unique: usize,
     depth: usize,
     seconds: f64,
     /// The locals and messages behind the states.
     size: String,
-    noticed: BTreeSet<[Face; 3]>,
+    observed: BTreeSet<[Observation; 3]>,
     examples: BTreeSet<&'static str>,
     /// What does not hold, with a run that shows it.
     violations: BTreeMap<&'static str, String>,
 }
 
-impl Tape {
-    fn complain(&self) {
+impl CheckResult {
+    fn assert_no_violation(&self) {
         for (name, run) in &self.violations {
             println!("violated: {name}\n  {run}");
         }
@@ -299,7 +303,7 @@ impl Tape {
     }
 }
 
-impl Reporter<Four> for Tape {
+impl Reporter<ClusterModel> for CheckResult {
     fn report_checking(&mut self, data: ReportData) {
         (self.generated, self.unique) = (data.total_states, data.unique_states);
         (self.depth, self.seconds) = (data.max_depth, data.duration.as_secs_f64());
@@ -307,19 +311,19 @@ impl Reporter<Four> for Tape {
 
     fn report_discoveries(
         &mut self,
-        four: &Four,
-        discoveries: BTreeMap<&'static str, ReportDiscovery<Four>>,
+        model: &ClusterModel,
+        discoveries: BTreeMap<&'static str, ReportDiscovery<ClusterModel>>,
     ) {
-        let space = four.space();
+        let space = model.space();
         self.size = space.size();
-        self.noticed = space.noticed.clone();
+        self.observed = space.observed.clone();
         for (name, found) in discoveries {
             if matches!(found.classification, DiscoveryClassification::Example) {
                 self.examples.insert(name);
                 continue;
             }
             let bursts = found.path.into_actions();
-            let steps: Vec<String> = bursts.iter().map(|burst| space.tell(burst)).collect();
+            let steps: Vec<String> = bursts.iter().map(|burst| space.describe(burst)).collect();
             self.violations.insert(name, steps.join("\n  "));
         }
     }
@@ -334,94 +338,97 @@ const HARMS: [&str; 2] = ["agreement", "what is committed was proposed"];
 
 /// Looks at every state, or at those within a number of bursts; at the first violation it ends, or,
 /// with a bug, at the first that does harm.
-fn look(setting: Setting) -> Tape {
-    let what = setting.tell();
+fn check(setting: Setting) -> CheckResult {
+    let what = setting.describe();
     let bursts = setting.bursts;
     let ends = match setting.bug {
         None => HasDiscoveries::AnyFailures,
         Some(_) => HasDiscoveries::AnyOf(BTreeSet::from(HARMS)),
     };
-    let checker =
-        Four(Mutex::new(Space::new(setting))).checker().target_max_depth(bursts).finish_when(ends);
-    let mut tape = Tape::default();
+    let checker = ClusterModel(Mutex::new(Space::new(setting)))
+        .checker()
+        .target_max_depth(bursts)
+        .finish_when(ends);
+    let mut result = CheckResult::default();
     // One thread: the shortest run is found first, and the counts are the same each time.
-    let _ = checker.spawn_bfs().report(&mut tape).join();
-    let Tape { generated, unique, depth, seconds, size, .. } = &tape;
+    let _ = checker.spawn_bfs().report(&mut result).join();
+    let CheckResult { generated, unique, depth, seconds, size, .. } = &result;
     let extent = if bursts == usize::MAX { "all" } else { "bounded" };
     println!(
         "model: {what}: {extent}, {unique} states ({generated} reached), {} bursts, \
          {seconds:.1} s; {size}",
         depth.saturating_sub(1)
     );
-    tape
+    result
 }
 
 /// Runs to their ends, drawn by chance, until so many states were seen: what is too much to look at
 /// as a whole is so looked at in depth.
 fn walks(setting: Setting, states: usize) {
-    let what = setting.tell();
-    let checker = Four(Mutex::new(Space::new(Setting { notices: true, ..setting })))
-        .checker()
-        .target_state_count(states)
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_simulation(1, UniformChooser)
-        .join();
-    let mut tape = Tape::default();
+    let what = setting.describe();
+    let checker =
+        ClusterModel(Mutex::new(Space::new(Setting { records_observations: true, ..setting })))
+            .checker()
+            .target_state_count(states)
+            .finish_when(HasDiscoveries::AnyFailures)
+            .spawn_simulation(1, UniformChooser)
+            .join();
+    let mut result = CheckResult::default();
     for (name, path) in checker.discoveries() {
         let classification = checker.discovery_classification(name);
         let found = BTreeMap::from([(name, ReportDiscovery { path, classification })]);
-        tape.report_discoveries(checker.model(), found);
+        result.report_discoveries(checker.model(), found);
     }
     println!(
         "model: {what}: walked, {} states ({} differ to others), up to {} bursts; {}; reached: {}",
         checker.state_count(),
-        tape.noticed.len(),
+        result.observed.len(),
         checker.max_depth(),
-        tape.size,
-        tape.examples.iter().copied().collect::<Vec<_>>().join(", ")
+        result.size,
+        result.examples.iter().copied().collect::<Vec<_>>().join(", ")
     );
-    tape.complain();
-    assert!(!tape.examples.is_empty(), "nothing was reached");
+    result.assert_no_violation();
+    assert!(!result.examples.is_empty(), "nothing was reached");
 }
 
 /// Nothing is violated.
-fn holds(setting: Setting) -> Tape {
-    let tape = look(setting);
-    tape.complain();
-    tape
+fn holds(setting: Setting) -> CheckResult {
+    let result = check(setting);
+    result.assert_no_violation();
+    result
 }
 
 /// The same, and everything is reached that shows the check not to be empty.
-fn holds_everywhere(setting: Setting) -> Tape {
-    let four = Four(Mutex::new(Space::new(setting.clone())));
-    let tape = holds(setting);
-    for property in four.properties() {
+fn holds_everywhere(setting: Setting) -> CheckResult {
+    let model = ClusterModel(Mutex::new(Space::new(setting.clone())));
+    let result = holds(setting);
+    for property in model.properties() {
         let sometimes = matches!(property.expectation, stateright::Expectation::Sometimes);
-        assert!(!sometimes || tape.examples.contains(property.name), "never: {}", property.name);
+        assert!(!sometimes || result.examples.contains(property.name), "never: {}", property.name);
     }
-    tape
+    result
 }
 
 #[test]
-fn one_slot_and_two_views_are_safe_when_a_backup_lies() {
+fn one_slot_and_two_views_are_safe_when_a_backup_is_byzantine() {
     holds_everywhere(Setting::new(2));
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
-fn one_slot_and_two_views_are_safe_when_the_first_primary_lies() {
+fn one_slot_and_two_views_are_safe_when_the_first_primary_is_byzantine() {
     holds_everywhere(Setting::new(0));
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
-fn one_slot_and_two_views_are_safe_when_the_second_primary_lies() {
+fn one_slot_and_two_views_are_safe_when_the_second_primary_is_byzantine() {
     holds_everywhere(Setting::new(1));
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
-fn a_refused_proposal_is_safe_whoever_lies() {
+fn a_refused_proposal_is_safe_whichever_replica_is_byzantine() {
     for byzantine in 0..3 {
         holds_everywhere(Setting { refusals: 1, ..Setting::new(byzantine) });
     }
@@ -429,13 +436,13 @@ fn a_refused_proposal_is_safe_whoever_lies() {
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
-fn a_restart_is_safe_when_a_backup_lies() {
+fn a_restart_is_safe_when_a_backup_is_byzantine() {
     holds_everywhere(Setting { restarts: 1, ..Setting::new(2) });
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_restart_is_safe_when_a_primary_lies_slow() {
+fn a_restart_is_safe_when_a_primary_is_byzantine_slow() {
     for byzantine in 0..2 {
         holds_everywhere(Setting { restarts: 1, ..Setting::new(byzantine) });
     }
@@ -445,13 +452,13 @@ fn a_restart_is_safe_when_a_primary_lies_slow() {
 #[test]
 #[ignore = "slow"]
 fn longer_bursts_and_early_votes_lead_nowhere_else_slow() {
-    let plain = Setting { notices: true, ..Setting::new(2) };
-    let seen = look(plain.clone());
+    let plain = Setting { records_observations: true, ..Setting::new(2) };
+    let seen = check(plain.clone());
     let longer = holds_everywhere(Setting { quiet: 3, ..plain.clone() });
     assert_eq!(longer.unique, seen.unique);
-    assert!(longer.noticed == seen.noticed);
+    assert!(longer.observed == seen.observed);
     let early = holds_everywhere(Setting { early: true, ..plain });
-    assert!(early.noticed == seen.noticed, "{} {}", early.noticed.len(), seen.noticed.len());
+    assert!(early.observed == seen.observed, "{} {}", early.observed.len(), seen.observed.len());
 }
 
 #[test]

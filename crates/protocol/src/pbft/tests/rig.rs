@@ -6,110 +6,116 @@ use crate::{Accusation, Stable};
 use std::time::Duration;
 
 pub(super) struct Rig {
-    pub(super) macs: Macs,
-    pub(super) engine: Pbft<Word>,
+    pub(super) cluster: MacCluster,
+    pub(super) engine: Pbft<TestCommand>,
     pub(super) now: Time,
     /// Every record that it wrote.
-    pub(super) records: Vec<Record<Word>>,
+    pub(super) records: Vec<Record<TestCommand>>,
     pub(super) me: ReplicaId,
 }
 
-pub(super) type Did = Vec<Effect<Pbft<Word>>>;
+pub(super) type Effects = Vec<Effect<Pbft<TestCommand>>>;
 
 impl Rig {
     /// Replica `me` of `n`, started on an empty disk.
     pub(super) fn new(n: u16, me: u16) -> Self {
-        Self::on(Macs::new(n), me)
+        Self::on(MacCluster::new(n), me)
     }
 
-    pub(super) fn on(macs: Macs, me: u16) -> Self {
+    pub(super) fn on(cluster: MacCluster, me: u16) -> Self {
         let me = ReplicaId(me);
-        let engine = macs.pbft(me);
+        let engine = cluster.pbft(me);
         let now = Time(1_000_000_000);
-        let mut rig = Self { macs, engine, now, records: Vec::new(), me };
-        rig.tell(Input::Start { records: Vec::new(), stable: Stable::genesis() });
+        let mut rig = Self { cluster, engine, now, records: Vec::new(), me };
+        rig.handle(Input::Start { records: Vec::new(), stable: Stable::genesis() });
         rig
     }
 
-    pub(super) fn tell(&mut self, input: Input<Pbft<Word>>) -> Did {
+    pub(super) fn handle(&mut self, input: Input<Pbft<TestCommand>>) -> Effects {
         let mut out = Outbox::new();
         self.engine.handle(self.now.into(), input, &mut out);
-        let did: Did = out.drain().collect();
-        self.records.extend(did.iter().filter_map(|effect| match effect {
+        let effects: Effects = out.drain().collect();
+        self.records.extend(effects.iter().filter_map(|effect| match effect {
             Effect::Persist { record, .. } | Effect::Note { record, .. } => Some(record.clone()),
             _ => None,
         }));
-        did
+        effects
     }
 
     /// The same replica after a crash, from what it wrote.
-    pub(super) fn restart(&mut self) -> Did {
+    pub(super) fn restart(&mut self) -> Effects {
         self.restart_at(Stable::genesis())
     }
 
     /// The same, and the state after a slot was still there.
-    pub(super) fn restart_at(&mut self, stable: Stable) -> Did {
-        self.engine = self.macs.pbft(self.me);
+    pub(super) fn restart_at(&mut self, stable: Stable) -> Effects {
+        self.engine = self.cluster.pbft(self.me);
         let records = self.records.clone();
-        self.tell(Input::Start { records, stable })
+        self.handle(Input::Start { records, stable })
     }
 
-    pub(super) fn hear(&mut self, via: u16, body: Body<Word>) -> Did {
-        let message = self.macs.message(body);
+    pub(super) fn receive(&mut self, via: u16, body: Body<TestCommand>) -> Effects {
+        let message = self.cluster.message(body);
         let via = ReplicaId(via);
-        let Delivery { signer, via, message } = self.macs.verified(via, message).expect("valid");
-        self.tell(Input::Message { signer, via, message })
+        let Delivery { signer, via, message } = self.cluster.verified(via, message).expect("valid");
+        self.handle(Input::Message { signer, via, message })
     }
 
-    pub(super) fn wants(&self, via: u16, body: Body<Word>) -> bool {
-        self.engine.wants(ReplicaId(via), &self.macs.message(body))
+    pub(super) fn wants(&self, via: u16, body: Body<TestCommand>) -> bool {
+        self.engine.wants(ReplicaId(via), &self.cluster.message(body))
     }
 
-    pub(super) fn propose(&self, view: u64, slot: u64, word: u64) -> Body<Word> {
-        let command = Some(Arc::new(Word(word)));
-        let primary = self.macs.committee.primary(View(view)).0;
+    pub(super) fn propose(&self, view: u64, slot: u64, word: u64) -> Body<TestCommand> {
+        let command = Some(Arc::new(TestCommand(word)));
+        let primary = self.cluster.committee.primary(View(view)).0;
         let digest = digest_of(command.as_deref());
-        let vote = self.macs.vote(primary, Phase::PrePrepare, view, slot, digest);
+        let vote = self.cluster.vote(primary, Phase::PrePrepare, view, slot, digest);
         Body::PrePrepare(PrePrepare { vote, command })
     }
 
-    pub(super) fn prepare(&self, by: u16, view: u64, slot: u64, word: u64) -> Body<Word> {
-        Body::Prepare(self.macs.vote(by, Phase::Prepare, view, slot, digest(word)))
+    pub(super) fn prepare(&self, by: u16, view: u64, slot: u64, word: u64) -> Body<TestCommand> {
+        Body::Prepare(self.cluster.vote(by, Phase::Prepare, view, slot, digest(word)))
     }
 
-    pub(super) fn commit(&self, by: u16, view: u64, slot: u64, word: u64) -> Body<Word> {
-        Body::Commit(self.macs.vote(by, Phase::Commit, view, slot, digest(word)))
+    pub(super) fn commit(&self, by: u16, view: u64, slot: u64, word: u64) -> Body<TestCommand> {
+        Body::Commit(self.cluster.vote(by, Phase::Commit, view, slot, digest(word)))
     }
 
     /// Answers every question in these effects.
-    pub(super) fn answer(&mut self, asked: &Did, accept: bool) -> Did {
+    pub(super) fn answer(&mut self, asked: &Effects, accept: bool) -> Effects {
         self.give(asked, if accept { Verdict::Accepted } else { Verdict::Refused })
     }
 
-    pub(super) fn give(&mut self, asked: &Did, verdict: Verdict) -> Did {
-        let mut did = Vec::new();
+    pub(super) fn give(&mut self, asked: &Effects, verdict: Verdict) -> Effects {
+        let mut effects = Vec::new();
         for effect in asked {
             if let Effect::Judge { slot, view, digest, .. } = effect {
                 let (slot, view, digest) = (*slot, *view, *digest);
-                did.extend(self.tell(Input::Verdict { instance: 0, slot, view, digest, verdict }));
+                effects.extend(self.handle(Input::Verdict {
+                    instance: 0,
+                    slot,
+                    view,
+                    digest,
+                    verdict,
+                }));
             }
         }
-        did
+        effects
     }
 
     /// A proposal heard, judged good and voted for.
-    pub(super) fn accept(&mut self, view: u64, slot: u64, word: u64) -> Did {
-        let primary = self.macs.committee.primary(View(view)).0;
+    pub(super) fn accept(&mut self, view: u64, slot: u64, word: u64) -> Effects {
+        let primary = self.cluster.committee.primary(View(view)).0;
         let body = self.propose(view, slot, word);
-        let asked = self.hear(primary, body);
+        let asked = self.receive(primary, body);
         self.answer(&asked, true)
     }
 
     pub(super) fn prepared(&self, view: u64, slot: u64, word: u64) -> Prepared {
-        let committee = self.macs.committee;
+        let committee = self.cluster.committee;
         let header = Header { view: View(view), slot: Slot(slot), digest: digest(word) };
         let ballot = |by: ReplicaId, phase| {
-            let vote = self.macs.vote(by.0, phase, view, slot, digest(word));
+            let vote = self.cluster.vote(by.0, phase, view, slot, digest(word));
             Ballot { signer: by, signature: vote.signature }
         };
         let primary = committee.primary(View(view));
@@ -123,8 +129,8 @@ impl Rig {
     }
 
     /// What the others decided without this replica.
-    pub(super) fn decided(&self, view: u64, slot: u64, word: u64) -> Decided<Word> {
-        let others = self.macs.committee.replicas().filter(|it| *it != self.me);
+    pub(super) fn decided(&self, view: u64, slot: u64, word: u64) -> Decided<TestCommand> {
+        let others = self.cluster.committee.replicas().filter(|it| *it != self.me);
         self.decided_by(others, view, slot, word)
     }
 
@@ -134,21 +140,21 @@ impl Rig {
         view: u64,
         slot: u64,
         word: u64,
-    ) -> Decided<Word> {
+    ) -> Decided<TestCommand> {
         let header = Header { view: View(view), slot: Slot(slot), digest: digest(word) };
         let ballot = |by: ReplicaId| {
-            let vote = self.macs.vote(by.0, Phase::Commit, view, slot, digest(word));
+            let vote = self.cluster.vote(by.0, Phase::Commit, view, slot, digest(word));
             Ballot { signer: by, signature: vote.signature }
         };
-        let commits = voters.take(self.macs.committee.quorum()).map(ballot).collect();
-        Decided { header, command: Some(Arc::new(Word(word))), commits }
+        let commits = voters.take(self.cluster.committee.quorum()).map(ballot).collect();
+        Decided { header, command: Some(Arc::new(TestCommand(word))), commits }
     }
 
-    pub(super) fn report(&self, by: u16, view: u64, prepared: Vec<Prepared>) -> ViewChange {
-        self.report_above(by, view, 0, prepared)
+    pub(super) fn view_change(&self, by: u16, view: u64, prepared: Vec<Prepared>) -> ViewChange {
+        self.view_change_above(by, view, 0, prepared)
     }
 
-    pub(super) fn report_above(
+    pub(super) fn view_change_above(
         &self,
         by: u16,
         view: u64,
@@ -156,7 +162,7 @@ impl Rig {
         prepared: Vec<Prepared>,
     ) -> ViewChange {
         let certificate = (stable > 0).then(|| Arc::new(certificate(Slot(stable))));
-        let mut report = ViewChange {
+        let mut view_change = ViewChange {
             view: View(view),
             stable: Slot(stable),
             certificate,
@@ -164,18 +170,18 @@ impl Rig {
             signer: ReplicaId(by),
             signature: Signature([0; 64]),
         };
-        let bytes = report.statement(&self.macs.domain, self.macs.instance);
-        report.signature = self.macs.key(ReplicaId(by)).sign(&bytes);
-        report
+        let bytes = view_change.statement(&self.cluster.domain, self.cluster.instance);
+        view_change.signature = self.cluster.key(ReplicaId(by)).sign(&bytes);
+        view_change
     }
 
-    pub(super) fn opening(&self, view: u64, view_changes: Vec<ViewChange>) -> NewView {
-        let signer = self.macs.committee.primary(View(view));
-        let mut opening =
+    pub(super) fn new_view(&self, view: u64, view_changes: Vec<ViewChange>) -> NewView {
+        let signer = self.cluster.committee.primary(View(view));
+        let mut new_view =
             NewView { view: View(view), view_changes, signer, signature: Signature([0; 64]) };
-        let bytes = opening.statement(&self.macs.domain, self.macs.instance);
-        opening.signature = self.macs.key(signer).sign(&bytes);
-        opening
+        let bytes = new_view.statement(&self.cluster.domain, self.cluster.instance);
+        new_view.signature = self.cluster.key(signer).sign(&bytes);
+        new_view
     }
 
     pub(super) fn status(&self) -> Status {
@@ -191,7 +197,7 @@ impl Rig {
         }
     }
 
-    pub(super) fn suspicion(&self) -> Body<Word> {
+    pub(super) fn suspicion(&self) -> Body<TestCommand> {
         Body::Status(Status { suspects: true, ..self.status() })
     }
 
@@ -201,7 +207,7 @@ impl Rig {
 }
 
 pub(super) fn digest(word: u64) -> Digest {
-    digest_of(Some(&Word(word)))
+    digest_of(Some(&TestCommand(word)))
 }
 
 pub(super) fn stable(slot: u64) -> Stable {
@@ -209,8 +215,9 @@ pub(super) fn stable(slot: u64) -> Stable {
 }
 
 /// What was sent, in short: `Prepare 3 All`.
-pub(super) fn sent(did: &Did) -> Vec<Body<Word>> {
-    did.iter()
+pub(super) fn sent(effects: &Effects) -> Vec<Body<TestCommand>> {
+    effects
+        .iter()
         .filter_map(|effect| match effect {
             Effect::Send { message, .. } => Some(message.body.clone()),
             _ => None,
@@ -218,8 +225,9 @@ pub(super) fn sent(did: &Did) -> Vec<Body<Word>> {
         .collect()
 }
 
-pub(super) fn commits(did: &Did) -> Vec<(u64, Option<u64>)> {
-    did.iter()
+pub(super) fn commits(effects: &Effects) -> Vec<(u64, Option<u64>)> {
+    effects
+        .iter()
         .filter_map(|effect| match effect {
             Effect::Commit { slot, command, .. } => Some((slot.0, command.as_ref().map(|it| it.0))),
             _ => None,
@@ -227,8 +235,9 @@ pub(super) fn commits(did: &Did) -> Vec<(u64, Option<u64>)> {
         .collect()
 }
 
-pub(super) fn accusations(did: &Did) -> Vec<Accusation> {
-    did.iter()
+pub(super) fn accusations(effects: &Effects) -> Vec<Accusation> {
+    effects
+        .iter()
         .filter_map(|effect| match effect {
             Effect::Accuse(accusation) => Some(accusation.clone()),
             _ => None,
@@ -237,8 +246,8 @@ pub(super) fn accusations(did: &Did) -> Vec<Accusation> {
 }
 
 /// One word an effect, in order.
-pub(super) fn words(did: &Did) -> String {
-    let kind = |record: &Record<Word>| match record {
+pub(super) fn summary(effects: &Effects) -> String {
+    let kind = |record: &Record<TestCommand>| match record {
         Record::Proposal(_) => "Proposal",
         Record::Prepared(_) => "Prepared",
         Record::Decided(..) => "Decided",
@@ -248,7 +257,7 @@ pub(super) fn words(did: &Did) -> String {
         Record::NewView(_) => "NewView",
         _ => "with a counter",
     };
-    let word = |effect: &Effect<Pbft<Word>>| match effect {
+    let word = |effect: &Effect<Pbft<TestCommand>>| match effect {
         Effect::Persist { record, .. } => format!("write:{}", kind(record)),
         Effect::Note { record, .. } => format!("note:{}", kind(record)),
         Effect::Send { message, .. } => match &message.body {
@@ -278,6 +287,6 @@ pub(super) fn words(did: &Did) -> String {
             String::new()
         }
     };
-    let words: Vec<String> = did.iter().map(word).filter(|word| !word.is_empty()).collect();
+    let words: Vec<String> = effects.iter().map(word).filter(|word| !word.is_empty()).collect();
     words.join(" ")
 }

@@ -13,7 +13,7 @@
 //! difference is then read before it is committed.
 
 mod stage;
-mod words;
+mod text;
 
 use stage::Stage;
 use std::{fs, path::Path};
@@ -31,12 +31,12 @@ enum Part {
 }
 
 /// Where commands lead to something.
-pub(crate) trait Theatre: Default {
+pub(crate) trait StoryRunner: Default {
     /// Carries a command out; or says what is wrong with it.
     fn command(&mut self, line: &str) -> Result<(), String>;
 
     /// What happened since this was asked last.
-    fn take_told(&mut self) -> String;
+    fn take_output(&mut self) -> String;
 
     /// How much happened in all.
     fn inputs(&self) -> usize;
@@ -48,13 +48,13 @@ impl Default for Stage {
     }
 }
 
-impl Theatre for Stage {
+impl StoryRunner for Stage {
     fn command(&mut self, line: &str) -> Result<(), String> {
         self.command(line)
     }
 
-    fn take_told(&mut self) -> String {
-        self.take_told()
+    fn take_output(&mut self) -> String {
+        self.take_output()
     }
 
     fn inputs(&self) -> usize {
@@ -67,9 +67,9 @@ fn play(name: &str, text: &str) -> Result<String, String> {
 }
 
 /// The story as it goes today; what is wrong with it, by file and line, if it cannot be told.
-fn play_on<T: Theatre>(name: &str, text: &str) -> Result<String, String> {
+fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
     let mut stage = T::default();
-    let mut told = String::new();
+    let mut output = String::new();
     let mut part = Part::Between;
     let mut last = 1;
     for (at, line) in text.lines().enumerate() {
@@ -83,7 +83,7 @@ fn play_on<T: Theatre>(name: &str, text: &str) -> Result<String, String> {
             }
             Part::Outcome if !line.is_empty() => continue,
             Part::Commands if line == RULE => {
-                told.push_str(&format!("{line}\n{}", stage.take_told()));
+                output.push_str(&format!("{line}\n{}", stage.take_output()));
                 part = Part::Outcome;
                 continue;
             }
@@ -97,36 +97,36 @@ fn play_on<T: Theatre>(name: &str, text: &str) -> Result<String, String> {
                 Part::Commands
             }
         };
-        told.push_str(&format!("{line}\n"));
+        output.push_str(&format!("{line}\n"));
     }
     let fault = |what: &str| format!("{name}:{last}: {what}");
     match part {
         Part::Commands => Err(fault(UNFINISHED)),
         _ if !text.starts_with("# ") => Err(format!("{name}:1: it does not say what it is about")),
         _ if stage.inputs() == 0 => Err(fault("nothing happens in it")),
-        _ => Ok(told),
+        _ => Ok(output),
     }
 }
 
 /// Where a story and what happens part, with what happens from there on.
-fn difference(name: &str, text: &str, told: &str) -> Option<String> {
-    if text == told {
+fn difference(name: &str, text: &str, output: &str) -> Option<String> {
+    if text == output {
         return None;
     }
-    let same = text.lines().zip(told.lines()).take_while(|(line, other)| line == other).count();
-    if text.lines().eq(told.lines()) {
+    let same = text.lines().zip(output.lines()).take_while(|(line, other)| line == other).count();
+    if text.lines().eq(output.lines()) {
         return Some(format!(
             "{name}:{same}: each line ends with a newline, and with nothing else"
         ));
     }
     let wanted = text.lines().nth(same).unwrap_or("(the end)");
-    let happens: Vec<&str> = told.lines().skip(same).take(12).collect();
+    let happens: Vec<&str> = output.lines().skip(same).take(12).collect();
     let at = same + 1;
     Some(format!("{name}:{at}: it says\n{wanted}\nbut this happens:\n{}\n", happens.join("\n")))
 }
 
 /// What is wrong with the stories of a folder, after they were written anew if that is wanted.
-fn faults<T: Theatre>(folder: &Path, rewrite: bool) -> Vec<String> {
+fn faults<T: StoryRunner>(folder: &Path, rewrite: bool) -> Vec<String> {
     let entries = fs::read_dir(folder).map(|entries| entries.map(|it| it.unwrap().path()));
     let mut paths: Vec<_> = entries.map(Iterator::collect).unwrap_or_default();
     paths.retain(|path| !path.is_dir());
@@ -141,8 +141,8 @@ fn faults<T: Theatre>(folder: &Path, rewrite: bool) -> Vec<String> {
         let text = fs::read_to_string(path).unwrap();
         match play_on::<T>(&name, &text) {
             Err(fault) => faults.push(fault),
-            Ok(told) if rewrite && told != text => fs::write(path, told).unwrap(),
-            Ok(told) => faults.extend(difference(&name, &text, &told)),
+            Ok(output) if rewrite && output != text => fs::write(path, output).unwrap(),
+            Ok(output) => faults.extend(difference(&name, &text, &output)),
         }
     }
     if paths.is_empty() {
@@ -153,21 +153,21 @@ fn faults<T: Theatre>(folder: &Path, rewrite: bool) -> Vec<String> {
 
 /// Fails unless the stories of a folder in `testdata` go as they say.
 #[track_caller]
-pub(crate) fn go_as_they_say<T: Theatre>(folder: &str) {
+pub(crate) fn assert_stories_match<T: StoryRunner>(folder: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(folder);
     let rewrite = std::env::var_os("QUORATE_REWRITE").is_some_and(|it| it == "1");
     let faults = faults::<T>(&folder, rewrite);
-    let hint = "If they do right, QUORATE_REWRITE=1 writes the stories anew.";
+    let hint = "If they do right, QUORATE_REWRITE=1 rewrites the stories.";
     assert!(faults.is_empty(), "stories in {folder:?}:\n{}\n{hint}", faults.join("\n"));
 }
 
 #[test]
-fn the_replicas_do_what_the_stories_tell() {
-    go_as_they_say::<Stage>("");
+fn the_replicas_behave_as_the_stories_say() {
+    assert_stories_match::<Stage>("");
 }
 
 #[test]
-fn a_story_that_cannot_be_told_names_its_file_and_line() {
+fn an_invalid_story_names_its_file_and_line() {
     let about = "# A story.\n\n";
     let cases = [
         ("dance r0\n----\n", "3: there is no command dance"),
@@ -201,20 +201,20 @@ fn a_story_that_cannot_be_told_names_its_file_and_line() {
 }
 
 #[test]
-fn a_story_that_goes_otherwise_is_told_from_where_it_parts() {
+fn a_story_that_differs_is_reported_from_the_first_difference() {
     let text = "# A story.\n\npropose r1 a\n----\nr1 takes it\n\nshow\n----\n";
-    let told = play("it.txt", text).unwrap();
-    assert_eq!(play("it.txt", &told).unwrap(), told, "written anew, it stays so");
-    let fault = difference("it.txt", text, &told).unwrap();
+    let output = play("it.txt", text).unwrap();
+    assert_eq!(play("it.txt", &output).unwrap(), output, "a rewritten story is stable");
+    let fault = difference("it.txt", text, &output).unwrap();
     let parts =
         "it.txt:5: it says\nr1 takes it\nbut this happens:\nr1 is given a\n    hands a back\n";
     assert!(fault.starts_with(parts), "{fault}");
-    assert_eq!(difference("it.txt", &told, &told), None);
-    assert!(difference("it.txt", told.trim_end(), &told).unwrap().contains("newline"));
+    assert_eq!(difference("it.txt", &output, &output), None);
+    assert!(difference("it.txt", output.trim_end(), &output).unwrap().contains("newline"));
 }
 
 #[test]
-fn two_liars_of_four_divide_the_others_and_the_stage_notices() {
+fn two_byzantine_replicas_of_four_break_agreement_and_the_runner_notices() {
     let text = "# r0 and r3 lie to r1.
 
 propose r0 a

@@ -9,43 +9,43 @@ impl Rig {
     /// The others' NewView for the view that this replica is on its way to.
     fn opened(&mut self, stable: u64) {
         let view = self.engine.view().0;
-        let reports: Vec<_> =
-            (1..4).map(|by| self.report_above(by, view, stable, Vec::new())).collect();
-        match self.macs.committee.primary(View(view)).0 {
-            0 => reports.into_iter().for_each(|report| {
-                self.hear(report.signer.0, Body::ViewChange(report));
+        let view_changes: Vec<_> =
+            (1..4).map(|by| self.view_change_above(by, view, stable, Vec::new())).collect();
+        match self.cluster.committee.primary(View(view)).0 {
+            0 => view_changes.into_iter().for_each(|view_change| {
+                self.receive(view_change.signer.0, Body::ViewChange(view_change));
             }),
-            primary => _ = self.hear(primary, Body::NewView(self.opening(view, reports))),
+            primary => _ = self.receive(primary, Body::NewView(self.new_view(view, view_changes))),
         }
         assert!(self.engine.is_active());
     }
 
     /// Asks for a state in vain, until it wants another view.
-    fn wait_in_vain(&mut self) {
+    fn fail_state_transfers(&mut self) {
         for _ in 0..30 {
             self.pass(Duration::from_secs(1));
-            self.tell(Input::Timer(Timer::Status));
+            self.handle(Input::Timer(Timer::Status));
         }
     }
 }
 
 #[test]
-fn a_view_has_its_time_although_its_replicas_waited_in_vain_before() {
+fn a_view_gets_its_full_time_after_failed_state_transfers() {
     let mut rig = Rig::new(4, 0);
-    rig.hear(1, Body::Stable(Arc::new(certificate(Slot(1)))));
-    rig.wait_in_vain();
+    rig.receive(1, Body::Stable(Arc::new(certificate(Slot(1)))));
+    rig.fail_state_transfers();
     let mut lasted = Vec::new();
     for view in [1, 2, 3] {
-        rig.tell(Input::Change { to: View(view) });
+        rig.handle(Input::Change { to: View(view) });
         rig.opened(0);
         // All others are as stuck.
-        rig.hear(2, rig.suspicion());
+        rig.receive(2, rig.suspicion());
         let mut time = Duration::ZERO;
         while rig.engine.view().0 == view && time < Duration::from_secs(30) {
             rig.pass(TICK);
             time += TICK;
-            rig.hear(2, rig.suspicion());
-            rig.tell(Input::Timer(Timer::Status));
+            rig.receive(2, rig.suspicion());
+            rig.handle(Input::Timer(Timer::Status));
         }
         lasted.push(time.as_secs());
     }
@@ -58,13 +58,13 @@ fn timeout_after_idle_views(peer_is_ahead: bool, request_waits: bool) -> u128 {
     let first = rig.engine.state().progress.timeout();
     for view in 1..=4 {
         if peer_is_ahead {
-            rig.hear(2, Body::Status(Status { view: View(100), active: false, ..rig.status() }));
+            rig.receive(2, Body::Status(Status { view: View(100), active: false, ..rig.status() }));
         }
         rig.pass(Duration::from_secs(2));
         if request_waits {
-            rig.tell(Input::Suspect);
+            rig.handle(Input::Suspect);
         }
-        rig.tell(Input::Change { to: View(view) });
+        rig.handle(Input::Change { to: View(view) });
         rig.opened(0);
     }
     rig.engine.state().progress.timeout().as_millis() / first.as_millis()
@@ -78,38 +78,38 @@ fn idle_views_that_end_for_a_peer_ahead_do_not_lengthen_the_timeout() {
 }
 
 #[test]
-fn a_laggard_and_a_liar_change_no_view_while_others_hold_what_the_laggard_waits_for() {
+fn a_lagging_and_a_byzantine_replica_change_no_view_while_others_hold_the_state() {
     let mut rig = Rig::new(4, 0);
-    rig.hear(1, Body::Stable(Arc::new(certificate(Slot(100)))));
+    rig.receive(1, Body::Stable(Arc::new(certificate(Slot(100)))));
     for _ in 0..300 {
         rig.pass(TICK);
         for by in [1, 3] {
             let (stable, committed) = (Slot(100), Slot(100));
-            rig.hear(by, Body::Status(Status { stable, committed, ..rig.status() }));
+            rig.receive(by, Body::Status(Status { stable, committed, ..rig.status() }));
         }
-        rig.hear(2, rig.suspicion());
-        rig.tell(Input::Timer(Timer::Status));
+        rig.receive(2, rig.suspicion());
+        rig.handle(Input::Timer(Timer::Status));
     }
     assert_eq!(rig.engine.view(), View(0), "a state transfer takes what it takes");
 }
 
 #[test]
-fn who_claims_to_wait_alone_is_joined_half_as_soon_even_if_he_comes_back_at_once() {
+fn the_delay_to_follow_a_peer_doubles_even_if_the_peer_returns_at_once() {
     let mut rig = Rig::new(4, 0);
     let mut waits = Vec::new();
     for _ in 0..3 {
         let view = rig.engine.view();
         let alone = |rig: &Rig| Status { view: view.next(), active: false, ..rig.status() };
         let mut waited = 0;
-        while !words(&rig.tell(Input::Timer(Timer::Status))).contains("Status Status") {
-            rig.hear(2, Body::Status(alone(&rig)));
+        while !summary(&rig.handle(Input::Timer(Timer::Status))).contains("Status Status") {
+            rig.receive(2, Body::Status(alone(&rig)));
             rig.pass(Duration::from_secs(1));
             waited += 1;
             assert!(waited < 100, "{waits:?}");
         }
         waits.push(waited);
         // The others suspect on his behalf; he comes back, and suspects too.
-        rig.hear(2, rig.suspicion());
+        rig.receive(2, rig.suspicion());
         assert_eq!(rig.engine.view(), view.next());
         rig.opened(0);
     }
@@ -117,31 +117,31 @@ fn who_claims_to_wait_alone_is_joined_half_as_soon_even_if_he_comes_back_at_once
 }
 
 #[test]
-fn a_stuck_primary_waits_for_more_reports_and_begins_where_somebody_can_go_on() {
+fn a_stuck_primary_waits_for_more_view_changes_and_takes_the_lowest() {
     let mut rig = Rig::new(4, 1);
     for slot in 1..=8 {
-        rig.hear(2, Body::Decided(rig.decided(0, slot, slot)));
+        rig.receive(2, Body::Decided(rig.decided(0, slot, slot)));
     }
-    rig.tell(Input::Stable(stable(8)));
-    rig.hear(2, Body::Stable(Arc::new(certificate(Slot(9)))));
-    rig.wait_in_vain();
-    rig.tell(Input::Change { to: View(1) });
+    rig.handle(Input::Stable(stable(8)));
+    rig.receive(2, Body::Stable(Arc::new(certificate(Slot(9)))));
+    rig.fail_state_transfers();
+    rig.handle(Input::Change { to: View(1) });
     let prepared = vec![rig.prepared(0, 9, 9)];
     // The Byzantine replica's report begins at slot 9, whose state nobody holds.
-    rig.hear(3, Body::ViewChange(rig.report_above(3, 1, 9, Vec::new())));
-    let did = rig.hear(2, Body::ViewChange(rig.report_above(2, 1, 8, prepared)));
-    assert!(!words(&did).contains("NewView"), "one more may come: {}", words(&did));
-    let did = rig.hear(0, Body::ViewChange(rig.report_above(0, 1, 8, Vec::new())));
-    let Some(Body::NewView(opening)) = sent(&did).into_iter().next() else { panic!() };
-    let chosen = choose(&opening.view_changes, digest_of::<Word>(None));
+    rig.receive(3, Body::ViewChange(rig.view_change_above(3, 1, 9, Vec::new())));
+    let effects = rig.receive(2, Body::ViewChange(rig.view_change_above(2, 1, 8, prepared)));
+    assert!(!summary(&effects).contains("NewView"), "one more may come: {}", summary(&effects));
+    let effects = rig.receive(0, Body::ViewChange(rig.view_change_above(0, 1, 8, Vec::new())));
+    let Some(Body::NewView(new_view)) = sent(&effects).into_iter().next() else { panic!() };
+    let chosen = choose(&new_view.view_changes, digest_of::<TestCommand>(None));
     assert_eq!((chosen.stable.slot, chosen.implied), (Slot(8), [(Slot(9), digest(9))].into()));
     // Where no more come, the view is opened all the same.
     let mut rig = Rig::new(4, 1);
-    rig.hear(2, Body::Stable(Arc::new(certificate(Slot(9)))));
-    rig.wait_in_vain();
-    rig.tell(Input::Change { to: View(1) });
-    rig.hear(3, Body::ViewChange(rig.report_above(3, 1, 9, Vec::new())));
-    rig.hear(2, Body::ViewChange(rig.report_above(2, 1, 8, Vec::new())));
+    rig.receive(2, Body::Stable(Arc::new(certificate(Slot(9)))));
+    rig.fail_state_transfers();
+    rig.handle(Input::Change { to: View(1) });
+    rig.receive(3, Body::ViewChange(rig.view_change_above(3, 1, 9, Vec::new())));
+    rig.receive(2, Body::ViewChange(rig.view_change_above(2, 1, 8, Vec::new())));
     rig.pass(Duration::from_secs(2));
-    assert!(words(&rig.tell(Input::Timer(Timer::Status))).contains("NewView(1)"));
+    assert!(summary(&rig.handle(Input::Timer(Timer::Status))).contains("NewView(1)"));
 }

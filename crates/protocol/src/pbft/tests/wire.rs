@@ -6,23 +6,27 @@ use sha2::Digest as _;
 
 fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let rig = Rig::new(4, 1);
-    let report = rig.report(2, 1, vec![rig.prepared(0, 1, 5)]);
+    let view_change = rig.view_change(2, 1, vec![rig.prepared(0, 1, 5)]);
     let bodies = [
         ("PrePrepare", rig.propose(0, 1, 5)),
         ("Prepare", rig.prepare(2, 0, 1, 5)),
         ("Commit", rig.commit(2, 0, 1, 5)),
-        ("Decided", Body::Decided(rig.decided_by(rig.macs.committee.replicas(), 0, 1, 5))),
-        ("ViewChange", Body::ViewChange(report.clone())),
-        ("NewView", Body::NewView(rig.opening(1, vec![report]))),
+        ("Decided", Body::Decided(rig.decided_by(rig.cluster.committee.replicas(), 0, 1, 5))),
+        ("ViewChange", Body::ViewChange(view_change.clone())),
+        ("NewView", Body::NewView(rig.new_view(1, vec![view_change]))),
         ("Status", Body::Status(Status { stages: vec![Stage::Decided], ..rig.status() })),
         ("Fetch", Body::Fetch(Fetch { slot: Slot(1), digest: digest(5) })),
         (
             "Payload",
-            Body::Payload(Payload { slot: Slot(1), command: Arc::new(Word(5)), digest: digest(5) }),
+            Body::Payload(Payload {
+                slot: Slot(1),
+                command: Arc::new(TestCommand(5)),
+                digest: digest(5),
+            }),
         ),
         ("Stable", Body::Stable(Arc::new(certificate(Slot(3))))),
     ];
-    bodies.map(|(name, body)| (name, rig.macs.message(body).to_wire())).into()
+    bodies.map(|(name, body)| (name, rig.cluster.message(body).to_wire())).into()
 }
 
 #[test]
@@ -36,12 +40,18 @@ fn the_bytes_of_every_message_are_frozen() {
 fn every_message_decodes_from_its_bytes_and_from_no_shorter_or_longer_ones() {
     for (name, bytes) in samples() {
         let most = bytes.len() + 1;
-        let message = Message::<Word>::from_wire(&bytes, most).unwrap();
+        let message = Message::<TestCommand>::from_wire(&bytes, most).unwrap();
         assert_eq!(message.to_wire(), bytes, "{name}");
         for end in 0..bytes.len() {
-            assert!(Message::<Word>::from_wire(&bytes[..end], most).is_err(), "{name} to {end}");
+            assert!(
+                Message::<TestCommand>::from_wire(&bytes[..end], most).is_err(),
+                "{name} to {end}"
+            );
         }
-        assert!(Message::<Word>::from_wire(&[&bytes[..], &[0]].concat(), most).is_err(), "{name}");
+        assert!(
+            Message::<TestCommand>::from_wire(&[&bytes[..], &[0]].concat(), most).is_err(),
+            "{name}"
+        );
     }
 }
 
@@ -60,7 +70,7 @@ proptest! {
             let mut bent = bytes.clone();
             let at = at % bent.len();
             bent[at] ^= 1 << bit;
-            if let Ok(message) = Message::<Word>::from_wire(&bent, bent.len()) {
+            if let Ok(message) = Message::<TestCommand>::from_wire(&bent, bent.len()) {
                 prop_assert_eq!(message.to_wire(), bent, "{} is not canonical", name);
             }
         }
@@ -70,13 +80,13 @@ proptest! {
     fn any_bytes_that_decode_are_handled_without_a_panic(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
     ) {
-        if let Ok(message) = Message::<Word>::from_wire(&bytes, 300) {
+        if let Ok(message) = Message::<TestCommand>::from_wire(&bytes, 300) {
             let mut rig = Rig::new(4, 1);
             let mut claims = Vec::new();
-            message.claims(&rig.macs.domain, &mut claims);
+            message.claims(&rig.cluster.domain, &mut claims);
             let _ = rig.engine.wants(ReplicaId(2), &message);
-            if let Some(it) = rig.macs.verified(ReplicaId(2), message) {
-                rig.tell(Input::Message { signer: it.signer, via: it.via, message: it.message });
+            if let Some(it) = rig.cluster.verified(ReplicaId(2), message) {
+                rig.handle(Input::Message { signer: it.signer, via: it.via, message: it.message });
             }
         }
     }

@@ -7,11 +7,11 @@ use super::*;
 /// Whoever lies, the bug makes replicas disagree, or commit what nobody proposed.
 fn is_found(bug: Bug) {
     for byzantine in 0..3 {
-        let tape = look(Setting { bug: Some(bug), ..Setting::new(byzantine) });
-        for (name, run) in &tape.violations {
+        let result = check(Setting { bug: Some(bug), ..Setting::new(byzantine) });
+        for (name, run) in &result.violations {
             println!("violated: {name}\n  {run}");
         }
-        assert!(HARMS.iter().any(|it| tape.violations.contains_key(it)), "{bug}: {tape:?}");
+        assert!(HARMS.iter().any(|it| result.violations.contains_key(it)), "{bug}: {result:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{
     super::*,
     Setting,
-    said::{self, Book, Known, Number},
+    messages::{self, KnownMessage, MessageId, MessageTable},
 };
 use crate::{Stable, Verdict};
 use std::{
@@ -17,7 +17,7 @@ use std::{
 pub(super) enum Event {
     /// A client's command reaches the primary.
     Propose,
-    /// The replica loses patience and leaves for the next view.
+    /// The replica times out and leaves for the next view.
     Change,
     /// It crashes between two inputs, and starts again from its records.
     Restart {
@@ -25,12 +25,12 @@ pub(super) enum Event {
         notes: bool,
     },
     /// A message arrives, and what it proposes is found good.
-    Deliver(Number),
+    Deliver(MessageId),
     /// The same, but what it proposes is refused.
-    Refuse(Number),
+    Refuse(MessageId),
     /// The same as `Deliver`, but the replica crashes when it has written so many records, and
     /// starts again.
-    Crash(Number, usize),
+    Crash(MessageId, usize),
 }
 
 impl Event {
@@ -38,8 +38,8 @@ impl Event {
     const OF_A_MESSAGE: usize = 4;
 
     /// A place in a table.
-    pub(super) fn place(self) -> usize {
-        let of = |number: Number| Self::BEFORE_MESSAGES + number as usize * Self::OF_A_MESSAGE;
+    pub(super) fn id(self) -> usize {
+        let of = |number: MessageId| Self::BEFORE_MESSAGES + number as usize * Self::OF_A_MESSAGE;
         match self {
             Self::Propose => 0,
             Self::Change => 1,
@@ -50,8 +50,8 @@ impl Event {
         }
     }
 
-    pub(super) fn tell(self, book: &Book) -> String {
-        let name = |number| book.message(number).name.clone();
+    pub(super) fn describe(self, table: &MessageTable) -> String {
+        let name = |number| table.message(number).name.clone();
         match self {
             Self::Propose | Self::Change => format!("{self:?}"),
             Self::Restart { notes: true } => "Restart".to_owned(),
@@ -67,7 +67,7 @@ impl Event {
 
 /// What no correct replica does.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Wrong {
+pub(super) enum Violation {
     Panics,
     ContradictsItself,
     AccusesTheCorrect,
@@ -85,14 +85,14 @@ pub(super) struct Spent {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Local {
+pub(super) struct ReplicaState {
     pub(super) me: ReplicaId,
-    engine: Pbft<Word>,
-    records: Vec<Record<Word>>,
+    engine: Pbft<TestCommand>,
+    records: Vec<Record<TestCommand>>,
     /// How many of them are behind a barrier.
     durable: usize,
     /// What it signed and sent, ever.
-    pub(super) said: BTreeSet<Number>,
+    pub(super) sent: BTreeSet<MessageId>,
     /// What of it are proposals of its own.
     pub(super) proposed: BTreeSet<Digest>,
     /// With the view in which it was decided.
@@ -100,44 +100,44 @@ pub(super) struct Local {
     /// It committed a command that a NewView carried into its view.
     pub(super) carried: bool,
     /// It committed something anew after a restart.
-    pub(super) came_back: bool,
-    pub(super) wrong: Option<Wrong>,
+    pub(super) committed_after_restart: bool,
+    pub(super) violation: Option<Violation>,
     pub(super) spent: Spent,
 }
 
 /// One event as it unfolds.
-struct Unfolding<'a> {
+struct Transition<'a> {
     setting: &'a Setting,
-    book: &'a mut Book,
-    local: Local,
-    inputs: VecDeque<Input<Pbft<Word>>>,
+    table: &'a mut MessageTable,
+    local: ReplicaState,
+    inputs: VecDeque<Input<Pbft<TestCommand>>>,
     verdict: Verdict,
     /// Crash instead of writing one more.
     records_left: usize,
 }
 
-impl Local {
-    pub(super) fn new(setting: &Setting, me: ReplicaId, book: &mut Book) -> Self {
+impl ReplicaState {
+    pub(super) fn new(setting: &Setting, me: ReplicaId, table: &mut MessageTable) -> Self {
         let local = Self {
             me,
-            engine: setting.macs.pbft(me),
+            engine: setting.cluster.pbft(me),
             records: Vec::new(),
             durable: 0,
-            said: BTreeSet::new(),
+            sent: BTreeSet::new(),
             proposed: BTreeSet::new(),
             committed: BTreeMap::new(),
             carried: false,
-            came_back: false,
-            wrong: None,
+            committed_after_restart: false,
+            violation: None,
             spent: Spent::default(),
         };
-        local.unfold(setting, book).start()
+        local.transition(setting, table).start()
     }
 
-    fn unfold<'a>(&self, setting: &'a Setting, book: &'a mut Book) -> Unfolding<'a> {
-        Unfolding {
+    fn transition<'a>(&self, setting: &'a Setting, table: &'a mut MessageTable) -> Transition<'a> {
+        Transition {
             setting,
-            book,
+            table,
             local: self.clone(),
             inputs: VecDeque::new(),
             verdict: Verdict::Accepted,
@@ -146,21 +146,26 @@ impl Local {
     }
 
     /// What an event makes of it; `None` if it cannot happen.
-    pub(super) fn after(&self, event: Event, setting: &Setting, book: &mut Book) -> Option<Self> {
-        if self.wrong.is_some() {
+    pub(super) fn after(
+        &self,
+        event: Event,
+        setting: &Setting,
+        table: &mut MessageTable,
+    ) -> Option<Self> {
+        if self.violation.is_some() {
             return None;
         }
         #[cfg(feature = "seeded-bugs")]
         let _made = quorate_types::bug::seed(setting.bug);
         match event {
-            Event::Propose => self.propose(setting, book),
+            Event::Propose => self.propose(setting, table),
             Event::Change => {
                 let to = self.engine.view().next();
                 (to.0 < setting.views).then(|| {
-                    let mut unfolding = self.unfold(setting, book);
-                    unfolding.inputs.push_back(Input::Change { to });
-                    let _ = unfolding.run();
-                    unfolding.local
+                    let mut transition = self.transition(setting, table);
+                    transition.inputs.push_back(Input::Change { to });
+                    let _ = transition.run();
+                    transition.local
                 })
             }
             Event::Restart { notes } => {
@@ -168,67 +173,67 @@ impl Local {
                 if notes && self.durable == self.records.len() {
                     return None;
                 }
-                let mut unfolding = self.unfold(setting, book);
+                let mut transition = self.transition(setting, table);
                 if !notes {
-                    unfolding.local.records.truncate(self.durable);
+                    transition.local.records.truncate(self.durable);
                 }
-                Some(unfolding.restart())
+                Some(transition.restart())
             }
             Event::Deliver(number) => {
-                let mut unfolding = self.hear(number, setting, book)?;
-                let _ = unfolding.run();
-                Some(unfolding.local)
+                let mut transition = self.receive(number, setting, table)?;
+                let _ = transition.run();
+                Some(transition.local)
             }
             Event::Refuse(number) => {
-                let mut unfolding = self.hear(number, setting, book)?;
-                unfolding.verdict = Verdict::Refused;
-                let judged = unfolding.run();
-                unfolding.local.spent.refusals += 1;
-                judged.ok()?.then_some(unfolding.local)
+                let mut transition = self.receive(number, setting, table)?;
+                transition.verdict = Verdict::Refused;
+                let judged = transition.run();
+                transition.local.spent.refusals += 1;
+                judged.ok()?.then_some(transition.local)
             }
             Event::Crash(number, records) => {
-                let mut unfolding = self.hear(number, setting, book)?;
-                unfolding.records_left = records;
-                let crash = unfolding.run();
-                crash.is_err().then(|| unfolding.restart())
+                let mut transition = self.receive(number, setting, table)?;
+                transition.records_left = records;
+                let crash = transition.run();
+                crash.is_err().then(|| transition.restart())
             }
         }
     }
 
     /// A primary with room takes one command for each slot and view.
-    fn propose(&self, setting: &Setting, book: &mut Book) -> Option<Self> {
+    fn propose(&self, setting: &Setting, table: &mut MessageTable) -> Option<Self> {
         if self.engine.state().room() == 0 || u64::from(self.spent.proposals) >= setting.slots {
             return None;
         }
-        let mut unfolding = self.unfold(setting, book);
-        let command = Word(1 + self.engine.view().0 % 2);
-        unfolding.local.spent.proposals += 1;
-        unfolding.inputs.push_back(Input::Propose(command));
-        let _ = unfolding.run();
-        Some(unfolding.local)
+        let mut transition = self.transition(setting, table);
+        let command = TestCommand(1 + self.engine.view().0 % 2);
+        transition.local.spent.proposals += 1;
+        transition.inputs.push_back(Input::Propose(command));
+        let _ = transition.run();
+        Some(transition.local)
     }
 
     /// A message is handled whether or not it is wanted: it may have been when it was checked.
-    fn hear<'a>(
+    fn receive<'a>(
         &self,
-        number: Number,
+        number: MessageId,
         setting: &'a Setting,
-        book: &'a mut Book,
-    ) -> Option<Unfolding<'a>> {
-        let Known { via, signer, message, .. } = book.message(number).clone();
+        table: &'a mut MessageTable,
+    ) -> Option<Transition<'a>> {
+        let KnownMessage { via, signer, message, .. } = table.message(number).clone();
         let heard = via != self.me
             && signer != self.me
             && self.engine.state().is_started()
             && (setting.early || !self.is_early(message.get()));
         heard.then(|| {
-            let mut unfolding = self.unfold(setting, book);
-            unfolding.inputs.push_back(Input::Message { signer, via, message });
-            unfolding
+            let mut transition = self.transition(setting, table);
+            transition.inputs.push_back(Input::Message { signer, via, message });
+            transition
         })
     }
 
     /// Whether the engine would only keep the message until its view opens.
-    fn is_early(&self, message: &Message<Word>) -> bool {
+    fn is_early(&self, message: &Message<TestCommand>) -> bool {
         let vote = match &message.body {
             Body::PrePrepare(proposal) => &proposal.vote,
             Body::Prepare(vote) | Body::Commit(vote) => vote,
@@ -238,16 +243,22 @@ impl Local {
     }
 
     /// What others can notice, or what was spent: a step that changes it cannot be put off.
-    pub(super) fn face(&self, book: &Book) -> String {
+    pub(super) fn observation(&self, table: &MessageTable) -> String {
         let slots = self.engine.state().slots.iter();
         let decided = slots.filter_map(|(slot, state)| Some((*slot, state.decided_digest()?)));
         // Names, because numbers are not the same in another check.
-        let said: BTreeSet<&str> =
-            self.said.iter().map(|number| book.message(*number).name.as_str()).collect();
+        let sent: BTreeSet<&str> =
+            self.sent.iter().map(|number| table.message(*number).name.as_str()).collect();
         let stands =
             (self.me, self.engine.view(), self.engine.is_active(), decided.collect::<Vec<_>>());
-        let came_of = (&self.committed, self.wrong, self.spent, self.carried, self.came_back);
-        format!("{said:?} {stands:?} {came_of:?}")
+        let came_of = (
+            &self.committed,
+            self.violation,
+            self.spent,
+            self.carried,
+            self.committed_after_restart,
+        );
+        format!("{sent:?} {stands:?} {came_of:?}")
     }
 
     /// Everything that can make a difference to what it does from here on. Left out are clocks and
@@ -257,21 +268,32 @@ impl Local {
         let (engine, config) = (&self.engine, &self.engine.state().config);
         let mut text = String::new();
         let plain = (
-            (self.me, &self.said, &self.committed, self.carried, self.came_back, self.wrong),
+            (
+                self.me,
+                &self.sent,
+                &self.committed,
+                self.carried,
+                self.committed_after_restart,
+                self.violation,
+            ),
             (self.spent, engine.state().fingerprint()),
         );
         let _ = write!(text, "{plain:?}");
-        if let Some(opening) = &engine.voting().new_view {
-            let chosen = choose(&opening.view_changes, engine.state().noop);
-            let _ = write!(text, "opening {} {chosen:?}", opening.view);
+        if let Some(new_view) = &engine.voting().new_view {
+            let chosen = choose(&new_view.view_changes, engine.state().noop);
+            let _ = write!(text, "opening {} {chosen:?}", new_view.view);
         }
-        for report in
-            setting.macs.committee.replicas().filter_map(|it| engine.voting().view_changes.of(it))
+        for view_change in setting
+            .cluster
+            .committee
+            .replicas()
+            .filter_map(|it| engine.voting().view_changes.of(it))
         {
             // For a view that another opens, nobody but that one reads them.
-            let collects = engine.state().primary(report.view) == self.me && !engine.is_active();
-            if report.view > engine.view() || (report.view == engine.view() && collects) {
-                let _ = write!(text, "{}", said::report(report));
+            let collects =
+                engine.state().primary(view_change.view) == self.me && !engine.is_active();
+            if view_change.view > engine.view() || (view_change.view == engine.view() && collects) {
+                let _ = write!(text, "{}", messages::view_change(view_change));
             }
         }
         for (slot, state) in &engine.state().slots {
@@ -281,12 +303,12 @@ impl Local {
             let _ = write!(text, "{}", self.durable);
             for record in &self.records {
                 text.push_str(&match record {
-                    Record::Proposal(it) => said::name(config, &Body::PrePrepare(it.clone())),
-                    Record::Prepared(it) => said::certified(it),
+                    Record::Proposal(it) => messages::name(config, &Body::PrePrepare(it.clone())),
+                    Record::Prepared(it) => messages::certified(it),
                     Record::Decided(header, _) => format!("{header:?}"),
-                    Record::Payload(it) => said::name(config, &Body::Payload(it.clone())),
-                    Record::ViewChange(it) => said::report(it),
-                    Record::NewView(it) => said::name(config, &Body::NewView(it.clone())),
+                    Record::Payload(it) => messages::name(config, &Body::Payload(it.clone())),
+                    Record::ViewChange(it) => messages::view_change(it),
+                    Record::NewView(it) => messages::name(config, &Body::NewView(it.clone())),
                     it => format!("{it:?}"),
                 });
             }
@@ -294,11 +316,11 @@ impl Local {
         text
     }
 
-    fn slot_text(&self, state: &SlotState<Word, PhaseVotes>) -> String {
+    fn slot_text(&self, state: &SlotState<TestCommand, PhaseVotes>) -> String {
         let view = self.engine.view();
         let mut plain = state.clone();
         plain.leave_view(self.engine.state().config.committee);
-        let prepared = plain.prepared.take().as_ref().map(said::certified);
+        let prepared = plain.prepared.take().as_ref().map(messages::certified);
         let decided = plain.decided.take().map(|(header, _)| header);
         // Prepares that can still make a certificate, Commits that can still decide.
         let waits = decided.is_none_or(|header| header.view < view) && !state.is_prepared_in(view);
@@ -315,19 +337,19 @@ impl Local {
 /// The replica stopped before one more record was written.
 struct Crashed;
 
-impl Unfolding<'_> {
-    fn start(mut self) -> Local {
+impl Transition<'_> {
+    fn start(mut self) -> ReplicaState {
         let records = self.local.records.clone();
         self.inputs.push_back(Input::Start { records, stable: Stable::genesis() });
         let _ = self.run();
         self.local
     }
 
-    fn restart(mut self) -> Local {
+    fn restart(mut self) -> ReplicaState {
         self.inputs.clear();
         self.records_left = usize::MAX;
         self.verdict = Verdict::Accepted;
-        self.local.engine = self.setting.macs.pbft(self.local.me);
+        self.local.engine = self.setting.cluster.pbft(self.local.me);
         self.local.durable = self.local.records.len();
         self.local.spent.restarts += 1;
         self.start()
@@ -343,7 +365,7 @@ impl Unfolding<'_> {
                 self.local.engine.handle(Time(0).into(), input, &mut out);
             }));
             if handled.is_err() {
-                self.local.wrong = Some(Wrong::Panics);
+                self.local.violation = Some(Violation::Panics);
                 return Ok(asked);
             }
             for effect in out.drain() {
@@ -352,12 +374,12 @@ impl Unfolding<'_> {
             }
         }
         if self.local.engine.view().0 >= self.setting.views {
-            self.local.wrong = Some(Wrong::GoesTooFar);
+            self.local.violation = Some(Violation::GoesTooFar);
         }
         Ok(asked)
     }
 
-    fn carry_out(&mut self, effect: Effect<Pbft<Word>>) -> Result<(), Crashed> {
+    fn carry_out(&mut self, effect: Effect<Pbft<TestCommand>>) -> Result<(), Crashed> {
         match effect {
             Effect::Persist { record, .. } => {
                 self.records_left = self.records_left.checked_sub(1).ok_or(Crashed)?;
@@ -365,7 +387,7 @@ impl Unfolding<'_> {
                 self.local.durable = self.local.records.len();
             }
             Effect::Note { record, .. } => self.local.records.push(record),
-            Effect::Send { message, .. } => self.say(message),
+            Effect::Send { message, .. } => self.record_sent(message),
             Effect::Judge { slot, view, digest, .. } => {
                 let verdict = self.verdict;
                 self.inputs.push_back(Input::Verdict { instance: 0, slot, view, digest, verdict });
@@ -375,11 +397,12 @@ impl Unfolding<'_> {
             }
             Effect::Accuse(accusation) => {
                 let guilty = accusation.replica == self.setting.byzantine;
-                let macs = &self.setting.macs;
-                let holds = evidence_holds(&accusation, &macs.domain, |claims| macs.holds(claims));
+                let cluster = &self.setting.cluster;
+                let holds =
+                    evidence_holds(&accusation, &cluster.domain, |claims| cluster.holds(claims));
                 // With evidence, signatures speak: nobody correct makes two that contradict.
                 if !(holds || guilty && accusation.evidence.is_empty()) {
-                    self.local.wrong = Some(Wrong::AccusesTheCorrect);
+                    self.local.violation = Some(Violation::AccusesTheCorrect);
                 }
             }
             Effect::Attest(_)
@@ -398,7 +421,7 @@ impl Unfolding<'_> {
 
     /// What it signed is known to everyone who wants it from now on. What others signed, it repeats
     /// only; and what nobody signed can be made up.
-    fn say(&mut self, message: Message<Word>) {
+    fn record_sent(&mut self, message: Message<TestCommand>) {
         let me = self.local.me;
         if message.signer() != Some(me) {
             return;
@@ -406,21 +429,26 @@ impl Unfolding<'_> {
         if let Body::PrePrepare(proposal) = &message.body {
             self.local.proposed.insert(proposal.vote.header.digest);
         }
-        let place = Subject::vote(&self.setting.macs, me, &message);
-        let number = self.book.number(&self.setting.macs, me, message.body);
-        let others = self.local.said.iter().filter(|other| **other != number);
+        let id = Subject::vote(&self.setting.cluster, me, &message);
+        let number = self.table.number(&self.setting.cluster, me, message.body);
+        let others = self.local.sent.iter().filter(|other| **other != number);
         let contradicts = others.into_iter().any(|other| {
-            let other = self.book.message(*other).message.get();
-            let said = Subject::vote(&self.setting.macs, me, other);
-            said.zip(place.as_ref()).is_some_and(|(said, place)| said.0 == place.0)
+            let other = self.table.message(*other).message.get();
+            let sent = Subject::vote(&self.setting.cluster, me, other);
+            sent.zip(id.as_ref()).is_some_and(|(sent, id)| sent.0 == id.0)
         });
         if contradicts {
-            self.local.wrong = Some(Wrong::ContradictsItself);
+            self.local.violation = Some(Violation::ContradictsItself);
         }
-        self.local.said.insert(number);
+        self.local.sent.insert(number);
     }
 
-    fn commit(&mut self, slot: Slot, command: Option<&Word>, decided: &Message<Word>) {
+    fn commit(
+        &mut self,
+        slot: Slot,
+        command: Option<&TestCommand>,
+        decided: &Message<TestCommand>,
+    ) {
         let Body::Decided(decided) = &decided.body else { return };
         let (view, digest) = (decided.header.view, digest_of(command));
         let local = &mut self.local;
@@ -428,14 +456,14 @@ impl Unfolding<'_> {
         match local.committed.get(&slot) {
             // It starts again.
             Some((_, known)) if *known == digest => return,
-            Some(_) => local.wrong = Some(Wrong::CommitsTwoThings),
+            Some(_) => local.violation = Some(Violation::CommitsTwoThings),
             None if slot != last.next() || decided.header.digest != digest => {
-                local.wrong = Some(Wrong::LeavesAGap);
+                local.violation = Some(Violation::LeavesAGap);
             }
             None => {}
         }
         local.committed.insert(slot, (view, digest));
-        local.came_back |= local.spent.restarts > 0;
+        local.committed_after_restart |= local.spent.restarts > 0;
         let implied = local.engine.state().implied(slot) == Some(digest);
         local.carried |= implied && command.is_some() && view > View(0);
     }

@@ -2,53 +2,53 @@
 
 use super::{
     super::*,
-    Setting, liar,
-    local::{Event, Local},
-    said::{Book, Number},
+    Setting, byzantine,
+    local::{Event, ReplicaState},
+    messages::{MessageId, MessageTable},
 };
 
 /// A state of one replica.
-pub(super) type Place = u32;
+pub(super) type StateId = u32;
 
 /// A hash of what others can notice of a replica.
-pub(super) type Face = u64;
+pub(super) type Observation = u64;
 
 /// Deliveries to one replica after which others may notice something.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Burst {
     pub(super) replica: usize,
     pub(super) events: Arc<[Event]>,
-    pub(super) to: Place,
+    pub(super) to: StateId,
 }
 
 /// What can be delivered, and what of the rest can happen.
-type Offer = (Number, bool, bool);
+type Offer = (MessageId, bool, bool);
 
 pub(super) struct Space {
     pub(super) setting: Setting,
-    pub(super) book: Book,
-    locals: Vec<Arc<Local>>,
-    by_text: BTreeMap<[u8; 32], Place>,
-    faces: Vec<Face>,
+    pub(super) table: MessageTable,
+    locals: Vec<Arc<ReplicaState>>,
+    by_text: BTreeMap<[u8; 32], StateId>,
+    observations: Vec<Observation>,
     /// All that can be noticed of all, where the setting asks for it.
-    pub(super) noticed: BTreeSet<[Face; 3]>,
+    pub(super) observed: BTreeSet<[Observation; 3]>,
     /// For each place and event: 0 unknown, 1 impossible or without effect, else a place plus 2.
     steps: Vec<Vec<u32>>,
     /// What the correct replicas said, with what can be delivered then.
-    unions: BTreeMap<Vec<Number>, Number>,
-    deliverable: Vec<Arc<[Number]>>,
-    bursts: BTreeMap<(Place, Offer), Arc<[Burst]>>,
+    unions: BTreeMap<Vec<MessageId>, MessageId>,
+    deliverable: Vec<Arc<[MessageId]>>,
+    bursts: BTreeMap<(StateId, Offer), Arc<[Burst]>>,
 }
 
 impl Space {
     pub(super) fn new(setting: Setting) -> Self {
         Self {
             setting,
-            book: Book::default(),
+            table: MessageTable::default(),
             locals: Vec::new(),
             by_text: BTreeMap::new(),
-            faces: Vec::new(),
-            noticed: BTreeSet::new(),
+            observations: Vec::new(),
+            observed: BTreeSet::new(),
             steps: Vec::new(),
             unions: BTreeMap::new(),
             deliverable: Vec::new(),
@@ -56,93 +56,99 @@ impl Space {
         }
     }
 
-    pub(super) fn local(&self, place: Place) -> &Local {
-        &self.locals[place as usize]
+    pub(super) fn local(&self, id: StateId) -> &ReplicaState {
+        &self.locals[id as usize]
     }
 
     /// What the states are made of.
     pub(super) fn size(&self) -> String {
-        let (locals, messages) = (self.locals.len(), self.book.len());
+        let (locals, messages) = (self.locals.len(), self.table.len());
         format!("{locals} states of a replica, {messages} messages")
     }
 
     /// A burst in words.
-    pub(super) fn tell(&self, burst: &Burst) -> String {
-        let events: Vec<String> = burst.events.iter().map(|it| it.tell(&self.book)).collect();
+    pub(super) fn describe(&self, burst: &Burst) -> String {
+        let events: Vec<String> = burst.events.iter().map(|it| it.describe(&self.table)).collect();
         format!("{}: {}", self.local(burst.to).me, events.join(" | "))
     }
 
-    pub(super) fn begin(&mut self, me: ReplicaId) -> Place {
-        let local = Local::new(&self.setting, me, &mut self.book);
-        self.place(local)
+    pub(super) fn begin(&mut self, me: ReplicaId) -> StateId {
+        let local = ReplicaState::new(&self.setting, me, &mut self.table);
+        self.id(local)
     }
 
-    fn place(&mut self, local: Local) -> Place {
+    fn id(&mut self, local: ReplicaState) -> StateId {
         let text = hash(local.text(&self.setting).as_bytes());
-        if let Some(place) = self.by_text.get(&text) {
-            return *place;
+        if let Some(id) = self.by_text.get(&text) {
+            return *id;
         }
-        let place = Place::try_from(self.locals.len()).unwrap();
-        let face = hash(local.face(&self.book).as_bytes());
-        self.faces.push(face.iter().take(8).fold(0, |face, byte| face << 8 | Face::from(*byte)));
+        let id = StateId::try_from(self.locals.len()).unwrap();
+        let observation = hash(local.observation(&self.table).as_bytes());
+        self.observations.push(
+            observation
+                .iter()
+                .take(8)
+                .fold(0, |observation, byte| observation << 8 | Observation::from(*byte)),
+        );
         self.locals.push(Arc::new(local));
         self.steps.push(Vec::new());
-        self.by_text.insert(text, place);
-        place
+        self.by_text.insert(text, id);
+        id
     }
 
-    fn face(&self, place: Place) -> Face {
-        self.faces[place as usize]
+    fn observation(&self, id: StateId) -> Observation {
+        self.observations[id as usize]
     }
 
     /// Where an event leads, if it makes a difference.
-    fn step(&mut self, from: Place, event: Event) -> Option<Place> {
+    fn step(&mut self, from: StateId, event: Event) -> Option<StateId> {
         let steps = &mut self.steps[from as usize];
-        let at = event.place();
+        let at = event.id();
         if steps.len() <= at {
             steps.resize(at + 1, 0);
         }
         if steps[at] == 0 {
             let local = Arc::clone(&self.locals[from as usize]);
-            let next = local.after(event, &self.setting, &mut self.book);
-            let to = next.map(|next| self.place(next)).filter(|to| *to != from);
+            let next = local.after(event, &self.setting, &mut self.table);
+            let to = next.map(|next| self.id(next)).filter(|to| *to != from);
             self.steps[from as usize][at] = to.map_or(1, |to| to + 2);
         }
         self.steps[from as usize][at].checked_sub(2)
     }
 
     /// The number of everything that these replicas said.
-    fn union(&mut self, places: &[Place]) -> Number {
-        let said: BTreeSet<Number> =
-            places.iter().flat_map(|place| self.local(*place).said.iter().copied()).collect();
-        let said: Vec<Number> = said.into_iter().collect();
-        if let Some(number) = self.unions.get(&said) {
+    fn union(&mut self, ids: &[StateId]) -> MessageId {
+        let sent: BTreeSet<MessageId> =
+            ids.iter().flat_map(|id| self.local(*id).sent.iter().copied()).collect();
+        let sent: Vec<MessageId> = sent.into_iter().collect();
+        if let Some(number) = self.unions.get(&sent) {
             return *number;
         }
-        let deliverable = liar::deliverable(&self.setting, &mut self.book, &said);
-        let number = Number::try_from(self.deliverable.len()).unwrap();
+        let deliverable = byzantine::deliverable(&self.setting, &mut self.table, &sent);
+        let number = MessageId::try_from(self.deliverable.len()).unwrap();
         self.deliverable.push(deliverable.into());
-        self.unions.insert(said, number);
+        self.unions.insert(sent, number);
         number
     }
 
     /// Everything that can happen next, where the correct replicas stand at these places.
-    pub(super) fn next(&mut self, places: &[Place; 3]) -> Vec<Burst> {
-        if self.setting.notices {
-            self.noticed.insert(places.map(|place| self.face(place)));
+    pub(super) fn next(&mut self, ids: &[StateId; 3]) -> Vec<Burst> {
+        if self.setting.records_observations {
+            self.observed.insert(ids.map(|id| self.observation(id)));
         }
-        let union = self.union(places);
-        let spent = |of: fn(&Local) -> u8| places.iter().map(|it| of(self.local(*it))).sum::<u8>();
+        let union = self.union(ids);
+        let spent =
+            |of: fn(&ReplicaState) -> u8| ids.iter().map(|it| of(self.local(*it))).sum::<u8>();
         let restarts = spent(|local| local.spent.restarts) < self.setting.restarts;
         let refusals = spent(|local| local.spent.refusals) < self.setting.refusals;
         let mut all = Vec::new();
-        for (replica, place) in places.iter().enumerate() {
+        for (replica, id) in ids.iter().enumerate() {
             let offer = (union, restarts, refusals);
-            let bursts = match self.bursts.get(&(*place, offer)) {
+            let bursts = match self.bursts.get(&(*id, offer)) {
                 Some(bursts) => Arc::clone(bursts),
                 None => {
-                    let bursts: Arc<[Burst]> = self.bursts_from(replica, *place, offer).into();
-                    self.bursts.insert((*place, offer), Arc::clone(&bursts));
+                    let bursts: Arc<[Burst]> = self.bursts_from(replica, *id, offer).into();
+                    self.bursts.insert((*id, offer), Arc::clone(&bursts));
                     bursts
                 }
             };
@@ -168,11 +174,11 @@ impl Space {
         events
     }
 
-    fn bursts_from(&mut self, replica: usize, from: Place, offer: Offer) -> Vec<Burst> {
+    fn bursts_from(&mut self, replica: usize, from: StateId, offer: Offer) -> Vec<Burst> {
         let events = self.events(offer);
         let mut bursts = Vec::new();
-        let mut seen: BTreeSet<Place> = BTreeSet::from([from]);
-        let mut level: Vec<(Place, Vec<Event>)> = vec![(from, Vec::new())];
+        let mut seen: BTreeSet<StateId> = BTreeSet::from([from]);
+        let mut level: Vec<(StateId, Vec<Event>)> = vec![(from, Vec::new())];
         for length in 0..=self.setting.quiet {
             let mut quiet = Vec::new();
             for (at, path) in level {
@@ -182,7 +188,7 @@ impl Space {
                         continue;
                     }
                     let longer: Vec<Event> = path.iter().chain([event]).copied().collect();
-                    if self.face(to) == self.face(from) {
+                    if self.observation(to) == self.observation(from) {
                         if length < self.setting.quiet {
                             seen.insert(to);
                             quiet.push((to, longer));
@@ -200,7 +206,7 @@ impl Space {
 
     /// Leaves out what is only on from where another burst ends, by deliveries that nobody notices.
     fn without_quiet_ends(&mut self, bursts: Vec<Burst>, events: &[Event]) -> Vec<Burst> {
-        let mut later: BTreeSet<Place> = BTreeSet::new();
+        let mut later: BTreeSet<StateId> = BTreeSet::new();
         for burst in &bursts {
             let mut level = vec![burst.to];
             for _ in 0..self.setting.quiet {
@@ -208,7 +214,7 @@ impl Space {
                 for at in level {
                     for event in events {
                         let Some(to) = self.step(at, *event) else { continue };
-                        let quiet = self.face(to) == self.face(at);
+                        let quiet = self.observation(to) == self.observation(at);
                         if quiet && later.insert(to) {
                             next.push(to);
                         }
@@ -222,7 +228,7 @@ impl Space {
 
     /// Whether one of the deliveries that nobody notices can be left out, or come after the one
     /// that somebody does, and all is the same.
-    fn is_reducible(&mut self, from: Place, quiet: &[Event], last: Event, to: Place) -> bool {
+    fn is_reducible(&mut self, from: StateId, quiet: &[Event], last: Event, to: StateId) -> bool {
         (0..quiet.len()).any(|without| {
             let mut at = from;
             for (number, event) in quiet.iter().enumerate() {
@@ -231,8 +237,8 @@ impl Space {
                 }
             }
             let Some(end) = self.step(at, last) else { return false };
-            let noticed = self.face(end) != self.face(at);
-            noticed && (end == to || self.step(end, quiet[without]) == Some(to))
+            let observed = self.observation(end) != self.observation(at);
+            observed && (end == to || self.step(end, quiet[without]) == Some(to))
         })
     }
 }

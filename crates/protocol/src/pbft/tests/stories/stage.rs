@@ -22,22 +22,22 @@
 //! | `show` | where everybody stands |
 //! | `quietly ...` | any of these, and nothing of it is told |
 
-use super::{super::rig::*, super::*, words};
+use super::{super::rig::*, super::*, text};
 use crate::{Stable, Verdict};
 use std::time::Duration;
 
 /// How much of what happens is told.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Telling {
+enum Verbosity {
     All,
     Changes,
     Milestones,
 }
 
-struct Letter {
+struct Envelope {
     from: ReplicaId,
     to: ReplicaId,
-    message: Message<Word>,
+    message: Message<TestCommand>,
 }
 
 struct Actor {
@@ -56,14 +56,14 @@ struct Actor {
 
 /// Where a story is played.
 pub(super) struct Stage {
-    macs: Macs,
+    cluster: MacCluster,
     actors: Vec<Actor>,
-    under_way: Vec<Letter>,
+    in_transit: Vec<Envelope>,
     began: Time,
     now: Time,
     decided: BTreeMap<Slot, String>,
-    telling: Telling,
-    told: Vec<String>,
+    verbosity: Verbosity,
+    output: Vec<String>,
     inputs: usize,
 }
 
@@ -97,9 +97,9 @@ type Played = Result<(), String>;
 impl Stage {
     /// Four replicas, just started on empty disks.
     pub(super) fn new() -> Self {
-        let macs = Macs::new(4);
+        let cluster = MacCluster::new(4);
         let actor = |replica: ReplicaId| Actor {
-            rig: Rig::on(macs.clone(), replica.0),
+            rig: Rig::on(cluster.clone(), replica.0),
             is_up: false,
             is_cut: false,
             verdict: Verdict::Accepted,
@@ -109,25 +109,25 @@ impl Stage {
             asked: Slot(0),
             log: Vec::new(),
         };
-        let actors: Vec<Actor> = macs.committee.replicas().map(actor).collect();
+        let actors: Vec<Actor> = cluster.committee.replicas().map(actor).collect();
         let began = actors[0].rig.now;
         let mut stage = Self {
-            macs,
+            cluster,
             actors,
-            under_way: Vec::new(),
+            in_transit: Vec::new(),
             began,
             now: began,
             decided: BTreeMap::new(),
-            telling: Telling::All,
-            told: Vec::new(),
+            verbosity: Verbosity::All,
+            output: Vec::new(),
             inputs: 0,
         };
-        for replica in stage.macs.committee.replicas() {
+        for replica in stage.cluster.committee.replicas() {
             stage.start(replica, Stable::genesis()).unwrap();
         }
         // Everybody's first Status says only that it is there.
-        stage.under_way.clear();
-        stage.told.clear();
+        stage.in_transit.clear();
+        stage.output.clear();
         stage.inputs = 0;
         stage
     }
@@ -138,12 +138,12 @@ impl Stage {
     }
 
     /// What happened since it was asked last.
-    pub(super) fn take_told(&mut self) -> String {
-        let told = std::mem::take(&mut self.told);
-        if told.is_empty() {
+    pub(super) fn take_output(&mut self) -> String {
+        let output = std::mem::take(&mut self.output);
+        if output.is_empty() {
             return "nothing to tell\n".to_owned();
         }
-        told.into_iter().map(|line| line + "\n").collect()
+        output.into_iter().map(|line| line + "\n").collect()
     }
 
     /// Carries out one line of a story.
@@ -152,17 +152,17 @@ impl Stage {
             Some(line) => (line, true),
             None => (line, false),
         };
-        let told = self.told.len();
+        let output = self.output.len();
         let words: Vec<&str> = line.split(' ').collect();
         let (verb, rest) = words.split_first().ok_or("an empty command")?;
-        self.telling = match *verb {
-            "settle" | "tick" | "certify" => Telling::Changes,
-            "run" => Telling::Milestones,
-            _ => Telling::All,
+        self.verbosity = match *verb {
+            "settle" | "tick" | "certify" => Verbosity::Changes,
+            "run" => Verbosity::Milestones,
+            _ => Verbosity::All,
         };
         self.verb(verb, rest)?;
         if quietly {
-            self.told.truncate(told);
+            self.output.truncate(output);
         }
         Ok(())
     }
@@ -171,14 +171,14 @@ impl Stage {
         match (verb, rest) {
             ("propose", [replica, letters @ ..]) if !letters.is_empty() => {
                 letters.iter().try_for_each(|letter| {
-                    let input = Input::Propose(words::command(letter)?);
+                    let input = Input::Propose(text::command(letter)?);
                     self.tell_one(replica, &format!("is given {letter}"), input)
                 })
             }
             ("propose", _) => Err("propose whom what?".to_owned()),
             ("suspect", [_, ..]) => rest
                 .iter()
-                .try_for_each(|replica| self.tell_one(replica, "loses patience", Input::Suspect)),
+                .try_for_each(|replica| self.tell_one(replica, "times out", Input::Suspect)),
             ("leave", [replica, view]) => {
                 let to = View(number(view)?);
                 self.tell_one(replica, "is told to leave", Input::Change { to })
@@ -204,17 +204,17 @@ impl Stage {
                 self.show();
                 Ok(())
             }
-            _ => Err(format!("there is no command {}", words::list([verb].iter().chain(rest), ""))),
+            _ => Err(format!("there is no command {}", text::list([verb].iter().chain(rest), ""))),
         }
     }
 
     fn names(&self, of: impl Fn(&Actor) -> bool) -> Vec<String> {
-        let all = self.macs.committee.replicas().zip(&self.actors);
+        let all = self.cluster.committee.replicas().zip(&self.actors);
         all.filter(|(_, actor)| of(actor)).map(|(replica, _)| replica.to_string()).collect()
     }
 
     fn replica(&self, name: &str) -> Result<ReplicaId, String> {
-        let known = self.macs.committee.replicas().find(|replica| replica.to_string() == name);
+        let known = self.cluster.committee.replicas().find(|replica| replica.to_string() == name);
         known.ok_or_else(|| format!("there is no replica {name}"))
     }
 
@@ -231,44 +231,49 @@ impl Stage {
     }
 
     fn say(&mut self, line: impl Into<String>) {
-        self.told.push(line.into());
+        self.output.push(line.into());
     }
 
-    fn tell_one(&mut self, replica: &str, what: &str, input: Input<Pbft<Word>>) -> Played {
+    fn tell_one(&mut self, replica: &str, what: &str, input: Input<Pbft<TestCommand>>) -> Played {
         let replica = self.replica(replica)?;
         self.must_be(replica, true)?;
-        self.tell(replica, &format!("{replica} {what}"), input)
+        self.handle(replica, &format!("{replica} {what}"), input)
     }
 
     /// Gives an engine an input, and carries out what it wants done.
-    fn tell(&mut self, replica: ReplicaId, heading: &str, input: Input<Pbft<Word>>) -> Played {
+    fn handle(
+        &mut self,
+        replica: ReplicaId,
+        heading: &str,
+        input: Input<Pbft<TestCommand>>,
+    ) -> Played {
         self.inputs += 1;
         let now = self.now;
         let rig = &mut self.actor(replica).rig;
         rig.now = now;
-        let did = rig.tell(input);
-        self.carry_out(replica, heading, did)
+        let effects = rig.handle(input);
+        self.carry_out(replica, heading, effects)
     }
 
-    fn carry_out(&mut self, replica: ReplicaId, heading: &str, mut did: Did) -> Played {
+    fn carry_out(&mut self, replica: ReplicaId, heading: &str, mut effects: Effects) -> Played {
         let mut lines = Vec::new();
-        while !did.is_empty() {
-            for effect in &did {
+        while !effects.is_empty() {
+            for effect in &effects {
                 let (matters, line) = self.carry_out_one(replica, effect)?;
-                if !line.is_empty() && (matters || self.telling != Telling::Milestones) {
+                if !line.is_empty() && (matters || self.verbosity != Verbosity::Milestones) {
                     lines.push(line);
                 }
             }
             let actor = self.actor(replica);
-            did = actor.rig.give(&did, actor.verdict);
+            effects = actor.rig.give(&effects, actor.verdict);
         }
-        if self.telling == Telling::Milestones {
+        if self.verbosity == Verbosity::Milestones {
             let at = self.now.since(self.began).as_secs_f64();
             let lines = lines.into_iter().map(|line| format!("at {at:.1} s, {replica} {line}"));
-            self.told.extend(lines);
-        } else if !lines.is_empty() || self.telling == Telling::All {
+            self.output.extend(lines);
+        } else if !lines.is_empty() || self.verbosity == Verbosity::All {
             self.say(heading);
-            self.told.extend(lines.into_iter().map(|line| format!("    {line}")));
+            self.output.extend(lines.into_iter().map(|line| format!("    {line}")));
         }
         Ok(())
     }
@@ -277,24 +282,24 @@ impl Stage {
     fn carry_out_one(
         &mut self,
         replica: ReplicaId,
-        effect: &Effect<Pbft<Word>>,
+        effect: &Effect<Pbft<TestCommand>>,
     ) -> Result<(bool, String), String> {
         let now = self.now;
         let actor = self.actor(replica);
         Ok(match effect {
             Effect::Persist { record, .. } => {
                 actor.noted = 0;
-                (false, format!("writes {}", words::record(record)))
+                (false, format!("writes {}", text::record(record)))
             }
             Effect::Note { record, .. } => {
                 actor.noted += 1;
-                (false, format!("notes {}", words::record(record)))
+                (false, format!("notes {}", text::record(record)))
             }
             Effect::Send { to, message } => {
                 let suspects = matches!(&message.body, Body::Status(it) if it.suspects);
                 let first = suspects && !std::mem::replace(&mut actor.suspected, suspects);
                 self.post(replica, to, message);
-                let (what, whom) = (words::message(&message.body), words::receivers(to));
+                let (what, whom) = (text::message(&message.body), text::receivers(to));
                 (first, format!("sends {what} to {whom}"))
             }
             Effect::Attest(_) | Effect::Vet { .. } => (false, String::new()),
@@ -306,11 +311,11 @@ impl Stage {
                 (false, String::new())
             }
             Effect::Judge { slot, proposal, fresh, .. } => {
-                let what = words::content(proposal.as_deref());
-                let again = if *fresh { "" } else { " again" };
-                let verdict = words::verdict(actor.verdict);
+                let what = text::command_name(proposal.as_deref());
+                let restarted = if *fresh { "" } else { " again" };
+                let verdict = text::verdict(actor.verdict);
                 let matters = actor.verdict != Verdict::Accepted;
-                (matters, format!("judges s{slot} {what}{again}: {verdict}"))
+                (matters, format!("judges s{slot} {what}{restarted}: {verdict}"))
             }
             Effect::Commit { slot, command, .. } => {
                 (true, self.commit(replica, *slot, command.as_deref())?)
@@ -320,14 +325,16 @@ impl Stage {
                 (true, format!("enters v{view}, led by {primary}"))
             }
             Effect::Leave { to, .. } => (true, format!("leaves for v{to}")),
-            Effect::Returned(word) => (true, format!("hands {} back", words::content(Some(word)))),
+            Effect::Returned(word) => {
+                (true, format!("hands {} back", text::command_name(Some(word))))
+            }
             Effect::Behind { stable } => {
                 let first = std::mem::replace(&mut actor.asked, stable.slot) < stable.slot;
                 (first, format!("asks for the state after s{}", stable.slot))
             }
             Effect::Accuse(it) => {
-                let macs = &self.macs;
-                let holds = evidence_holds(it, &macs.domain, |claims| macs.holds(claims));
+                let cluster = &self.cluster;
+                let holds = evidence_holds(it, &cluster.domain, |claims| cluster.holds(claims));
                 let proof = if holds { "two votes that convict it" } else { "nothing to show" };
                 (true, format!("accuses {} of {}, with {proof}", it.replica, it.charge))
             }
@@ -337,8 +344,13 @@ impl Stage {
     }
 
     /// Whatever a story does: slots come in order, and nobody commits what others did not.
-    fn commit(&mut self, by: ReplicaId, slot: Slot, it: Option<&Word>) -> Result<String, String> {
-        let what = words::content(it);
+    fn commit(
+        &mut self,
+        by: ReplicaId,
+        slot: Slot,
+        it: Option<&TestCommand>,
+    ) -> Result<String, String> {
+        let what = text::command_name(it);
         let log = &mut self.actor(by).log;
         log.push(what.clone());
         if u64::try_from(log.len()) != Ok(slot.0) {
@@ -351,9 +363,9 @@ impl Stage {
         Ok(format!("commits s{slot} {what}"))
     }
 
-    fn post(&mut self, from: ReplicaId, to: &To, message: &Message<Word>) {
+    fn post(&mut self, from: ReplicaId, to: &To, message: &Message<TestCommand>) {
         let receivers: Vec<ReplicaId> = match to {
-            To::All => self.macs.committee.replicas().collect(),
+            To::All => self.cluster.committee.replicas().collect(),
             To::Group(group) => group.to_vec(),
             To::One(replica) => vec![*replica],
         };
@@ -362,12 +374,13 @@ impl Stage {
             *it != from && receiver.is_up && !receiver.is_cut && !sender.is_cut
         };
         let receivers: Vec<ReplicaId> = receivers.into_iter().filter(reaches).collect();
-        let letters = receivers.into_iter().map(|to| Letter { from, to, message: message.clone() });
-        self.under_way.extend(letters);
+        let letters =
+            receivers.into_iter().map(|to| Envelope { from, to, message: message.clone() });
+        self.in_transit.extend(letters);
     }
 
     /// Takes the messages that a command is about off the way, ordered by receiver.
-    fn select(&mut self, filter: &[&str]) -> Result<Vec<Letter>, String> {
+    fn select(&mut self, filter: &[&str]) -> Result<Vec<Envelope>, String> {
         let mut wanted = Filter::default();
         let mut of = "";
         for word in filter {
@@ -384,18 +397,18 @@ impl Stage {
         if part("from", &wanted.from) || part("to", &wanted.to) {
             return Err("from or to whom?".to_owned());
         }
-        let matches = |letter: &Letter| {
-            let kind = self.macs.word(&letter.message);
+        let matches = |letter: &Envelope| {
+            let kind = self.cluster.word(&letter.message);
             (wanted.kinds.is_empty() || wanted.kinds.contains(&kind))
                 && (wanted.slots.is_empty()
-                    || words::slot(&letter.message.body)
+                    || text::slot(&letter.message.body)
                         .is_some_and(|it| wanted.slots.contains(&it)))
                 && (wanted.from.is_empty() || wanted.from.contains(&letter.from))
                 && (wanted.to.is_empty() || wanted.to.contains(&letter.to))
         };
-        let all = std::mem::take(&mut self.under_way);
+        let all = std::mem::take(&mut self.in_transit);
         let (mut chosen, others): (Vec<_>, Vec<_>) = all.into_iter().partition(matches);
-        self.under_way = others;
+        self.in_transit = others;
         if chosen.is_empty() {
             return Err("no such message is under way".to_owned());
         }
@@ -417,41 +430,41 @@ impl Stage {
     }
 
     /// How many of each kind.
-    fn count(&self, letters: &[Letter]) -> String {
+    fn count(&self, letters: &[Envelope]) -> String {
         let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
         for letter in letters {
-            *kinds.entry(self.macs.word(&letter.message)).or_default() += 1;
+            *kinds.entry(self.cluster.word(&letter.message)).or_default() += 1;
         }
-        words::list(kinds.into_iter().map(|(kind, count)| format!("{count} {kind}")), "nothing")
+        text::list(kinds.into_iter().map(|(kind, count)| format!("{count} {kind}")), "nothing")
     }
 
-    fn contradict(&mut self, Letter { from, to, message }: Letter) -> Played {
-        let what = format!("{from} -> {to}: {}", words::message(&message.body));
+    fn contradict(&mut self, Envelope { from, to, message }: Envelope) -> Played {
+        let what = format!("{from} -> {to}: {}", text::message(&message.body));
         let other = self.actor(from).rig.engine.contradiction(&message);
         let message = other.ok_or_else(|| format!("nothing contradicts {what}"))?;
-        self.say(format!("{what}, becomes {}", words::message(&message.body)));
-        self.under_way.push(Letter { from, to, message });
+        self.say(format!("{what}, becomes {}", text::message(&message.body)));
+        self.in_transit.push(Envelope { from, to, message });
         Ok(())
     }
 
-    fn deliver(&mut self, Letter { from, to, message }: Letter) -> Played {
-        let heading = format!("{from} -> {to}: {}", words::message(&message.body));
+    fn deliver(&mut self, Envelope { from, to, message }: Envelope) -> Played {
+        let heading = format!("{from} -> {to}: {}", text::message(&message.body));
         if !self.actor(to).rig.engine.wants(from, &message) {
-            if self.telling == Telling::All {
+            if self.verbosity == Verbosity::All {
                 self.say(format!("{heading}, not needed"));
             }
             return Ok(());
         }
-        let Some(delivery) = self.macs.verified(from, message) else {
+        let Some(delivery) = self.cluster.verified(from, message) else {
             return Err(format!("{heading}, forged"));
         };
         let Delivery { signer, via, message } = delivery;
-        self.tell(to, &heading, Input::Message { signer, via, message })
+        self.handle(to, &heading, Input::Message { signer, via, message })
     }
 
     fn settle(&mut self) -> Played {
         for _ in 0..ROUNDS_MAX {
-            let mut next = std::mem::take(&mut self.under_way);
+            let mut next = std::mem::take(&mut self.in_transit);
             if next.is_empty() {
                 return Ok(());
             }
@@ -463,13 +476,13 @@ impl Stage {
 
     /// Lets time pass: timers fire when they are due, in the order of replicas.
     fn pass(&mut self, time: Duration) -> Played {
-        let runs = self.telling == Telling::Milestones;
+        let runs = self.verbosity == Verbosity::Milestones;
         let end = self.now.plus(time);
         loop {
             if runs {
                 self.settle()?;
             }
-            let armed = self.macs.committee.replicas().zip(&self.actors);
+            let armed = self.cluster.committee.replicas().zip(&self.actors);
             let armed = armed.flat_map(|(replica, actor)| {
                 actor.timers.iter().map(move |(timer, at)| (*at, replica, *timer))
             });
@@ -481,17 +494,17 @@ impl Stage {
             self.actor(replica).timers.remove(&timer);
             let at = at.since(self.began).as_secs_f64();
             let heading = format!("{replica}, {timer:?} timer at {at:.1} s");
-            self.tell(replica, &heading, Input::Timer(timer))?;
+            self.handle(replica, &heading, Input::Timer(timer))?;
         }
     }
 
     fn judge(&mut self, replica: &str, verdict: &str) -> Played {
         let all = [Verdict::Accepted, Verdict::Refused, Verdict::Untimely];
-        let verdict = all.into_iter().find(|it| words::verdict(*it) == verdict);
+        let verdict = all.into_iter().find(|it| text::verdict(*it) == verdict);
         let verdict = verdict.ok_or("a verdict is accepted, refused or untimely")?;
         let replica = self.replica(replica)?;
         self.actor(replica).verdict = verdict;
-        self.say(format!("{replica} finds proposals {} from now on", words::verdict(verdict)));
+        self.say(format!("{replica} finds proposals {} from now on", text::verdict(verdict)));
         Ok(())
     }
 
@@ -499,7 +512,7 @@ impl Stage {
         match verb {
             "crash" => {
                 self.must_be(replica, true)?;
-                self.under_way.retain(|letter| letter.to != replica);
+                self.in_transit.retain(|letter| letter.to != replica);
                 let actor = self.actor(replica);
                 let kept = actor.rig.records.len() - std::mem::take(&mut actor.noted);
                 let lost = actor.rig.records.split_off(kept);
@@ -508,7 +521,7 @@ impl Stage {
                 actor.asked = Slot(0);
                 actor.timers.clear();
                 actor.log.clear();
-                let lost = words::list(lost.iter().map(words::record), "no record");
+                let lost = text::list(lost.iter().map(text::record), "no record");
                 self.say(format!("{replica} is down, and loses {lost}"));
             }
             "restart" => {
@@ -522,7 +535,7 @@ impl Stage {
             }
             "cut" => {
                 self.actor(replica).is_cut = true;
-                self.under_way.retain(|it| it.to != replica && it.from != replica);
+                self.in_transit.retain(|it| it.to != replica && it.from != replica);
                 self.say(format!("{replica} is cut off"));
             }
             _ => {
@@ -546,17 +559,17 @@ impl Stage {
         let actor = self.actor(replica);
         actor.is_up = true;
         actor.rig.now = now;
-        let did = actor.rig.restart_at(stable);
-        self.carry_out(replica, &format!("{replica} starts"), did)
+        let effects = actor.rig.restart_at(stable);
+        self.carry_out(replica, &format!("{replica} starts"), effects)
     }
 
     fn show(&mut self) {
-        for (replica, actor) in self.macs.committee.replicas().zip(&self.actors) {
+        for (replica, actor) in self.cluster.committee.replicas().zip(&self.actors) {
             let engine = &actor.rig.engine;
             let (view, window) = (engine.view(), engine.state().window());
             let place = match (actor.is_up, engine.state().is_started(), engine.is_active()) {
                 (false, ..) => {
-                    self.told.push(format!("{replica}: down"));
+                    self.output.push(format!("{replica}: down"));
                     continue;
                 }
                 (_, false, _) => "stopped".to_owned(),
@@ -566,7 +579,7 @@ impl Stage {
             };
             let suspects = engine.state().progress.suspects(self.now);
             let suspects = if suspects { ", suspects its primary" } else { "" };
-            let log = words::list(&actor.log, "nothing");
+            let log = text::list(&actor.log, "nothing");
             let (stable, known) = (window.stable().slot, window.known().slot);
             let known = match known == stable {
                 true => String::new(),
@@ -574,11 +587,11 @@ impl Stage {
             };
             let open = engine.state().slots.range(window.committed().next()..);
             let open: String =
-                open.filter_map(|(slot, state)| words::open_slot(*slot, state)).collect();
+                open.filter_map(|(slot, state)| text::open_slot(*slot, state)).collect();
             let place = format!("{replica}: {place}{suspects}; committed {log}");
-            self.told.push(format!("{place}; stable s{stable}{known}{open}"));
+            self.output.push(format!("{place}; stable s{stable}{known}{open}"));
         }
-        self.told.push(format!("under way: {}", self.count(&self.under_way)));
+        self.output.push(format!("under way: {}", self.count(&self.in_transit)));
     }
 }
 

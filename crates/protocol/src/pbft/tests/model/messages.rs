@@ -5,26 +5,26 @@ use super::super::*;
 use quorate_crypto::Verified;
 
 /// A message of the model.
-pub(super) type Number = u32;
+pub(super) type MessageId = u32;
 
 /// A message as it is delivered.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct KnownMessage {
     pub(super) name: String,
     pub(super) via: ReplicaId,
     pub(super) signer: ReplicaId,
-    pub(super) message: Verified<Message<Word>>,
+    pub(super) message: Verified<Message<TestCommand>>,
 }
 
 /// All messages that anybody sent, or could have, in the order in which they came up.
 #[derive(Debug, Default)]
-pub(super) struct Book {
-    known: Vec<Known>,
-    by_name: BTreeMap<String, Number>,
+pub(super) struct MessageTable {
+    known: Vec<KnownMessage>,
+    by_name: BTreeMap<String, MessageId>,
 }
 
-impl Book {
-    pub(super) fn message(&self, number: Number) -> &Known {
+impl MessageTable {
+    pub(super) fn message(&self, number: MessageId) -> &KnownMessage {
         &self.known[number as usize]
     }
 
@@ -33,16 +33,22 @@ impl Book {
     }
 
     /// The number of a message; `via` is who delivers what nobody signed.
-    pub(super) fn number(&mut self, macs: &Macs, via: ReplicaId, body: Body<Word>) -> Number {
-        let name = name(&macs.config(via), &body);
+    pub(super) fn number(
+        &mut self,
+        cluster: &MacCluster,
+        via: ReplicaId,
+        body: Body<TestCommand>,
+    ) -> MessageId {
+        let name = name(&cluster.config(via), &body);
         if let Some(number) = self.by_name.get(&name) {
             return *number;
         }
-        let message = macs.message(body);
+        let message = cluster.message(body);
         let via = message.signer().unwrap_or(via);
-        let Delivery { signer, via, message } = macs.verified(via, message).expect("a valid one");
-        let number = Number::try_from(self.known.len()).unwrap();
-        self.known.push(Known { name: name.clone(), via, signer, message });
+        let Delivery { signer, via, message } =
+            cluster.verified(via, message).expect("a valid one");
+        let number = MessageId::try_from(self.known.len()).unwrap();
+        self.known.push(KnownMessage { name: name.clone(), via, signer, message });
         self.by_name.insert(name, number);
         number
     }
@@ -50,7 +56,7 @@ impl Book {
 
 /// The command of that number as a letter, the no-op as a dash.
 pub(super) fn letter(digest: Digest) -> char {
-    let word = |word| digest_of(Some(&Word(word))) == digest;
+    let word = |word| digest_of(Some(&TestCommand(word))) == digest;
     let letters = ('a'..='f').zip(1..);
     letters.into_iter().find(|(_, it)| word(*it)).map_or('-', |(letter, _)| letter)
 }
@@ -65,33 +71,33 @@ pub(super) fn certified(prepared: &Prepared) -> String {
     format!("{} by {votes}", header(prepared.header))
 }
 
-pub(super) fn report(report: &ViewChange) -> String {
-    let prepared: Vec<String> = report.prepared.iter().map(certified).collect();
-    format!("ViewChange v{} by {} [{}]", report.view, report.signer, prepared.join(", "))
+pub(super) fn view_change(view_change: &ViewChange) -> String {
+    let prepared: Vec<String> = view_change.prepared.iter().map(certified).collect();
+    format!("ViewChange v{} by {} [{}]", view_change.view, view_change.signer, prepared.join(", "))
 }
 
 /// An opening by what follows from it, and whose reports it has.
-pub(super) fn opening(config: &OrderingConfig, opening: &NewView) -> String {
+pub(super) fn new_view(config: &OrderingConfig, new_view: &NewView) -> String {
     let signers: Vec<String> =
-        opening.view_changes.iter().map(|it| it.signer.to_string()).collect();
-    let chosen = choose(&opening.view_changes, digest_of::<Word>(None));
+        new_view.view_changes.iter().map(|it| it.signer.to_string()).collect();
+    let chosen = choose(&new_view.view_changes, digest_of::<TestCommand>(None));
     let slots = chosen.implied.iter().map(|(slot, digest)| format!("s{slot} {}", letter(*digest)));
     let slots = slots.collect::<Vec<_>>().join(", ");
-    let sound = if PHASES.is_valid_new_view(config, opening) { "" } else { " unsound" };
-    let (view, by) = (opening.view, opening.signer);
+    let sound = if PHASES.is_valid_new_view(config, new_view) { "" } else { " invalid" };
+    let (view, by) = (new_view.view, new_view.signer);
     format!("NewView v{view} by {by} [{slots}] of {}{sound}", signers.join("+"))
 }
 
 /// What distinguishes a message from others.
-pub(super) fn name(config: &OrderingConfig, body: &Body<Word>) -> String {
+pub(super) fn name(config: &OrderingConfig, body: &Body<TestCommand>) -> String {
     let vote =
         |word: &str, vote: &Vote| format!("{word} {} by {}", header(vote.header), vote.signer);
     match body {
         Body::PrePrepare(it) => vote("PrePrepare", &it.vote),
         Body::Prepare(it) => vote("Prepare", it),
         Body::Commit(it) => vote("Commit", it),
-        Body::ViewChange(it) => report(it),
-        Body::NewView(it) => opening(config, it),
+        Body::ViewChange(it) => view_change(it),
+        Body::NewView(it) => new_view(config, it),
         Body::Decided(it) => {
             let signers: Vec<String> = it.commits.iter().map(|it| it.signer.to_string()).collect();
             format!("Decided {} by {}", header(it.header), signers.join("+"))

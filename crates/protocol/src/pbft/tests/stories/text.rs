@@ -6,27 +6,27 @@ use crate::Verdict;
 use std::fmt::Display;
 
 /// The command that a letter stands for.
-pub(super) fn command(letter: &str) -> Result<Word, String> {
+pub(super) fn command(letter: &str) -> Result<TestCommand, String> {
     match letter.as_bytes() {
-        [letter @ b'a'..=b'z'] => Ok(Word(u64::from(*letter))),
+        [letter @ b'a'..=b'z'] => Ok(TestCommand(u64::from(*letter))),
         _ => Err(format!("a command is one small letter, not {letter}")),
     }
 }
 
-fn letter(word: &Word) -> char {
+fn letter(word: &TestCommand) -> char {
     u8::try_from(word.0).map_or('?', char::from)
 }
 
 /// What a slot holds.
-pub(super) fn content(command: Option<&Word>) -> String {
+pub(super) fn command_name(command: Option<&TestCommand>) -> String {
     command.map_or_else(|| "no-op".to_owned(), |word| letter(word).to_string())
 }
 
 /// What has this digest.
 pub(super) fn named(digest: Digest) -> String {
-    let letters = (b'a'..=b'z').map(|letter| Some(Word(u64::from(letter))));
+    let letters = (b'a'..=b'z').map(|letter| Some(TestCommand(u64::from(letter))));
     let known = letters.chain([None]).find(|it| digest_of(it.as_ref()) == digest);
-    known.map_or_else(|| "something unknown".to_owned(), |it| content(it.as_ref()))
+    known.map_or_else(|| "something unknown".to_owned(), |it| command_name(it.as_ref()))
 }
 
 fn header(it: &Header) -> String {
@@ -43,12 +43,12 @@ fn signers(ballots: &[Ballot]) -> String {
     list(ballots.iter().map(|it| it.signer), "nobody")
 }
 
-fn report(it: &ViewChange) -> String {
+fn view_change(it: &ViewChange) -> String {
     let prepared = it.prepared.iter().map(|it| format!("; prepared {}", header(&it.header)));
     format!("v{}, stable {}{}", it.view, it.stable, prepared.collect::<String>())
 }
 
-fn opening(it: &NewView) -> String {
+fn new_view(it: &NewView) -> String {
     format!("v{}, reports of {}", it.view, list(it.view_changes.iter().map(|it| it.signer), "-"))
 }
 
@@ -59,7 +59,7 @@ fn status(it: &Status) -> String {
 }
 
 /// A message.
-pub(super) fn message(body: &Body<Word>) -> String {
+pub(super) fn message(body: &Body<TestCommand>) -> String {
     match body {
         Body::PrePrepare(it) => format!("PrePrepare({})", header(&it.vote.header)),
         Body::Prepare(it) => format!("Prepare({})", header(&it.header)),
@@ -67,8 +67,8 @@ pub(super) fn message(body: &Body<Word>) -> String {
         Body::Decided(it) => {
             format!("Decided({}, by {})", header(&it.header), signers(&it.commits))
         }
-        Body::ViewChange(it) => format!("ViewChange({})", report(it)),
-        Body::NewView(it) => format!("NewView({})", opening(it)),
+        Body::ViewChange(it) => format!("ViewChange({})", view_change(it)),
+        Body::NewView(it) => format!("NewView({})", new_view(it)),
         Body::Status(it) => format!("Status({})", status(it)),
         Body::Fetch(it) => format!("Fetch(s{} {})", it.slot, named(it.digest)),
         Body::Payload(it) => format!("Payload(s{} {})", it.slot, named(it.digest)),
@@ -78,7 +78,7 @@ pub(super) fn message(body: &Body<Word>) -> String {
 }
 
 /// The slot that a message is about.
-pub(super) fn slot(body: &Body<Word>) -> Option<Slot> {
+pub(super) fn slot(body: &Body<TestCommand>) -> Option<Slot> {
     match body {
         Body::PrePrepare(it) => Some(it.vote.header.slot),
         Body::Prepare(it) | Body::Commit(it) => Some(it.header.slot),
@@ -91,7 +91,7 @@ pub(super) fn slot(body: &Body<Word>) -> Option<Slot> {
 }
 
 /// A record.
-pub(super) fn record(it: &Record<Word>) -> String {
+pub(super) fn record(it: &Record<TestCommand>) -> String {
     match it {
         Record::Proposal(it) => format!("Proposal({})", header(&it.vote.header)),
         Record::Prepared(it) => {
@@ -103,8 +103,8 @@ pub(super) fn record(it: &Record<Word>) -> String {
         }
         Record::Payload(it) => format!("Payload(s{} {})", it.slot, named(it.digest)),
         Record::Stable(it) => format!("Stable(s{})", it.slot()),
-        Record::ViewChange(it) => format!("ViewChange({})", report(it)),
-        Record::NewView(it) => format!("NewView({})", opening(it)),
+        Record::ViewChange(it) => format!("ViewChange({})", view_change(it)),
+        Record::NewView(it) => format!("NewView({})", new_view(it)),
         _ => "with a counter".to_owned(),
     }
 }
@@ -128,7 +128,7 @@ pub(super) fn verdict(it: Verdict) -> &'static str {
 }
 
 /// What an engine keeps of a slot that it has not committed.
-pub(super) fn open_slot(slot: Slot, state: &SlotState<Word, PhaseVotes>) -> Option<String> {
+pub(super) fn open_slot(slot: Slot, state: &SlotState<TestCommand, PhaseVotes>) -> Option<String> {
     let proposed = state.proposal.map(|it| ("proposed", it.vote.header));
     let prepared = state.prepared.as_ref().map(|it| ("prepared", it.header));
     let decided = state.decided.as_ref().map(|it| ("decided", it.0));

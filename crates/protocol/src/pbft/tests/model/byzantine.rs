@@ -4,43 +4,47 @@
 use super::{
     super::*,
     Setting,
-    said::{Book, Number},
+    messages::{MessageId, MessageTable},
 };
 
 /// What the correct replicas signed, sorted, and what can be made of it.
-struct Liar<'a> {
+struct Adversary<'a> {
     setting: &'a Setting,
     /// Every vote that can be in a certificate, by phase and header.
     votes: BTreeMap<(Phase, Header), Vec<Ballot>>,
     /// Of the correct ones, who make one for each view.
-    reports: Vec<ViewChange>,
-    bodies: Vec<Body<Word>>,
+    view_changes: Vec<ViewChange>,
+    bodies: Vec<Body<TestCommand>>,
 }
 
 /// Everything that can be delivered once this was said.
-pub(super) fn deliverable(setting: &Setting, book: &mut Book, said: &[Number]) -> Vec<Number> {
-    let mut liar =
-        Liar { setting, votes: BTreeMap::new(), reports: Vec::new(), bodies: Vec::new() };
-    for number in said {
-        liar.learn(&book.message(*number).message.get().body);
+pub(super) fn deliverable(
+    setting: &Setting,
+    table: &mut MessageTable,
+    sent: &[MessageId],
+) -> Vec<MessageId> {
+    let mut adversary =
+        Adversary { setting, votes: BTreeMap::new(), view_changes: Vec::new(), bodies: Vec::new() };
+    for number in sent {
+        adversary.learn(&table.message(*number).message.get().body);
     }
-    liar.vote();
-    liar.decide();
-    liar.change();
-    let mut numbers: BTreeSet<Number> = said.iter().copied().collect();
-    for body in liar.bodies {
-        numbers.insert(book.number(&setting.macs, setting.byzantine, body));
+    adversary.vote();
+    adversary.decide();
+    adversary.change();
+    let mut numbers: BTreeSet<MessageId> = sent.iter().copied().collect();
+    for body in adversary.bodies {
+        numbers.insert(table.number(&setting.cluster, setting.byzantine, body));
     }
     numbers.into_iter().collect()
 }
 
-impl Liar<'_> {
-    fn learn(&mut self, body: &Body<Word>) {
+impl Adversary<'_> {
+    fn learn(&mut self, body: &Body<TestCommand>) {
         let (phase, vote) = match body {
             Body::PrePrepare(proposal) => (Phase::PrePrepare, proposal.vote),
             Body::Prepare(vote) => (Phase::Prepare, *vote),
             Body::Commit(vote) => (Phase::Commit, *vote),
-            Body::ViewChange(report) => return self.reports.push(report.clone()),
+            Body::ViewChange(view_change) => return self.view_changes.push(view_change.clone()),
             _ => return,
         };
         self.count(phase, vote);
@@ -56,18 +60,18 @@ impl Liar<'_> {
     }
 
     fn primary(&self, view: View) -> ReplicaId {
-        self.setting.macs.committee.primary(view)
+        self.setting.cluster.committee.primary(view)
     }
 
     /// Proposes as primary whatever there is, and votes for everything.
     fn vote(&mut self) {
         let setting = self.setting;
         let me = setting.byzantine;
-        let places = setting.views().flat_map(|view| setting.slots().map(move |slot| (view, slot)));
-        for (view, slot) in places {
+        let ids = setting.views().flat_map(|view| setting.slots().map(move |slot| (view, slot)));
+        for (view, slot) in ids {
             for command in Setting::commands(view) {
                 let digest = digest_of(command.as_ref());
-                let sign = |phase| setting.macs.vote(me.0, phase, view.0, slot.0, digest);
+                let sign = |phase| setting.cluster.vote(me.0, phase, view.0, slot.0, digest);
                 let commit = sign(Phase::Commit);
                 self.bodies.push(Body::Commit(commit));
                 self.count(Phase::Commit, commit);
@@ -105,7 +109,7 @@ impl Liar<'_> {
     }
 
     fn quorum(&self) -> usize {
-        self.setting.macs.committee.quorum()
+        self.setting.cluster.committee.quorum()
     }
 
     /// The certificates for a slot that can be made of so many votes, of views before this one.
@@ -121,18 +125,19 @@ impl Liar<'_> {
         proposals.filter_map(certificate).collect()
     }
 
-    fn report(&self, view: View, prepared: Vec<Prepared>) -> ViewChange {
+    fn view_change(&self, view: View, prepared: Vec<Prepared>) -> ViewChange {
         let (stable, certificate, signer) = (Slot(0), None, self.me());
         let signature = Signature([0; 64]);
-        let mut report = ViewChange { view, stable, certificate, prepared, signer, signature };
-        let Macs { domain, instance, .. } = &self.setting.macs;
-        report.signature = self.setting.macs.key(signer).sign(&report.statement(domain, *instance));
-        report
+        let mut view_change = ViewChange { view, stable, certificate, prepared, signer, signature };
+        let MacCluster { domain, instance, .. } = &self.setting.cluster;
+        view_change.signature =
+            self.setting.cluster.key(signer).sign(&view_change.statement(domain, *instance));
+        view_change
     }
 
     /// Reports each choice of what there are certificates for, nothing first; and certificates
     /// that lack a vote.
-    fn reports(&self, view: View) -> Vec<ViewChange> {
+    fn view_changes(&self, view: View) -> Vec<ViewChange> {
         let mut claims: Vec<Vec<Prepared>> = vec![Vec::new()];
         for slot in self.setting.slots() {
             for claim in claims.clone() {
@@ -145,39 +150,43 @@ impl Liar<'_> {
             let short = self.certificates(slot, view, self.quorum() - 1);
             claims.extend(short.into_iter().map(|it| vec![it]));
         }
-        claims.into_iter().map(|claim| self.report(view, claim)).collect()
+        claims.into_iter().map(|claim| self.view_change(view, claim)).collect()
     }
 
     fn change(&mut self) {
         for view in self.setting.views().skip(1) {
-            let reports = self.reports(view);
+            let view_changes = self.view_changes(view);
             if self.primary(view) == self.me() {
-                self.open(view, &reports);
+                self.open(view, &view_changes);
             }
-            self.bodies.extend(reports.into_iter().map(Body::ViewChange));
+            self.bodies.extend(view_changes.into_iter().map(Body::ViewChange));
         }
     }
 
     /// Opens its view with any reports of others and at most one of its own; or with two of these.
     fn open(&mut self, view: View, own: &[ViewChange]) {
-        let others: Vec<ViewChange> =
-            self.reports.iter().filter(|report| report.view == view).cloned().collect();
+        let others: Vec<ViewChange> = self
+            .view_changes
+            .iter()
+            .filter(|view_change| view_change.view == view)
+            .cloned()
+            .collect();
         for others in subsets(&others) {
             let with = |own: &ViewChange| others.iter().cloned().chain([own.clone()]).collect();
-            let mut openings: Vec<Vec<ViewChange>> = own.iter().map(with).collect();
-            openings.push(others.clone());
-            openings.extend(own.first().map(|twice| {
+            let mut new_views: Vec<Vec<ViewChange>> = own.iter().map(with).collect();
+            new_views.push(others.clone());
+            new_views.extend(own.first().map(|twice| {
                 others.iter().cloned().chain([twice.clone(), twice.clone()]).collect()
             }));
-            openings.retain(|reports| reports.len() + 1 >= self.quorum());
-            for mut view_changes in openings {
-                view_changes.sort_by_key(|report| report.signer);
+            new_views.retain(|view_changes| view_changes.len() + 1 >= self.quorum());
+            for mut view_changes in new_views {
+                view_changes.sort_by_key(|view_change| view_change.signer);
                 let (signer, signature) = (self.me(), Signature([0; 64]));
-                let mut opening = NewView { view, view_changes, signer, signature };
-                let Macs { domain, instance, .. } = &self.setting.macs;
-                opening.signature =
-                    self.setting.macs.key(signer).sign(&opening.statement(domain, *instance));
-                self.bodies.push(Body::NewView(opening));
+                let mut new_view = NewView { view, view_changes, signer, signature };
+                let MacCluster { domain, instance, .. } = &self.setting.cluster;
+                new_view.signature =
+                    self.setting.cluster.key(signer).sign(&new_view.statement(domain, *instance));
+                self.bodies.push(Body::NewView(new_view));
             }
         }
     }
