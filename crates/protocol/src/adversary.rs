@@ -1,13 +1,12 @@
-//! Byzantine replicas, named by what they do: an engine that follows the protocol, with a behaviour
-//! that does not laid around it. Behaviours can be switched while it runs.
+//! Wraps a correct engine to make its replica Byzantine. The behaviour can change while it runs.
 //!
-//! | behaviour | what others see |
+//! | behaviour | what peers see |
 //! |---|---|
-//! | [`Behaviour::Equivocate`] | one half of the committee hears the truth, the other half not |
+//! | [`Behaviour::Equivocate`] | the two halves of the committee get conflicting messages |
 //! | [`Behaviour::Mute`] | nothing |
-//! | [`Behaviour::Delay`] | everything, late |
-//! | [`Behaviour::Corrupt`] | bytes changed on the way out: forged signatures, other slots |
-//! | [`Behaviour::Withhold`] | nothing for the named replicas, the truth for all others |
+//! | [`Behaviour::Delay`] | every message, late |
+//! | [`Behaviour::Corrupt`] | messages with changed bytes, such as invalid signatures or other slots |
+//! | [`Behaviour::Withhold`] | the named replicas get nothing, and all others get everything |
 
 use crate::{Effect, Input, Outbox, Protocol, To};
 use quorate_types::{Committee, Moment, ReplicaId, Time, Wire};
@@ -16,7 +15,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 /// What a Byzantine replica does.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Behaviour {
-    /// Says different things to the lower and the upper half of the committee.
+    /// Sends conflicting messages to the lower and the upper half of the committee.
     Equivocate,
     /// Sends nothing.
     Mute,
@@ -28,13 +27,13 @@ pub enum Behaviour {
     Withhold(Arc<[ReplicaId]>),
 }
 
-/// An engine whose replica can say something else with its own signature.
+/// An engine whose replica can sign conflicting messages.
 pub trait Equivocates: Protocol {
-    /// A validly signed message that contradicts this one, where there is such a thing.
+    /// A validly signed message that contradicts this one, if there is any.
     fn contradiction(&self, message: &Self::Message) -> Option<Self::Message>;
 }
 
-/// An engine with a behaviour around it, or none.
+/// An engine with an optional Byzantine behaviour.
 #[derive(Debug)]
 pub struct Byzantine<P: Protocol> {
     engine: P,
@@ -48,20 +47,20 @@ pub struct Byzantine<P: Protocol> {
 /// The engine's timers, and one more.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Timer<T> {
-    /// The engine's.
+    /// A timer of the engine.
     Engine(T),
     /// When delayed messages are due.
     Release,
 }
 
 impl<P: Equivocates> Byzantine<P> {
-    /// An engine that behaves until it is told otherwise.
+    /// Wraps an engine. It follows the protocol until [`Self::set`] gives it a behaviour.
     #[must_use]
     pub fn new(engine: P, me: ReplicaId, committee: Committee) -> Self {
         Self { engine, me, committee, behaviour: None, held: VecDeque::new(), sent: 0 }
     }
 
-    /// Sets what it does from now on; `None` is to follow the protocol again.
+    /// Sets the behaviour. With `None` the engine follows the protocol again.
     pub fn set(&mut self, behaviour: Option<Behaviour>) {
         self.behaviour = behaviour;
     }

@@ -1,35 +1,34 @@
-//! CometBFT as the ordering engine: a program beside each replica decides on the order, and this
-//! value follows its blocks.
+//! CometBFT as the ordering engine. A CometBFT process beside each replica decides the order, and
+//! this engine follows its blocks.
 //!
-//! | from CometBFT | ours |
+//! | CometBFT decides | Quorate decides |
 //! |---|---|
-//! | which batches stand in which block, and in which order | which requests a batch has |
-//! | votes on blocks, their proposers and rounds, a lost vote's record | which batches count |
-//! | the way of a batch to all validators | execution, the log, its certificates, state transfer |
+//! | which batches are in which block, and in which order | which requests a batch holds |
+//! | votes on blocks, proposers, rounds, and the record of each vote | which batches count |
+//! | how a batch reaches all validators | execution, the log, certificates and state transfer |
 //!
-//! Replicas exchange no message of this engine: what they say to each other are cosignatures, log
-//! pages and snapshots.
+//! This engine has no messages. Replicas exchange only cosignatures, log pages and snapshots.
 //!
 //! # Rules
 //!
-//! 1. Each good command of a block fills the next slot, at the block's time. What is no command, or
-//!    one that the replica refuses, fills none. That depends on the block alone.
-//! 2. How far the last slot reaches into which block is replicated state ([`BlockPosition`]), certified
-//!    with the slot. After a restart and after a state transfer the engine goes on from there;
-//!    CometBFT gives the blocks again.
-//! 3. The engine runs two windows ahead of the certified slot at most. A block is answered when all
-//!    of it was passed on, and CometBFT waits for that with the next one. The engine reports its
-//!    [`Backlog`], so that validators keep room for the outcome that the first slot may need.
-//! 4. Every replica has its own clients' requests ordered, by its own CometBFT; while that one does
-//!    not work, or decides on nothing for long, by another replica's. Nobody else orders them
-//!    meanwhile: copies in all pools would make blocks as many times as long.
-//! 5. A command is handed over again until it is decided. CometBFT takes the same bytes once as
-//!    long as it knows them, and a request that is ordered twice is executed once.
-//! 6. What is no client's request (what instances of an outside service answered) one replica
-//!    proposes, and the next one when that takes too long. Replicas need not agree on whose turn it
-//!    is: who proposes out of turn costs a slot.
-//! 7. CometBFT may have pruned the blocks that the log needs next. A block behind such a gap waits
-//!    until state transfer has closed the gap.
+//! 1. Each valid command of a block fills the next slot, with the block's time. An entry that is
+//!    not a command, or that the replica refuses, fills none. That depends only on the block.
+//! 2. The position of the last slot in the blocks ([`BlockPosition`]) is replicated state, and is
+//!    certified with the slot. The engine continues from there after a restart or a state transfer,
+//!    and CometBFT delivers the blocks again.
+//! 3. The engine runs at most two windows ahead of the certified slot. It confirms a block when it
+//!    has processed all of it, and CometBFT waits for that before the next block. The engine
+//!    reports its [`Backlog`], so that validators keep room for an outcome that the first slot may
+//!    need.
+//! 4. Each replica submits its own clients' requests to its own CometBFT. While that process is
+//!    down or stalled, it forwards them to one other replica. Copies in every mempool would make
+//!    blocks several times as long.
+//! 5. The engine submits a command again until it is decided. CometBFT accepts the same bytes once
+//!    while it remembers them, and a request that is ordered twice is executed once.
+//! 6. One replica proposes the outcomes of an external service, and the next one takes over after a
+//!    timeout. Replicas need not agree on whose turn it is: a proposal out of turn costs one slot.
+//! 7. CometBFT may have pruned the blocks that the log needs next. A block after such a gap waits
+//!    until a state transfer has closed the gap.
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
@@ -44,30 +43,30 @@ use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
 /// How many windows the engine runs ahead of the certified slot. The replica keeps as many.
 const WINDOWS_AHEAD_MAX: u64 = 2;
 
-/// How often it is looked whether commands wait for long.
+/// How often the engine checks for commands that wait too long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After how long a command is handed over again.
+/// After this time the engine submits a command again.
 const RESUBMIT_AFTER: Duration = Duration::from_secs(3);
 
-/// After how long its requests go to another replica: while their clients still wait.
+/// After this time the requests go to another replica, while their clients still wait.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(7);
 
 /// How long after the start requests wait for this replica's CometBFT, before another takes them.
 const START_MAX: Duration = Duration::from_secs(3);
 
-/// How far into the blocks the log has got, as it stands behind the last entry of a certificate:
-/// `cometbft 17 2` after the second command of block 17.
+/// The log's position in the blocks. It follows the last entry of a certificate: `cometbft 17 2`
+/// means after the second command of block 17.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct BlockPosition {
     /// The block's number; 0 before the first.
     pub block: u64,
-    /// How many of its commands were looked at.
+    /// How many of its commands the engine has examined.
     pub commands: usize,
 }
 
 impl BlockPosition {
-    /// Where the log stands after the slot of a certificate.
+    /// The position after the slot of a certificate.
     fn of(certificate: &StableCertificate) -> Option<Self> {
         certificate.entry_and_engine().1.parse().ok()
     }
@@ -79,7 +78,7 @@ impl fmt::Display for BlockPosition {
     }
 }
 
-/// The text does not tell how far into which block.
+/// The text is not a [`BlockPosition`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct BlockPositionError;
 
@@ -98,12 +97,12 @@ impl FromStr for BlockPosition {
     }
 }
 
-/// What one replica is told once.
+/// The configuration of a [`CometBft`] engine.
 #[derive(Clone, Copy, Debug)]
 pub struct CometBftConfig {
-    /// Which replica this is.
+    /// This replica.
     pub me: ReplicaId,
-    /// Who takes part.
+    /// The replicas that take part.
     pub committee: Committee,
     /// How many slots it runs ahead of the certified one.
     pub window: u64,
@@ -125,10 +124,10 @@ struct OwnCommand {
     submitted_at: Time,
 }
 
-/// A block that is being passed on.
+/// The block that the engine is processing.
 struct OpenBlock {
     block: Block<Batch>,
-    /// How many of its commands were looked at.
+    /// How many of its commands the engine has examined.
     examined: usize,
 }
 
@@ -141,30 +140,30 @@ type Out = Outbox<CometBft>;
 /// One replica's engine.
 pub struct CometBft {
     config: CometBftConfig,
-    /// The last slot that was passed on, and where it stands.
+    /// The last committed slot, and its position in the blocks.
     slot: Slot,
     position: BlockPosition,
     stable: Slot,
-    /// The last slot for which an outcome was passed on.
+    /// The last slot whose outcome is committed.
     settled: Slot,
     /// The backlog as it was last reported.
     backlog: Backlog,
-    /// The stable slot at which records were forgotten last.
+    /// The stable slot at the last `Forget`.
     forgot_at: Slot,
-    /// All blocks through this one were passed on.
+    /// The engine has processed all blocks through this one.
     passed: u64,
     open: Option<OpenBlock>,
     /// The command that the replica judges, and the digest that it was proposed under.
     judged: Option<(Digest, Arc<Batch>)>,
     own: BTreeMap<Digest, OwnCommand>,
     is_available: bool,
-    /// When the engine started, until it has said who takes this replica's requests.
+    /// The start time, until the engine has chosen a proposer for this replica's requests.
     undecided_since: Option<Time>,
-    /// Whether it has decided on nothing since a command was given up.
+    /// Whether CometBFT has decided no block since the engine gave up on a command.
     stuck: bool,
-    /// Counts who proposes what is no client's request.
+    /// Selects the replica that proposes outcomes.
     view: View,
-    /// Who takes this replica's requests.
+    /// The replica that takes this one's requests.
     proposer: ReplicaId,
 }
 
@@ -198,19 +197,19 @@ impl CometBft {
         }
     }
 
-    /// The last slot that was passed on.
+    /// The last committed slot.
     #[must_use]
     pub fn committed(&self) -> Slot {
         self.slot
     }
 
-    /// Whose turn it is to propose what is no client's request.
+    /// The view, whose primary proposes outcomes.
     #[must_use]
     pub fn view(&self) -> View {
         self.view
     }
 
-    /// How much is kept, with its bounds. A block is as long as CometBFT lets it be.
+    /// The size of each queue, with its bound. CometBFT bounds the length of a block.
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
         let blocks = usize::from(self.open.is_some());
@@ -237,7 +236,7 @@ impl CometBft {
         assert!(self.own.len() <= own_max, "too many own commands are undecided");
     }
 
-    /// Goes on from a certified slot that lies above the last one passed on.
+    /// Continues from a certified slot, if that is above the last committed one.
     fn skip_to(&mut self, stable: &Stable) {
         self.stable = self.stable.max(stable.slot);
         if stable.slot <= self.slot {
@@ -246,7 +245,7 @@ impl CometBft {
         self.slot = stable.slot;
         self.position =
             stable.certificate.as_deref().and_then(BlockPosition::of).unwrap_or_default();
-        // The slot may be one in the midst of its block.
+        // The slot may be in the middle of its block.
         self.passed = self.passed.max(self.position.block.saturating_sub(1));
         self.judged = None;
         if let Some(open) = &mut self.open {
@@ -258,7 +257,7 @@ impl CometBft {
         }
     }
 
-    /// The replica's own records take no more room than needed, and its log is synced now and then.
+    /// Lets the replica drop old records and sync its log, once per half window.
     fn forget(&mut self, out: &mut Out) {
         let window = self.config.window;
         if self.stable.0.saturating_sub(self.forgot_at.0) >= window.div_ceil(2) {
@@ -287,8 +286,8 @@ impl CometBft {
         self.judge_next(out);
     }
 
-    /// Has the next command of the open block judged, if the window has room; ends the block behind
-    /// its last one.
+    /// Has the open block's next command judged, if the window has room. Confirms the block after
+    /// its last command.
     fn judge_next(&mut self, out: &mut Out) {
         let is_next = |open: &&mut OpenBlock| open.block.number == self.passed.saturating_add(1);
         let open = self.open.as_mut().filter(is_next);
@@ -335,13 +334,14 @@ impl CometBft {
         }
     }
 
-    /// Behind a full window requests wait in the pools, so an outcome needs room beside them.
+    /// When the window is full, requests wait in the mempools, and an outcome needs room beside
+    /// them.
     fn own_max(&self) -> usize {
         let is_full = self.backlog.slots >= self.config.window;
         self.config.own_max().saturating_add(usize::from(is_full))
     }
 
-    /// The replica judged the command that it was asked about.
+    /// Handles the verdict on the command that the engine asked about.
     fn on_verdict(&mut self, slot: Slot, digest: Digest, verdict: Verdict, out: &mut Out) {
         let is_asked = self.judged.as_ref().is_some_and(|(asked, _)| *asked == digest);
         let Some(open) = self.open.as_mut().filter(|_| is_asked && slot == self.slot.next()) else {
@@ -354,7 +354,7 @@ impl CometBft {
             self.slot = slot;
             self.settled = self.settled.max(Backlog::settled_by(&command));
             self.position = BlockPosition { block: open.block.number, commands: open.examined };
-            // CometBFT gives its blocks to who lacks them: nobody needs this.
+            // No peer needs this proof, because CometBFT delivers missing blocks itself.
             let payload = Payload { slot, command: command.clone(), digest };
             let decided = Message { instance: 0, body: Body::Payload(payload) };
             let (state, command) = (Arc::from(self.position.to_string()), Some(command));
@@ -374,14 +374,14 @@ impl CometBft {
         out.push(Effect::Room(u32::try_from(room).unwrap_or(u32::MAX)));
     }
 
-    /// Says who proposes what.
+    /// Tells the replica who the primary and the proposer are.
     fn enter(&self, out: &mut Out) {
         let (view, primary) = (self.view, self.config.committee.primary(self.view));
         out.push(Effect::Enter { view, primary, proposer: self.proposer });
         self.report_room(out);
     }
 
-    /// Another replica than this one takes its requests, each time the next.
+    /// Chooses the next other replica as the proposer.
     fn next_proposer(&mut self) {
         let (me, last) = (self.config.me, self.proposer);
         let others = || self.config.committee.replicas().filter(|replica| *replica != me);
@@ -389,7 +389,7 @@ impl CometBft {
         self.proposer = next.unwrap_or(me);
     }
 
-    /// This replica's requests go where they are ordered.
+    /// Chooses this replica as the proposer if its CometBFT works, and another one otherwise.
     fn choose_proposer(&mut self, out: &mut Out) {
         (self.proposer, self.undecided_since) = (self.config.me, None);
         if !self.is_available || self.stuck {
@@ -405,7 +405,7 @@ impl CometBft {
         (self.is_available, self.stuck) = (is_available, false);
         self.choose_proposer(out);
         if is_available {
-            // It forgot what waited.
+            // A restarted CometBFT has lost its mempool.
             let orders = self.own.values().map(|own| ToOrderer::Order(own.batch.clone()));
             out.extend(orders.map(Effect::ToOrderer));
         }
@@ -420,7 +420,7 @@ impl CometBft {
         out.push(Effect::ToOrderer(ToOrderer::Order(batch)));
     }
 
-    /// Hands over again what was lost, and gives up what cannot be ordered.
+    /// Submits waiting commands again, and returns those that have timed out.
     fn on_timer(&mut self, now: Time, out: &mut Out) {
         if self.undecided_since.is_some_and(|start| now.since(start) >= START_MAX) {
             self.choose_proposer(out);
@@ -494,7 +494,7 @@ impl Protocol for CometBft {
                 self.view = self.view.next();
                 self.enter(out);
             }
-            // No replica votes here, and nobody waits for a slot that is empty.
+            // Replicas do not vote in this engine, and no empty slot needs filling.
             Input::Message { .. }
             | Input::Attested { .. }
             | Input::Change { .. }

@@ -1,5 +1,5 @@
-//! The engines that a cluster can be made with, as one type: what a replica around them sends,
-//! keeps and is told is the same.
+//! Composes the engines into one type, so that the replica has the same messages, records and
+//! timers with each.
 
 use crate::{
     Input, Outbox, Protocol,
@@ -27,9 +27,9 @@ pub enum Engine {
     Pbft(Box<Pbft<Batch>>),
     /// `dqpbft`: every replica proposes.
     DqPbft(Box<DqPbft>),
-    /// `hybster`: one replica proposes, and trusted counters certify votes.
+    /// `hybster` and `linear-hybster`: one replica proposes, and trusted counters certify votes.
     Hybster(Box<Hybster<Batch>>),
-    /// `dqhybster`: the same where every replica proposes.
+    /// `dqhybster` and `destiny`: every replica proposes, and trusted counters certify votes.
     DqHybster(Box<DqHybster>),
     /// `cometbft`: a program beside each replica orders.
     CometBft(Box<CometBft>),
@@ -51,7 +51,7 @@ macro_rules! each {
     };
 }
 
-/// Which engine a cluster was made with. All its replicas must have the same.
+/// The engine that a cluster was created with. All its replicas must use the same one.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum EngineKind {
     /// See [`Engine::Pbft`].
@@ -72,7 +72,7 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// All of them.
+    /// All engines.
     pub const ALL: [Self; 7] = [
         Self::Pbft,
         Self::DqPbft,
@@ -83,7 +83,7 @@ impl EngineKind {
         Self::CometBft,
     ];
 
-    /// Those that need no program beside them, which the simulator runs.
+    /// The engines that need no external program. The simulator runs these.
     pub const SIMULATED: [Self; 6] = [
         Self::Pbft,
         Self::DqPbft,
@@ -93,7 +93,7 @@ impl EngineKind {
         Self::Destiny,
     ];
 
-    /// The name that a configuration has.
+    /// The engine's name in a configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -113,21 +113,20 @@ impl EngineKind {
         matches!(self, Self::DqPbft | Self::DqHybster | Self::Destiny)
     }
 
-    /// Whether votes go to a collector, which shows them to all.
+    /// Whether votes go to a collector, which forwards a quorum of them to all replicas.
     #[must_use]
     pub fn is_linear(self) -> bool {
         matches!(self, Self::LinearHybster | Self::Destiny)
     }
 
-    /// Whether so many replicas send their cosignatures to collectors. With lanes that costs a
-    /// client no further step, and pays once there are more replicas than a slot has batches.
+    /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a
+    /// client no extra step, and pays off once there are more replicas than a slot has batches.
     #[must_use]
     pub fn collects_cosignatures(self, replicas: usize) -> bool {
         self.is_linear() || self.has_lanes() && replicas >= 7
     }
 
-    /// What a faulty replica may do. Where that leaves out what a trusted counter forbids, each
-    /// replica has one.
+    /// What a faulty replica can do. In the hybrid model every replica has a trusted counter.
     #[must_use]
     pub fn fault_model(self) -> FaultModel {
         match self {
@@ -152,8 +151,8 @@ impl EngineKind {
 }
 
 impl Engine {
-    /// An engine of this kind, which takes of the two configurations what it needs. `None` where it
-    /// needs a trusted counter, and `order` names none.
+    /// Builds an engine of this kind from the parts of the two configurations that it needs.
+    /// Returns `None` if it needs a trusted counter and `order` names none.
     #[must_use]
     pub fn new(
         kind: EngineKind,
@@ -181,19 +180,19 @@ impl Engine {
         })
     }
 
-    /// The view in which slots are ordered, or that the replica is on its way to.
+    /// The view of the log's order that this replica is in or waits for.
     #[must_use]
     pub fn view(&self) -> View {
         each!(self, it => one: it.view(), lanes: it.order().view(), program: it.view())
     }
 
-    /// The last slot that was passed on.
+    /// The last slot that the engine committed.
     #[must_use]
     pub fn committed(&self) -> Slot {
         each!(self, it => one: it.committed(), lanes: it.committed(), program: it.committed())
     }
 
-    /// How each lane is, where there are any.
+    /// The status of each lane, if the engine has lanes.
     #[must_use]
     pub fn lanes(&self) -> Vec<LaneStatus> {
         each!(self, _it => one: Vec::new(), lanes: _it.lanes(), program: Vec::new())
@@ -209,7 +208,7 @@ impl Engine {
         }
     }
 
-    /// How much is kept, with its bounds.
+    /// The size of each queue, map and set, with its bound.
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
         each!(self, it => it.held())
@@ -251,7 +250,7 @@ impl Equivocates for Engine {
         match self {
             Self::Pbft(engine) => engine.contradiction(message),
             Self::DqPbft(engine) => engine.contradiction(message),
-            // Their replicas do not sign votes by themselves.
+            // In these engines a replica does not sign its own votes.
             _ => None,
         }
     }

@@ -1,16 +1,20 @@
-//! Ordering engines, sans-IO.
+//! Ordering engines, without I/O.
 //!
-//! | file | holds |
+//! | module | holds |
 //! |---|---|
-//! | [`protocol`] | the one trait, with its contract |
-//! | [`window`] | the slots that an engine works on |
-//! | [`view_change`] | reports counted, patience that doubles |
-//! | [`pbft`] | PBFT |
+//! | [`protocol`] | the trait that every engine implements, with its contract |
+//! | [`wire`] | the messages and records of all engines |
+//! | [`ordering`] | slots, the window, retransmission and restarts, for engines that vote |
+//! | [`pbft`] | PBFT: 3f + 1 replicas |
+//! | [`hybster`] | Hybster: 2f + 1 replicas with trusted counters |
+//! | [`dqbft`] | DQBFT: every replica proposes, in its own instance of another engine |
 //! | [`cometbft`], [`orderer`] | CometBFT, a program beside each replica, as an engine |
-//! | [`dqbft`] | an engine in which every replica proposes, made of instances of another |
-//! | [`engine`] | the engines that a cluster can be made with, as one type |
-//! | [`adversary`] | Byzantine replicas, named by behaviour, as a wrapper around an engine |
-//! | [`conformance`] | the suite that every engine passes |
+//! | [`engine`] | the configured engine, as one type |
+//! | [`adversary`] | a wrapper that makes an engine Byzantine |
+//! | `conformance` | the test suite that every engine passes |
+//!
+//! `wire` and `ordering` import no engine. Engines do not import each other; only `engine` composes
+//! them.
 
 #![cfg_attr(
     not(test),

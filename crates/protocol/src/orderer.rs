@@ -1,7 +1,7 @@
-//! What an engine and a program say to each other that orders in the engine's place.
+//! The messages between an engine and an external program that orders for it.
 //!
-//! Such a program runs beside each replica, has a network of its own, and keeps its own votes. The
-//! engine hands commands to it, and takes the blocks that it decides on.
+//! Such a program runs beside each replica, has its own network, and stores its own votes. The
+//! engine submits commands to it, and receives the decided blocks.
 
 use quorate_crypto::Verified;
 use quorate_types::{Batch, Item, Slot, UnixMillis};
@@ -9,10 +9,10 @@ use quorate_types::{Batch, Item, Slot, UnixMillis};
 /// What the engine asks of the program.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ToOrderer<C> {
-    /// Have this command ordered. The same one again is ordered once, where the program still
-    /// knows it; else the replicas execute its requests once.
+    /// Order this command. The program orders a repeated command once, as long as it remembers it.
+    /// Otherwise the replicas still execute its requests only once.
     Order(C),
-    /// All blocks through this one were passed on. The next one may come.
+    /// The engine has processed all blocks through this one, and is ready for the next.
     Passed {
         /// The block's number.
         block: u64,
@@ -21,10 +21,10 @@ pub enum ToOrderer<C> {
     Backlog(Backlog),
 }
 
-/// What was decided and is not certified yet.
+/// The slots that are decided but not yet certified.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Backlog {
-    /// How many slots that is.
+    /// Their number.
     pub slots: u64,
     /// No slot up to this one needs a further outcome.
     pub settled: Slot,
@@ -42,22 +42,23 @@ impl Backlog {
     }
 }
 
-/// What the program says.
+/// What the program tells the engine.
 #[derive(Clone, Debug)]
 pub enum FromOrderer<C> {
     /// Whether it takes commands now.
     Works(bool),
-    /// It decided on a block. Blocks come in order; those that were passed on may come again.
+    /// It has decided a block. Blocks come in order, and processed ones may come again.
     Decided(Block<C>),
 }
 
-/// What the program decided on, equal at all replicas.
+/// A decided block, which is equal at all replicas.
 #[derive(Clone, Debug)]
 pub struct Block<C> {
     /// Its number; the first is 1.
     pub number: u64,
-    /// The time that was agreed on with it.
+    /// Its agreed time.
     pub time: UnixMillis,
-    /// What it holds, in order; `None` for what is no command, or has a wrong signature.
+    /// Its commands, in order. `None` marks an entry that is not a command or has an invalid
+    /// signature.
     pub commands: Vec<Option<Verified<C>>>,
 }

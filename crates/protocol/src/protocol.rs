@@ -1,36 +1,36 @@
-//! The one interface that every ordering engine implements.
+//! The interface that every ordering engine implements.
 //!
 //! # The contract
 //!
-//! An engine is a deterministic function of its state, the moment and one input. It performs no IO,
-//! reads no clock, draws no randomness; whatever it wants done it writes into an [`Outbox`].
+//! An engine is a deterministic function of its state, the time and one input. It performs no I/O,
+//! reads no clock and draws no random numbers. It writes what it wants done into an [`Outbox`].
 //!
-//! - Local time never decreases; the wall clock may do anything. The same inputs give the same
-//!   effects, so a recorded input log replays a bug. Randomness, where an engine needs it, is a
+//! - Local time never decreases, but the wall clock may jump. The same inputs give the same
+//!   effects, so a recorded input log reproduces a bug. An engine that needs randomness takes a
 //!   seed in its constructor.
-//! - Effects are carried out in order, and **nothing after an [`Effect::Persist`] leaves before the
-//!   record is durable**. The driver goes on handling inputs while an fsync runs; their effects
-//!   queue behind it, and one fsync serves them all. A batch costs a replica at most two barriers.
-//! - A [`Verified`] message is made by the verify stage alone, which asks [`Protocol::wants`]
-//!   first, batches signatures, bisects on failure and accuses. Votes that nobody needs any more
-//!   are not verified.
-//! - [`Effect::Judge`] is answered by an [`Input::Verdict`] that names the same instance, slot,
-//!   view and digest, at any later time. A stale verdict is ignored. Own and re-proposed proposals
-//!   are judged too.
-//! - An engine may be made of several instances of one protocol. Its own slots are those of the
-//!   log; what is about a place of another instance names that.
-//! - [`Effect::Commit`] comes in slot order, without gaps, once. After [`Input::Start`] an engine
-//!   emits `Judge` and `Commit` again for what it knows above the stable slot.
-//! - [`Input::Stable`] moves the window; the engine has no checkpoint messages of its own. It keeps
-//!   one window below the stable slot for replicas that lag.
-//! - A lost disk is the replica's affair: an engine whose replica may not vote is not started.
-//! - [`Effect::Room`] is back-pressure: how many more commands the engine would take now. A command
-//!   proposed without room, or to a replica that does not lead, comes back as [`Effect::Returned`].
-//! - An engine that is shown its own signature under what its records do not hold was started on
-//!   records that somebody rolled back. It accuses itself, and does nothing any more (rule 28a).
-//! - An engine may leave the order to a program beside the replica ([`crate::orderer`]): it asks
-//!   that by an effect as well, and takes the decisions as inputs.
-//! - No input from a peer, however malformed, panics: it produces [`Effect::Accuse`] or nothing.
+//! - The driver carries out effects in order, and **nothing after an [`Effect::Persist`] leaves
+//!   before the record is durable**. It keeps handling inputs during an fsync. Their effects queue
+//!   up, and one fsync serves them all. A batch costs a replica at most two barriers.
+//! - Only the verify stage makes a [`Verified`] message. It asks [`Protocol::wants`] first, so it
+//!   skips votes that are no longer needed. It checks signatures in batches, finds an invalid one
+//!   by bisection, and accuses its sender.
+//! - The replica answers [`Effect::Judge`] at any later time, with an [`Input::Verdict`] for the
+//!   same instance, slot, view and digest. The engine ignores a stale verdict. It also has its own
+//!   proposals and repeated proposals judged.
+//! - An engine may consist of several protocol instances. Its slots are those of the log. An input
+//!   or effect about a slot of another instance names that instance.
+//! - [`Effect::Commit`] comes once per slot, in slot order, without gaps. After [`Input::Start`] an
+//!   engine emits `Judge` and `Commit` again for what it knows above the stable slot.
+//! - [`Input::Stable`] moves the window; an engine has no checkpoint messages. It keeps one window
+//!   below the stable slot for lagging replicas.
+//! - The replica handles a lost disk: it does not start the engine until it may vote again.
+//! - [`Effect::Room`] is back-pressure: it says how many more commands the engine takes now. The
+//!   engine returns a command as [`Effect::Returned`] if it has no room or does not lead.
+//! - If an engine sees its own signature on something that its records lack, somebody has rolled
+//!   the records back. The engine accuses its own replica and stops.
+//! - An engine may leave the ordering to a program beside the replica ([`crate::orderer`]). It
+//!   sends requests as effects, and receives decisions as inputs.
+//! - No input from a peer causes a panic. A malformed one produces [`Effect::Accuse`] or nothing.
 
 use crate::orderer::{FromOrderer, ToOrderer};
 use quorate_crypto::{
@@ -40,19 +40,20 @@ use quorate_crypto::{
 use quorate_types::{Digest, Moment, ReplicaId, Slot, StableCertificate, View, Wire};
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
-/// A deterministic, sans-IO state machine run by one replica. See the module for its contract.
+/// A deterministic state machine without I/O, which one replica runs. The documentation of
+/// [`crate::protocol`] states its contract.
 pub trait Protocol: Sized {
-    /// What callers ask to have ordered.
+    /// The commands that it orders.
     type Command: Wire + Claims + Clone + Debug + Eq;
-    /// What replicas exchange.
+    /// The messages that replicas exchange.
     type Message: Wire + Claims + Clone + Debug + Eq;
-    /// What it persists.
+    /// The records that it persists.
     type Record: Wire + Clone + Debug + Eq;
     /// The names of its timers.
     type Timer: Copy + Ord + Debug;
 
-    /// Whether the message is worth the price of its signatures. Cheap, pure, called before they
-    /// are checked; `from` is who sent it on an authenticated link.
+    /// Whether the message is worth verifying. This is cheap, changes nothing, and runs before any
+    /// signature check. `from` is the peer on the authenticated link.
     fn wants(&self, from: ReplicaId, message: &Self::Message) -> bool;
 
     /// Advances by one input. Effects are carried out in the order in which they are pushed.
@@ -62,30 +63,29 @@ pub trait Protocol: Sized {
 /// Everything that can happen to an engine.
 #[derive(Clone, Debug)]
 pub enum Input<P: Protocol> {
-    /// The process started: all records that were persisted and not forgotten, in order, and the
-    /// newest stable slot.
+    /// The process has started.
     Start {
         /// What [`Effect::Persist`] and [`Effect::Note`] wrote, oldest first.
         records: Vec<P::Record>,
-        /// Where the replica's own state stands; `Commit` resumes right after it.
+        /// The slot of the replica's own state. `Commit` resumes right after it.
         stable: Stable,
     },
     /// A verified message arrived.
     Message {
-        /// Who made it.
+        /// The replica that signed it.
         signer: ReplicaId,
-        /// Who delivered it; another than the signer when it was relayed.
+        /// The peer that delivered it. That is not the signer if the message was relayed.
         via: ReplicaId,
         /// The message.
         message: Verified<P::Message>,
     },
-    /// A timer fired. A timer that was disarmed or armed anew since does not fire.
+    /// A timer fired. A timer that was disarmed or armed again in between does not fire.
     Timer(P::Timer),
-    /// Order this command; returned unless this replica leads and has room.
+    /// Order this command. The engine returns it unless this replica leads and has room.
     Propose(P::Command),
     /// The answer to [`Effect::Judge`].
     Verdict {
-        /// In which instance; 0 orders the log.
+        /// The protocol instance. Instance 0 orders the log.
         instance: u32,
         /// The slot judged.
         slot: Slot,
@@ -93,23 +93,23 @@ pub enum Input<P: Protocol> {
         view: View,
         /// The proposal's digest.
         digest: Digest,
-        /// What the judge says.
+        /// The replica's verdict.
         verdict: Verdict,
     },
     /// The answer to [`Effect::Attest`].
     Attested {
-        /// What was asked for.
+        /// The request.
         request: Request,
-        /// What the counter says.
+        /// The counter's answer.
         answer: Result<Certified, CounterError>,
     },
     /// A quorum holds the state after this slot.
     Stable(Stable),
     /// The replica's state was replaced by that of a stable slot above its own.
     Installed(Stable),
-    /// The replica lost patience with who should propose its requests.
+    /// The replica's requests have timed out at their proposer.
     Suspect,
-    /// The replica lost patience with who leads the order: it owes what is no client's request.
+    /// The primary of the order has failed to propose something that is not a client's request.
     SuspectPrimary,
     /// Leave for this view, if it is higher than the current one.
     Change {
@@ -121,26 +121,27 @@ pub enum Input<P: Protocol> {
         /// The last slot to fill.
         through: Slot,
     },
-    /// Write all records of slots from this one on again, and then [`Effect::Forget`] the others:
-    /// what an instance wrote long ago and never used since keeps the whole log long.
+    /// Write the records of all slots from this one on again, and then [`Effect::Forget`] the
+    /// others. Otherwise the old records of an idle instance would keep the whole vote log from
+    /// shrinking.
     Renew {
         /// The lowest slot still needed.
         below: Slot,
     },
-    /// The program that orders in this engine's place said something.
+    /// A message from the program that orders for this engine.
     FromOrderer(FromOrderer<P::Command>),
 }
 
 /// Whether an engine may vote for a proposal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Verdict {
-    /// It may.
+    /// The engine may vote for it.
     Accepted,
-    /// No correct primary proposes this: it is not voted for, and its primary is suspected.
+    /// No correct primary proposes this. The engine does not vote for it, and suspects the primary.
     Refused,
-    /// Its time is not now (rule 28b). It is not voted for; but a correct primary's proposal comes
-    /// late on a bad link, or to a replica that was down, so only a slot that stays open is held
-    /// against the primary.
+    /// The proposal's time is too far from this replica's clock, so the engine does not vote for
+    /// it. A correct primary's proposal can also arrive late, so the engine suspects the primary
+    /// only if the slot stays open.
     Untimely,
 }
 
@@ -149,7 +150,7 @@ pub enum Verdict {
 pub struct Stable {
     /// The slot.
     pub slot: Slot,
-    /// What proves it to others; absent for genesis alone.
+    /// Its certificate. Only genesis has none.
     pub certificate: Option<Arc<StableCertificate>>,
 }
 
@@ -166,7 +167,7 @@ impl Stable {
         Self { slot: certificate.slot(), certificate: Some(certificate) }
     }
 
-    /// The place that it proves of an instance of the engine, if it tells of that one.
+    /// The stable slot of one protocol instance, if the certificate names that instance.
     #[must_use]
     pub fn of(certificate: Arc<StableCertificate>, instance: u32) -> Option<Self> {
         Some(Self { slot: certificate.position(instance)?, certificate: Some(certificate) })
@@ -178,47 +179,47 @@ impl Stable {
 pub enum Effect<P: Protocol> {
     /// Make the record durable before carrying out any later effect.
     Persist {
-        /// The slot that the record is about; `None` for what concerns no slot (view, votes to
-        /// change it), which the engine persists again right after each [`Effect::Forget`].
+        /// The slot that the record is about, or `None` for a record about views. The engine
+        /// persists those again right after each [`Effect::Forget`].
         slot: Option<Slot>,
-        /// What to keep.
+        /// The record.
         record: P::Record,
     },
-    /// Write the record in its place among the others, but hold nothing up for it: it becomes
-    /// durable with the next [`Effect::Persist`], and a crash before that may lose it.
+    /// Write the record in order, but delay nothing for it. It becomes durable with the next
+    /// [`Effect::Persist`], and a crash before that may lose it.
     Note {
         /// The slot that the record is about, as in [`Effect::Persist`].
         slot: Option<Slot>,
-        /// What to keep.
+        /// The record.
         record: P::Record,
     },
-    /// Records of slots below this one, and slotless ones written so far, are no longer needed.
-    /// The replica decides when it drops them, and gives back at [`Input::Start`] whatever it
-    /// still has. Emitted once per half window at most.
+    /// The engine no longer needs the records of slots below this one, nor the slotless records
+    /// written so far. The replica decides when to drop them, and passes whatever it still has to
+    /// [`Input::Start`]. This comes at most once per half window.
     Forget {
         /// The lowest slot still needed.
         below: Slot,
     },
-    /// Send to others, never to oneself.
+    /// Send a message to peers, never to this replica.
     Send {
-        /// To whom.
+        /// The recipients.
         to: To,
-        /// What.
+        /// The message.
         message: P::Message,
     },
-    /// Have this replica's trusted counter certify something, answered by [`Input::Attested`] in
-    /// the order of asking. As anything else it waits for the records before it.
+    /// Ask this replica's trusted counter for a certificate. The answers come in order, as
+    /// [`Input::Attested`]. Like every effect, this waits for the records before it.
     Attest(Request),
-    /// Arm a timer anew, or disarm it.
+    /// Arm or disarm a timer. This replaces its earlier setting.
     Timer {
-        /// Which.
+        /// The timer.
         timer: P::Timer,
         /// When it fires, from now; `None` disarms.
         after: Option<Duration>,
     },
     /// A well-formed proposal: may the engine vote for it?
     Judge {
-        /// In which instance; 0 orders the log.
+        /// The protocol instance. Instance 0 orders the log.
         instance: u32,
         /// Its slot.
         slot: Slot,
@@ -228,14 +229,15 @@ pub enum Effect<P: Protocol> {
         digest: Digest,
         /// The command; `None` is a no-op.
         proposal: Option<Arc<P::Command>>,
-        /// Whether it brings its own time. A re-proposal of an earlier view keeps the time that it
-        /// has, and is exempt from the clock check (rule 28b).
+        /// Whether the proposal is new in this view. A proposal from an earlier view keeps its
+        /// time, and is exempt from the clock check.
         fresh: bool,
     },
-    /// A proposal that one replica reports in a change of view: could a correct one have voted for
-    /// it, now or earlier? Answered by an [`Input::Verdict`] at once; the engine may ask again.
+    /// Could a correct replica have voted for this proposal, now or earlier? It comes from a single
+    /// replica's view-change message. The replica answers at once with an [`Input::Verdict`], and
+    /// the engine may ask again.
     Vet {
-        /// In which instance.
+        /// The protocol instance.
         instance: u32,
         /// Its slot.
         slot: Slot,
@@ -254,13 +256,14 @@ pub enum Effect<P: Protocol> {
         digest: Digest,
         /// The command; `None` is a no-op.
         command: Option<Arc<P::Command>>,
-        /// The engine's own replicated state after this slot; empty where it has none. It is
-        /// certified with the rest, and comes back behind the last entry of a certificate.
+        /// The engine's replicated state after this slot, if it has any. It is certified with the
+        /// rest of the state, and follows the last entry of a certificate.
         state: Arc<str>,
-        /// Whether a proposal of this replica may be in it: then it has one less under way.
+        /// Whether the slot may hold a proposal of this replica, which then has one fewer in
+        /// progress.
         own: bool,
-        /// A message that proves the decision to any replica of the committee: sent later to
-        /// replicas that lag, and accepted by their engines.
+        /// A message that proves the decision to any member. The replica later sends it to lagging
+        /// peers.
         decided: P::Message,
     },
     /// This replica works in a view, led by `primary`.
@@ -269,14 +272,15 @@ pub enum Effect<P: Protocol> {
         view: View,
         /// Its leader.
         primary: ReplicaId,
-        /// Who takes this replica's requests: the leader, or where every replica proposes, itself.
+        /// The replica that takes this one's requests: the primary or, with lanes, normally this
+        /// replica.
         proposer: ReplicaId,
     },
     /// This replica left its view, or gave up waiting for one, and waits for a higher one.
     Leave {
-        /// The view that it is on its way to.
+        /// The view that it waits for.
         to: View,
-        /// Who takes this replica's requests meanwhile, if anybody does.
+        /// The replica that takes this one's requests meanwhile, if any.
         proposer: Option<ReplicaId>,
     },
     /// How many more commands the engine would take now; 0 unless this replica proposes.
@@ -285,24 +289,24 @@ pub enum Effect<P: Protocol> {
     Returned(P::Command),
     /// Others are so far ahead that only a state transfer helps.
     Behind {
-        /// Where they are.
+        /// Their stable slot.
         stable: Stable,
     },
     /// A peer provably broke the protocol.
     Accuse(Accusation),
-    /// Tell the program that orders in this engine's place.
+    /// Send a request to the program that orders for this engine.
     ToOrderer(ToOrderer<P::Command>),
 }
 
-/// A charge against a replica, with what proves it.
+/// An accusation against a replica, with its evidence.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Accusation {
-    /// Who is accused.
+    /// The accused replica.
     pub replica: ReplicaId,
-    /// What for, as a stable word: `equivocation`, `double-vote`, `malformed`, `forged`.
+    /// The reason, as a fixed word such as `equivocation`, `double-vote`, `malformed` or `forged`.
     pub charge: &'static str,
-    /// Signed messages in wire form that convince a third party; empty when the charge rests on
-    /// what came over an authenticated link, which proves nothing to others.
+    /// Signed messages in wire form that convince a third party. This is empty if the accusation
+    /// rests only on an authenticated link.
     pub evidence: Vec<Vec<u8>>,
 }
 
@@ -311,7 +315,7 @@ pub struct Accusation {
 pub enum To {
     /// All other replicas.
     All,
-    /// The others of a group.
+    /// The other replicas in a group.
     Group(Arc<[ReplicaId]>),
     /// A single replica.
     One(ReplicaId),
@@ -339,7 +343,7 @@ impl<P: Protocol> Outbox<P> {
         self.0.push(effect);
     }
 
-    /// Adds several.
+    /// Adds several effects.
     pub fn extend(&mut self, effects: impl IntoIterator<Item = Effect<P>>) {
         self.0.extend(effects);
     }
@@ -361,7 +365,7 @@ impl<P: Protocol> Outbox<P> {
     }
 }
 
-/// Has an engine handle an input for another that has the same messages, records and timers.
+/// Passes an input to an inner engine that has the same messages, records and timers.
 pub(crate) fn delegate<P, Q>(engine: &mut Q, at: Moment, input: Input<P>, out: &mut Outbox<P>)
 where
     P: Protocol,
@@ -374,7 +378,8 @@ where
 }
 
 impl<P: Protocol> Input<P> {
-    /// The same for an engine with other records and timers; `None` for a timer that it has not.
+    /// Converts the input for an engine with other records and timers. Returns `None` for a timer
+    /// that the other engine lacks.
     pub fn map<Q: Protocol<Command = P::Command, Message = P::Message>>(
         self,
         record: impl Fn(P::Record) -> Q::Record,
@@ -404,7 +409,7 @@ impl<P: Protocol> Input<P> {
 }
 
 impl<P: Protocol> Effect<P> {
-    /// The same of an engine with other records and timers.
+    /// Converts the effect for an engine with other records and timers.
     pub fn map<Q: Protocol<Command = P::Command, Message = P::Message>>(
         self,
         record: impl Fn(P::Record) -> Q::Record,

@@ -1,5 +1,4 @@
-//! What the engine makes of blocks. They come from here; with the program itself the tests of the
-//! command line try it.
+//! Tests the engine with hand-made blocks. The command line's tests run the real CometBFT.
 
 use super::*;
 use crate::conformance::certificate_with;
@@ -67,7 +66,7 @@ impl Rig {
         self.handle(Input::FromOrderer(FromOrderer::Decided(block)))
     }
 
-    /// Handles an input, and says in words what follows from it.
+    /// Handles an input, and describes its effects.
     fn handle(&mut self, input: Input<CometBft>) -> String {
         let (mut inputs, mut words) = (vec![input], Vec::new());
         while !inputs.is_empty() {

@@ -65,18 +65,18 @@ pub trait Subject: Clone {
         message: <Self::Engine as Protocol>::Message,
     ) -> Option<Delivery<<Self::Engine as Protocol>::Message>>;
 
-    /// A word for the kind of message.
+    /// The name of the message's kind.
     fn word(&self, message: &<Self::Engine as Protocol>::Message) -> &'static str;
 
-    /// If the message is a vote made by `from`: the place at which no correct replica votes twice,
-    /// and what it votes for there.
+    /// If the message is a vote of `from`: the key under which no correct replica votes twice, and
+    /// the digest that it votes for.
     fn vote(
         &self,
         from: ReplicaId,
         message: &<Self::Engine as Protocol>::Message,
     ) -> Option<(Vec<u8>, Digest)>;
 
-    /// Senseless messages, validly signed by `from`, drawn from `random`.
+    /// An arbitrary message with valid signatures of `from`.
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> <Self::Engine as Protocol>::Message;
 
     /// Whether what a slot decided holds this command.
@@ -96,8 +96,8 @@ pub trait Subject: Clone {
         Err(CounterError::Gone("there is none".to_owned()))
     }
 
-    /// The same with counters that certify whatever they are asked for, so that an engine has
-    /// nothing but its records to be consistent by.
+    /// The same subject with counters that certify every request, so that only its records keep an
+    /// engine consistent.
     #[must_use]
     fn permissive(&self) -> Self {
         self.clone()
@@ -109,7 +109,7 @@ pub trait Subject: Clone {
     }
 }
 
-/// A certificate that names a slot and holds nowhere but here: its cosignatures are missing.
+/// A certificate for a slot without cosignatures, which only these tests accept.
 #[must_use]
 pub fn certificate(slot: Slot) -> StableCertificate {
     certificate_with(slot, "")

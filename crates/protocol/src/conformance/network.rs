@@ -34,7 +34,7 @@ impl Conditions {
     /// Nothing is lost; a message takes up to 2 ms, so that they overtake each other.
     pub const RELIABLE: Self =
         Self { loss_percent: 0, copies_percent: 0, delay_ms_max: 2, sync_ms_max: 2 };
-    /// A fifth is lost, a fifth comes twice, the rest is late and in no order.
+    /// A fifth of the messages is lost, a fifth comes twice, and all are late and reordered.
     pub const LOSSY: Self =
         Self { loss_percent: 20, copies_percent: 20, delay_ms_max: 60, sync_ms_max: 20 };
 }
@@ -58,7 +58,7 @@ struct Waiting<C> {
 pub struct Node<S: Subject> {
     /// The engine, unless it is down.
     pub engine: Option<Engine<S>>,
-    /// What it is said to suffer from: its messages are neither delivered nor believed.
+    /// Whether all its messages, in both directions, are lost.
     pub cut_off: bool,
     /// Refuses every proposal it is asked about.
     pub refuses: bool,
@@ -132,7 +132,7 @@ pub struct Network<S: Subject> {
     pub nodes: Vec<Node<S>>,
     /// What happens to messages from now on.
     pub conditions: Conditions,
-    /// Which messages are lost whatever the weather, by their receiver and content.
+    /// Filters, by receiver and message, for messages that are always lost.
     pub losses: Vec<Loss<S>>,
     /// Replicas that are not held to the protocol.
     pub byzantine: BTreeSet<ReplicaId>,
@@ -151,7 +151,7 @@ pub struct Network<S: Subject> {
     certified: Slot,
     /// A hash of every effect so far, for comparing two runs.
     pub trace: u64,
-    /// Whether every question is first answered by verdicts that do not fit it.
+    /// Whether every `Judge` is first answered by verdicts that do not match it.
     pub stale_verdicts: bool,
     recorded: Option<ReplicaId>,
     behaviours: Vec<Behaviour<Engine<S>>>,
@@ -557,7 +557,8 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    /// No correct replica ever says two things at one place, restarts included.
+    /// Asserts that no correct replica votes twice in one phase, view and slot, even across
+    /// restarts.
     fn watch(&mut self, from: ReplicaId, message: &Message<S>) {
         if let Some((place, digest)) = self.subject.vote(from, message) {
             let known = *self.votes.entry((from, place)).or_insert(digest);

@@ -1,4 +1,4 @@
-//! Mishaps, one after the other.
+//! Random sequences of faults.
 
 use super::{Conditions, Network, Random, Subject};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 use quorate_types::{ReplicaId, View};
 use std::{fmt::Debug, time::Duration};
 
-/// One random mishap, and how it ends.
+/// Injects one random fault, and ends it.
 fn inject_fault<S: Subject>(network: &mut Network<S>, random: &mut Random) {
     let n = u64::try_from(network.nodes.len()).unwrap();
     let f = u64::try_from(network.subject.committee().f()).unwrap();
@@ -44,8 +44,8 @@ fn inject_fault<S: Subject>(network: &mut Network<S>, random: &mut Random) {
     victims.iter().for_each(|victim| network.start(*victim));
 }
 
-/// Load under loss, reordering, crashes, cuts and needless changes of view ends in agreement, once
-/// the weather is fair; and nobody is accused.
+/// Under loss, reordering, crashes, partitions and needless view changes, the replicas agree once
+/// the network is reliable again, and nobody is accused.
 ///
 /// # Panics
 /// If it does not.

@@ -11,7 +11,7 @@ use std::{
 
 const LONG: Duration = Duration::from_secs(120);
 
-/// A run that goes through everything: load, foul weather, the loss of a primary, its return.
+/// A run with load, a lossy network, the crash of a primary, and its return.
 fn eventful<S: Subject>(subject: S, seed: u64) -> Network<S> {
     let mut network = Network::new(subject, seed, Conditions::RELIABLE);
     network.record(ReplicaId(1));
@@ -82,7 +82,8 @@ pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64)
     }
 }
 
-/// A restarted engine whose every proposal is accepted, and whose every word is compared.
+/// A restarted engine. It accepts every proposal, and each of its votes is compared with the
+/// earlier ones.
 struct Restarted<'a, S: Subject> {
     subject: &'a S,
     engine: Engine<S>,

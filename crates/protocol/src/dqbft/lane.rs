@@ -1,4 +1,4 @@
-//! One lane beside its engine: what it decided, who leads it, and which of its records are needed.
+//! Tracks one lane: its decisions, its leader, and which of its records are still needed.
 
 use super::{
     Dqbft, LaneEngine, OrderEngine, Out, Tagged, order::references, reinstate::ReinstateVotes,
@@ -15,71 +15,72 @@ use std::{
     time::Duration,
 };
 
-/// What an instance has decided is not executed yet where others are behind; and a loss of power
-/// may take from the disk what was executed so many windows ago.
+/// Records are kept for this many windows below the lane's position. Lagging replicas may not have
+/// executed those slots, and a power loss may undo their execution here.
 const EXECUTED_WINDOWS: u64 = 2;
-/// A lane may have voted so many windows above where its window ends after a restart: the disk need
-/// not hold the newest certificates.
+/// After a restart, a lane may have voted this many windows above its window, because the disk may
+/// lack the newest certificates.
 const EARLIER_WINDOWS: u64 = 4;
-/// How many windows of the order old records may be before an unused lane writes them again.
+/// An idle lane writes its records again when they are this many windows of the order old.
 const RECORDS_WINDOWS: u64 = 8;
 
-/// One comes with each view that a place is proposed in again.
+/// The most proposals kept per position. Each view may bring another.
 const PROPOSALS_MAX: usize = 4;
 
-/// For so long a large proposal may keep replicas busy: it is written, executed and logged.
+/// How long a large proposal may keep replicas busy with writing, executing and logging it.
 const LARGE_PROPOSAL_TIME: Duration = Duration::from_secs(10);
 
-/// A proposal that a lane had for a place, whatever becomes of it.
+/// A proposal that the lane has seen for a position, whether or not it is decided.
 #[derive(Debug)]
 struct Proposed {
-    /// The last view in which it was.
+    /// The last view in which it was proposed.
     view: View,
     digest: Digest,
     batch: Arc<Batch>,
-    /// Whether the replica found nothing wrong with it.
+    /// Whether the replica has accepted it.
     is_accepted: bool,
 }
 
-/// How a lane is, for those who ask.
+/// The status of a lane.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LaneStatus {
-    /// Whose it is.
+    /// Its owner.
     pub owner: ReplicaId,
-    /// The view that it is in, or on its way to.
+    /// The view that it is in or waits for.
     pub view: View,
-    /// Who leads it; `None` while its view changes.
+    /// Its leader; `None` during a view change.
     pub leader: Option<ReplicaId>,
-    /// How many of its places the log has passed.
+    /// How many of its positions the log has committed.
     pub position: Slot,
-    /// For how many more it is on probation.
+    /// For how many more positions it is on probation.
     pub probation: u64,
 }
 
-/// See the module.
+/// A lane's engine, and what DQBFT has learned from its effects.
 #[derive(Debug)]
 pub(super) struct Lane<D> {
     pub(super) engine: D,
     pub(super) owner: ReplicaId,
-    /// The view that it is in, or on its way to, and who leads it.
+    /// The view that it is in or waits for, and that view's leader.
     pub(super) view: View,
     pub(super) primary: Option<ReplicaId>,
     /// The last view that it entered after its first, and when.
     pub(super) changed: (View, Time),
-    /// What was proposed for places that no slot has passed yet.
+    /// The proposals for positions that the log has not committed.
     proposed: BTreeMap<Slot, Vec<Proposed>>,
-    /// Decided places that no slot has passed yet.
+    /// The decided positions that the log has not committed.
     pub(super) decided: BTreeMap<Slot, (Digest, Option<Arc<Batch>>)>,
-    /// A decided place that waits to be named, since when, and since which slot.
+    /// A decided position that waits for a reference, with the time and the slot since which it
+    /// waits.
     pub(super) unreferenced_since: Option<(Slot, Time, Slot)>,
     /// When the last large proposal came, and its bytes.
     large: Option<(Time, usize)>,
     pub(super) votes: ReinstateVotes,
-    /// Where the log stood when the oldest record that is needed was written: of what concerns no
-    /// place, and by place.
+    /// The log's slot when the lane wrote its slotless records, and when it first wrote a record
+    /// for each position.
     slotless: Slot,
     numbered: BTreeMap<Slot, Slot>,
-    /// The highest place of which a record may be older than this start.
+    /// The highest position that may have a record from before this start.
     earlier: Slot,
 }
 
@@ -102,7 +103,8 @@ impl<D> Lane<D> {
         }
     }
 
-    /// The log has passed this place, or got a state that has.
+    /// Drops everything through this position, which the log has committed or skipped by state
+    /// transfer.
     pub(super) fn drop_through(&mut self, number: Slot) {
         self.decided = self.decided.split_off(&number.next());
         self.proposed = self.proposed.split_off(&number.next());
@@ -135,14 +137,14 @@ impl<D> Lane<D> {
             .all(|it| it.digest != referenced.digest)
     }
 
-    /// The replica found nothing wrong with a proposal.
+    /// Notes that the replica has accepted a proposal.
     pub(super) fn approve(&mut self, number: Slot, view: View, digest: Digest) {
         let kept = self.proposed.get_mut(&number).into_iter().flatten();
         kept.filter(|it| (it.view, it.digest) == (view, digest))
             .for_each(|it| it.is_accepted = true);
     }
 
-    /// What has this digest, if the lane ever had it for this place: proposed, or decided.
+    /// The batch with this digest, if the lane has accepted or decided it at this position.
     pub(super) fn known(&self, number: Slot, digest: &Digest) -> Option<Option<&Arc<Batch>>> {
         if let Some((decided, batch)) = self.decided.get(&number)
             && decided == digest
@@ -153,8 +155,8 @@ impl<D> Lane<D> {
         proposed.find(|it| it.is_accepted && it.digest == *digest).map(|it| Some(&it.batch))
     }
 
-    /// What to name for a place: the lane's decision, or what its owner proposed, which a lane that
-    /// works will decide.
+    /// What to refer to at a position: the lane's decision, or else its owner's proposal, which a
+    /// working lane will decide.
     pub(super) fn reference_for(
         &self,
         now: Time,
@@ -164,23 +166,23 @@ impl<D> Lane<D> {
         if let Some((digest, batch)) = self.decided.get(&number) {
             return Some((*digest, batch.as_ref()));
         }
-        // A lane that is given more time must not keep the order waiting for as long.
+        // A lane whose timeout is extended must not make the order wait that long.
         let works = self.primary == Some(self.owner) && self.large(now).is_none() && !is_late;
         let newest = self.proposed.get(&number).filter(|_| works)?.last()?;
         newest.is_accepted.then_some((newest.digest, Some(&newest.batch)))
     }
 
-    /// The bytes of a large proposal that came just now.
+    /// The size of a recent large proposal.
     pub(super) fn large(&self, now: Time) -> Option<usize> {
         self.large.filter(|(at, _)| now.since(*at) < LARGE_PROPOSAL_TIME).map(|(_, bytes)| bytes)
     }
 
-    /// Whether there may be anything to name.
+    /// Whether the lane has any proposal or decision to refer to.
     pub(super) fn has_any(&self) -> bool {
         !self.decided.is_empty() || !self.proposed.is_empty()
     }
 
-    /// Where the log stood when the oldest record that is still needed was written.
+    /// The log's slot when the oldest record that is still needed was written.
     fn oldest_record(&self) -> Slot {
         if self.earlier > Slot(0) {
             return Slot(0);
@@ -198,7 +200,7 @@ impl<D: LaneEngine> Lane<D> {
         }
     }
 
-    /// It was started from records, of which nobody knows how old they are.
+    /// Notes that the lane started from records of unknown age.
     pub(super) fn started(&mut self) {
         let high = self.engine.high().max(self.engine.assigned());
         let further = self.engine.window().saturating_mul(EARLIER_WINDOWS);
@@ -207,7 +209,7 @@ impl<D: LaneEngine> Lane<D> {
 }
 
 impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
-    /// How each lane is.
+    /// The status of each lane.
     #[must_use]
     pub fn lanes(&self) -> Vec<LaneStatus> {
         let status = |(lane, &position): (&Lane<D>, &Slot)| {
@@ -224,7 +226,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         self.lanes.iter().zip(&self.state.positions).map(status).collect()
     }
 
-    /// The proposal in a message, if a slot waits for it and it is not here.
+    /// The proposal in a message, if a pending verdict waits for it.
     pub(super) fn awaited_in(&self, message: &D::Message) -> Option<(Reference, View, Arc<Batch>)> {
         let pending = self.pending_verdicts.values().next()?;
         let lane = self.lanes.get(self.state.owner(D::instance_of(message))?.position())?;
@@ -234,8 +236,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         })
     }
 
-    /// R6: it counts also where its lane did not take it, because that holds another proposal or
-    /// has left the view.
+    /// R6: the proposal counts even if its lane ignored it, because the lane holds another proposal
+    /// or has left the view.
     pub(super) fn take_awaited(
         &mut self,
         now: Time,
@@ -264,7 +266,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let (me, committed) = (self.config.me, self.committed);
         let Some(lane) = self.lanes.get_mut(owner.position()) else { return };
         match effect {
-            // Records are kept by how far the log was: that is what drops them.
+            // The record is filed under the log's slot, because `Forget` counts in those slots.
             Effect::Persist { slot, record } => {
                 slot.map(|number| lane.numbered.entry(number).or_insert(committed));
                 let record = Tagged { instance, record };
@@ -310,7 +312,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             Effect::Enter { view, primary, .. } => {
                 lane.enter(now, view, primary);
                 self.must_repropose |= owner == me;
-                // The new leader has all its time for what a slot waits for.
+                // The new leader gets the full timeout for the position that a slot waits for.
                 self.blocked.take_if(|(of, ..)| *of == owner);
             }
             Effect::Leave { to, .. } => (lane.view, lane.primary) = (to, None),
@@ -328,8 +330,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// The order needs no records below a slot. Lanes that wrote theirs long before, and are not
-    /// used, write them again: all may go but for what lanes still need.
+    /// Handles the order's `Forget`. The log keeps the records that lanes still need, and idle
+    /// lanes write their old records again.
     pub(super) fn forget(
         &mut self,
         below: Slot,
@@ -337,7 +339,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         out: &mut Out<D, O>,
     ) {
         if self.lanes.is_empty() {
-            // The order starts first, and nobody knows yet which records its lanes need.
+            // The order starts first, before the lanes have said which records they need.
             return;
         }
         while self.past.get(1).is_some_and(|(slot, _)| *slot < below) {
@@ -355,7 +357,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                 let owner = lane.owner;
                 let position = past.as_ref().and_then(|(_, all)| all.get(owner.position()));
                 let below = position.copied().unwrap_or_default().next();
-                // From here on it is known when each was written.
+                // From here on the age of each record is known.
                 lane.numbered.clear();
                 lane.earlier = Slot(0);
                 inputs.push_back((self.state.instance(owner), Input::Renew { below }));

@@ -1,4 +1,4 @@
-//! What the combinator needs of the engines that it is made of.
+//! What DQBFT needs from its inner engines, and how a [`SlotEngine`] provides it.
 
 use crate::{
     Protocol,
@@ -24,36 +24,36 @@ impl<D: LaneEngine, O> OrderEngine<D> for O where
 {
 }
 
-/// An engine of which many instances work side by side.
+/// An engine of which many instances can run side by side.
 pub trait LaneEngine: Protocol<Command = Batch> {
-    /// The timer at which an instance tells where it stands.
+    /// The timer that makes an instance send its status.
     const STATUS: Self::Timer;
 
-    /// Whether a message tells where one instance stands.
+    /// Whether a message is the status of one instance.
     fn is_status(message: &Self::Message) -> bool;
 
-    /// One message of the order for the statuses of several instances.
+    /// Bundles the statuses of several instances into one message of the order.
     fn bundle(statuses: Vec<Self::Message>) -> Self::Message;
 
     /// The statuses in such a message; `None` for any other.
     fn unbundle(message: &Verified<Self::Message>) -> Option<Vec<Verified<Self::Message>>>;
 
-    /// This replica's wish that this instance go to a view.
+    /// Signs this replica's vote to move this lane to a view.
     fn sign_reinstate_vote(&self, view: View) -> ReinstateVote;
 
-    /// One message of the order for wishes.
+    /// Bundles reinstate votes into one message of the order.
     fn bundle_reinstate_votes(votes: Vec<ReinstateVote>) -> Self::Message;
 
-    /// The wishes in such a message; none in any other.
+    /// The reinstate votes in a message, if any.
     fn reinstate_votes_in(message: &Self::Message) -> &[ReinstateVote];
 
-    /// Which instance a message is of.
+    /// The instance that a message belongs to.
     fn instance_of(message: &Self::Message) -> u32;
 
-    /// Another instance for the same replica, which `owner` leads first.
+    /// A new instance for the same replica, whose first leader is `owner`.
     fn for_lane(&self, instance: u32, owner: ReplicaId) -> Self;
 
-    /// The highest slot that this replica proposed in, or must, while it leads.
+    /// The highest slot that this replica has proposed in as the leader, or must propose in.
     fn assigned(&self) -> Slot;
 
     /// The highest slot that it votes for now.
@@ -62,32 +62,33 @@ pub trait LaneEngine: Protocol<Command = Batch> {
     /// How many slots it votes for at a time.
     fn window(&self) -> u64;
 
-    /// Asks for the proposal with this digest, whoever made it.
+    /// A request for the proposal with this digest, from any view.
     fn fetch_message(&self, slot: Slot, digest: Digest) -> Self::Message;
 
-    /// The batch that a message proposes, if it comes from who led this instance in that view.
+    /// The batch that a message proposes, if its signer led this instance in that view.
     fn proposal_in(&self, message: &Self::Message) -> Option<(Reference, View, Arc<Batch>)>;
 
-    /// Asks for the decisions and the view that it lacks.
+    /// A request for the decisions and the view that this instance lacks.
     fn pull_message(&self) -> Self::Message;
 
-    /// How much it keeps, with its bounds.
+    /// The size of each queue, with its bound.
     fn held(&self) -> Vec<QueueUsage>;
 
     /// Panics if an invariant is broken.
     fn check_invariants(&self);
 
-    /// Says how much longer than usual its leader may take: all instances share a disk, and some
-    /// have large proposals to write.
+    /// Gives the leader extra time, because all instances share a disk and some write large
+    /// proposals.
     fn extend_timeout(&mut self, transfer_time: Duration);
 
-    /// Whether a replica that lost its disk cannot vote twice all the same.
+    /// Whether a replica that lost its disk is still unable to vote twice.
     fn survives_disk_loss(&self) -> bool;
 
-    /// Whether it has had a view. With trusted counters the first one needs every replica.
+    /// Whether it has ever entered a view. With trusted counters the first view needs every
+    /// replica.
     fn has_entered_view(&self) -> bool;
 
-    /// The first view in which anything is proposed, where nothing goes wrong.
+    /// The first view in which a leader proposes, if nothing fails.
     fn first_view(&self) -> View;
 }
 

@@ -1,76 +1,78 @@
-//! DQBFT: every replica proposes, and short references are ordered (arXiv 2109.00097, section 3).
+//! DQBFT: every replica proposes, and one primary orders short references (arXiv 2109.00097,
+//! section 3).
 //!
-//! One engine is many instances of another. Each replica has a *lane*, in which it proposes its own
-//! clients' batches, and which it leads as long as it works. Instance 0 is the *order*: its
-//! commands name what lanes propose, and so one primary sends 60 bytes for a batch, not the batch.
-//! Both go on at the same time: an answer takes as many rounds as with one instance.
-//! A slot of the log is a slot of the order, filled with the batches that it names.
+//! The engine consists of many instances of another engine. Each replica owns a *lane*, in which it
+//! proposes its own clients' batches, and which it leads while it works. A slot of a lane is called
+//! a *position*. Instance 0 is the *order*. Its commands are references to lane positions, so its
+//! primary sends 60 bytes per batch. Lanes and the order run at the same time, so an answer takes
+//! as many rounds as with one instance. A slot of the log is a slot of the order, filled with the
+//! referenced batches.
 //!
 //! # Rules
 //!
-//! - **R1** Only the lane's own decision says what a reference stands for. Who has not heard of it
-//!   waits, and learns it from others by the lane's own means.
-//! - **R2** A reference counts if it names the place after the lane's last one; then the lane's
-//!   position rises by one. Every other one is void: after a change of the order's view, that is
-//!   normal. A slot names each lane once at most, so that a lane needs no more places than the log
-//!   has slots, and what holds for the order's window holds for a lane's.
-//! - **R3** A fresh slot whose references are out of sequence, above the lower slots of its view,
-//!   is refused. A backup that lacks a lower slot waits for it.
-//! - **R4** What the order's new view implies is voted for without any condition.
-//! - **R5** The order's primary serves every proposal and decision that it names: a lane's leader
-//!   may have sent it to nobody else.
-//! - **R6** For a fresh reference, a backup must have had that proposal of the lane in any of its
-//!   views, or know that it was decided. It need not be what the lane decides in the end: then the
-//!   reference executes as nothing, and the owner proposes its batch again.
-//! - **R7** Who leads a lane has it decide on every place that a decided slot names, with a no-op
-//!   where there is nothing else, also on what it learns after its view began.
-//! - **R8** Probation follows from the log ([`quorate_types::lanes::Probation`]). A reference that
-//!   names a higher view of its lane begins it. While it lasts, a backup votes only for places that
-//!   the lane has decided, so that an owner which fails again holds up nobody. A backup does the
-//!   same where the primary has kept silent about a lane's view for half its patience.
-//! - **R9** A proposal counts for R6 only with its whole batch, judged good.
-//! - What the instances of an outside service answered is no client's request: the order's primary
-//!   proposes it in a slot of its own, without a lane, and the replica judges it.
-//! - A lane's verdict on a batch is a function of the batch alone, not of clocks or of state:
-//!   correct replicas agree on it. In a view that another replica than the owner leads, only what
-//!   earlier views may have decided is proposed again.
+//! - **R1** Only the lane's own decision says what a reference means. A replica that lacks the
+//!   decision waits, and learns it through the lane's retransmission.
+//! - **R2** A reference counts if it names the lane's next position, which then advances by one.
+//!   Any other reference has no effect; that is normal after a view change of the order. A slot
+//!   refers to each lane at most once, so a lane needs no more positions than the log has slots,
+//!   and the order's window also bounds each lane's.
+//! - **R3** A backup refuses a fresh slot whose references do not continue the lower slots of its
+//!   view. If it lacks a lower slot, it waits for that.
+//! - **R4** A backup votes for whatever the order's new view implies, without any condition.
+//! - **R5** The order's primary serves every proposal and decision that it refers to, because a
+//!   lane's leader may have sent it to nobody else.
+//! - **R6** A backup votes for a fresh reference only if it has seen that proposal in some view of
+//!   the lane, or knows that it was decided. If the lane decides something else, the reference
+//!   executes nothing, and the owner proposes its batch again.
+//! - **R7** A lane's leader makes the lane decide every position that a decided slot refers to,
+//!   with a no-op if necessary. That includes slots that it learns of after its view began.
+//! - **R8** Probation follows from the log ([`quorate_types::lanes::Probation`]). It begins with a
+//!   reference that names a higher view of its lane. During probation a backup votes only for
+//!   positions that the lane has decided, so an owner that fails again delays nobody. A backup does
+//!   the same if the primary has not mentioned a lane's new view for half a view timeout.
+//! - **R9** A proposal counts for R6 only if the replica has its whole batch and has accepted it.
+//! - The order's primary proposes an outcome of an external service in a slot of its own, without a
+//!   lane, and the replica judges it.
+//! - The verdict on a lane's batch depends only on the batch, not on clocks or state, so correct
+//!   replicas agree on it. A leader that is not the lane's owner proposes only what earlier views
+//!   may have decided.
 //!
 //! # State
 //!
-//! Where the lanes stand after a slot is replicated state ([`Lanes`]): it is certified with the
-//! slot, and comes back behind the last entry of every certificate. A lane's window begins at its
-//! position in the newest certificate, which is also what its view changes prove.
+//! The lanes' positions after a slot are replicated state ([`Lanes`]). They are certified with the
+//! slot, and follow the last entry of every certificate. A lane's window begins at its position in
+//! the newest certificate, and its view-change messages carry that certificate.
 //!
 //! # A lost disk
 //!
 //! A replica that lost its disk may have voted in any lane. When its rejoin is ordered, all lanes
-//! begin anew under other names, which are signed with every vote: no earlier vote counts in them.
-//! (Not where trusted counters keep it from voting twice: there they go on.)
-//! What was under way in them is proposed again. The earlier lanes go on answering who has not got
-//! so far, until the state after the rejoin is certified.
+//! restart under new instance numbers. Every vote signs that number, so no earlier vote counts.
+//! Owners propose their unfinished batches again. The retired lanes keep answering lagging replicas
+//! until the state after the rejoin is certified. With trusted counters a replica cannot vote
+//! twice, so the lanes continue.
 //!
-//! # Who is blamed
+//! # Who is suspected
 //!
-//! | what | who |
+//! | what takes too long | suspect |
 //! |---|---|
-//! | a lane has an undecided proposal for too long | its leader, by the lane itself |
-//! | a slot waits for a lane's decision for too long | the lane's leader |
-//! | a decided place is next, and no slot names it for too long | the order's primary |
-//! | a proposed slot stays undecided for too long | the order's primary, by the order itself |
+//! | a lane has an undecided proposal | its leader, by the lane's own timer |
+//! | a slot waits for a lane's decision | the lane's leader |
+//! | a lane's next position is decided, and no slot refers to it | the order's primary |
+//! | a proposed slot stays undecided | the order's primary, by the order's own timer |
 //!
-//! Nobody is blamed for a request. A lane whose owner was replaced goes back to it when it has been
-//! heard of for a while, each time twice as long; until then, its requests go to another replica.
+//! A request's timeout makes nobody a suspect. A replaced owner gets its lane back after it has
+//! been reachable for a while, which doubles each time. Until then its requests go to another
+//! replica.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `mod` | the parts, and who hands what to whom |
-//! | `parts` | what it needs of the engines inside |
-//! | `lane` | one lane beside its engine: its decisions, its leader, its records |
-//! | `order` | what the order names, votes for, and passes on |
-//! | `watch` | who is suspected |
-//! | `reinstate` | who gets its lane back |
-//! | `status` | one `Status` for all instances |
-//! | [`record`] | records with the name of their instance |
+//! | `mod` | [`Dqbft`], which routes inputs to the instances |
+//! | `lane_engine` | what DQBFT needs from the inner engines |
+//! | `lane` | one lane: its decisions, its leader and its records |
+//! | `order` | proposing references, judging them, and assembling slots |
+//! | `watch` | suspecting a leader that delays others |
+//! | `reinstate` | giving a lane back to its owner |
+//! | `status` | one `Status` message for all instances |
 
 mod lane;
 mod lane_engine;
@@ -106,34 +108,36 @@ use std::{
     time::Duration,
 };
 
-/// What one replica is told once.
+/// The configuration of a [`Dqbft`] engine.
 #[derive(Clone, Debug)]
 pub struct DqbftConfig {
-    /// Which replica this is.
+    /// This replica.
     pub me: ReplicaId,
-    /// Who takes part.
+    /// The replicas that take part.
     pub committee: Committee,
-    /// The most items that a slot has; one batch alone may have more.
+    /// The most items in a slot. A single batch may exceed it.
     pub items_max: usize,
-    /// The most bytes of requests in a slot, about; one batch alone may have more.
+    /// Roughly the most bytes of requests in a slot. A single batch may exceed it.
     pub bytes_max: usize,
     /// How far a new slot's time may lie from this replica's clock.
     pub clock_skew_max: Duration,
-    /// How many slots of the order may be undecided before it gathers references for the next:
-    /// until they fill one, or for [`Self::linger`].
+    /// With this many undecided slots, the order's primary gathers references until they fill a
+    /// slot or [`Self::linger`] has passed.
     pub pipeline: u64,
-    /// How long references are gathered at most.
+    /// The longest time for which the primary gathers references.
     pub linger: Duration,
-    /// How long a decided place may wait to be named, at first.
+    /// How long a decided position may wait for a reference. Each failed view doubles it.
     pub view_timeout: Duration,
-    /// Whether the service runs outside. Execution then waits for outcomes, which the order's
-    /// primary proposes by themselves, and for which it leaves the upper half of its window.
+    /// Whether the service is an external program. Execution then waits for outcomes. The order's
+    /// primary proposes them in slots of their own, and keeps the upper half of its window for
+    /// them.
     pub external_service: bool,
 }
 
 impl DqbftConfig {
-    /// The usual values: four batches of 512 requests and 2 MiB a slot, two undecided slots, 1 s of
-    /// patience. A slot costs votes and cosignatures of all, so many replicas gather for longer.
+    /// The defaults: four batches of 512 requests and 2 MiB per slot, two undecided slots, and a
+    /// timeout of 1 s. Every slot costs all replicas' votes and cosignatures, so a larger cluster
+    /// gathers for longer.
     #[must_use]
     pub fn new(me: ReplicaId, committee: Committee) -> Self {
         let linger_ms = u64::try_from(committee.n()).unwrap_or(u64::MAX).clamp(10, 50);
@@ -150,9 +154,9 @@ impl DqbftConfig {
         }
     }
 
-    /// The same where a batch has so many requests and bytes at most. A slot costs a replica the
-    /// others' cosignatures, and takes several batches; where the service runs outside, its
-    /// instances answer as many requests at a time as one batch has.
+    /// Sets a slot's limits from those of a batch. A slot normally takes several batches, to save
+    /// cosignatures. With an external service it takes one, because a service instance answers at
+    /// most one batch at a time.
     #[must_use]
     pub fn with_batches(self, items: usize, bytes: usize, external_service: bool) -> Self {
         let batches = if external_service { 1 } else { BATCHES };
@@ -161,34 +165,34 @@ impl DqbftConfig {
     }
 }
 
-/// How many full batches a slot names.
+/// How many full batches a slot refers to.
 const BATCHES: usize = 4;
 
 /// The names of the timers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Timer<T> {
-    /// Of an instance.
+    /// A timer of this instance.
     Of(u32, T),
-    /// Look who keeps others waiting.
+    /// Time to check for a leader that delays others.
     Watch,
     /// Time for the instances' statuses.
     Status,
-    /// References were gathered for long enough.
+    /// The primary has gathered references for long enough.
     Gather,
 }
 
 type Out<D, O> = Outbox<Dqbft<D, O>>;
 
-/// A cluster survives no lost disk before its lanes have begun, and does not look ready until then.
-/// It waits so long at most: a Byzantine replica can keep a lane from beginning.
+/// A cluster cannot survive a lost disk until every lane has entered a view, so it does not report
+/// readiness before that. This bounds the wait, because a Byzantine replica can hold a lane back.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How many generations of lanes are kept beside the present one.
 const RETIRED_MAX: usize = 4;
 
-/// The lanes of an earlier generation. They only answer who lacks what they decided.
+/// The lanes of an earlier generation. They only answer replicas that lack their decisions.
 struct Retired<D> {
-    /// The last slot that names anything in them.
+    /// The last slot that refers to any of them.
     last: Slot,
     engines: Vec<(u32, D)>,
 }
@@ -197,59 +201,59 @@ struct Retired<D> {
 pub struct Dqbft<D: LaneEngine, O> {
     config: DqbftConfig,
     order: O,
-    /// Never started: each lane is a sibling of it.
+    /// The template for the lanes' engines. It is never started.
     template: D,
-    /// By owner; empty before the start.
+    /// Indexed by owner. Empty before the start.
     lanes: Vec<Lane<D>>,
-    /// Lanes of earlier generations, for those who have not got beyond them.
+    /// Lanes of earlier generations, for lagging replicas.
     retired: VecDeque<Retired<D>>,
-    /// Records of lanes that begin when the log gets there.
+    /// Records of lanes whose generation the log has not reached yet.
     saved: BTreeMap<u32, Vec<D::Record>>,
 
-    /// Where the lanes stand after the last slot that was passed on.
+    /// The lanes' positions after the last committed slot.
     state: Lanes,
     committed: Slot,
     committed_at: Time,
     /// Decided slots that wait for lanes.
     decided: BTreeMap<Slot, Decided<D::Message>>,
-    /// What was proposed in the order's view.
+    /// The proposals in the order's current view.
     proposed: BTreeMap<Slot, Option<Arc<Batch>>>,
-    /// When the last slot was proposed here.
+    /// When this replica last proposed references.
     proposed_at: Time,
-    /// Whether the timer runs that ends the gathering for the next.
+    /// Whether [`Timer::Gather`] is armed.
     gather_is_armed: bool,
-    /// The place that the next slot waits for, in whose lane, and since when.
+    /// The lane and position that the next slot waits for, and since when.
     blocked: Option<(ReplicaId, Slot, Time)>,
-    /// Proposals that wait for an answer.
+    /// Proposals of the order that wait for a verdict.
     pending_verdicts: BTreeMap<Slot, PendingVerdict>,
-    /// Where the lanes stood when records of the order were forgotten last.
+    /// The lanes' positions at the order's recent `Forget` effects.
     past: VecDeque<(Slot, Vec<Slot>)>,
 
     view: View,
     primary: Option<ReplicaId>,
-    /// How many more slots the order takes, and how many places the own lane.
+    /// How many more proposals the order and this replica's lane take.
     room: u32,
     own_room: u32,
     view_timeout: ViewTimeout,
     watch_is_armed: bool,
-    /// When each replica was heard of last, and since when without a longer pause.
+    /// For each replica: when it was last heard, and since when without a long gap.
     heard: Vec<(Time, Time)>,
-    /// How often another proposer was chosen, where the own lane has another leader.
+    /// How often this replica has switched proposers while another replica leads its lane.
     turn: usize,
     announced: Option<(View, ReplicaId, ReplicaId)>,
-    /// Whether everything that waits must be proposed again.
+    /// Whether the replica must propose all waiting requests again.
     must_repropose: bool,
-    /// Until when it waits for every lane to have had a view, where the log was empty at the start.
+    /// For a new cluster: the end of the wait for every lane to enter a view.
     bootstrap_deadline: Option<Time>,
     statuses: Statuses<D::Message>,
-    /// Whether an instance did anything that others may wait for. Most votes lead to nothing.
+    /// Whether the current message caused any effect. Most votes cause none.
     had_effects: bool,
     /// The instance that got the last input.
     last_instance: u32,
 }
 
 impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
-    /// An engine that waits for [`Input::Start`], of a pattern for lanes and of the order.
+    /// An engine that waits for [`Input::Start`]. Each lane gets an engine like `template`.
     #[must_use]
     pub fn new(config: DqbftConfig, template: D, order: O) -> Self {
         let (committee, view_timeout) = (config.committee, ViewTimeout::new(config.view_timeout));
@@ -293,13 +297,13 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         &self.order
     }
 
-    /// The last slot that was passed on.
+    /// The last committed slot.
     #[must_use]
     pub fn committed(&self) -> Slot {
         self.committed
     }
 
-    /// How much is kept, with its bounds; of the lanes, what the fullest one has.
+    /// The size of each queue with its bound, for the instance in which it is fullest.
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
         let mut held = self.order.held();
@@ -338,7 +342,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// The engine of a lane that works now.
+    /// The engine of a current or retired lane.
     fn engine(&self, instance: u32) -> Option<&D> {
         if let Some(owner) = self.state.owner(instance) {
             return Some(&self.lanes.get(owner.position())?.engine);
@@ -355,14 +359,14 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         retired.find(|(name, _)| *name == instance).map(|(_, engine)| engine)
     }
 
-    /// The own lane, if this replica leads it.
+    /// This replica's lane, if it leads that lane.
     fn own_lane(&self) -> Option<u32> {
         let me = self.config.me;
         let leads = self.lanes.get(me.position())?.primary == Some(me);
         leads.then(|| self.state.instance(me))
     }
 
-    /// Hands an input to an instance, and carries its effects up, until it asks for nothing more.
+    /// Passes an input to an instance and handles its effects, until they cause no further input.
     fn dispatch(&mut self, at: Moment, instance: u32, input: Input<D>, out: &mut Out<D, O>) {
         let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
         let mut outbox = Outbox::new();
@@ -392,7 +396,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Proposes in the own lane, with the no-ops that follow a large request.
+    /// Proposes in this replica's lane, with the no-ops that follow a large request.
     fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<D, O>) {
         let noops: u64 = batch.items.iter().map(|item| padding(item.bytes())).sum();
         self.dispatch(at, instance, Input::Propose(batch), out);
@@ -402,7 +406,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Hands a message to the instances that it is for; `false` if that concerns no other.
+    /// Passes a message to its instances. Returns whether other instances may now make progress.
     fn on_message(
         &mut self,
         at: Moment,
@@ -431,7 +435,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         self.had_effects || high != self.order.high()
     }
 
-    /// Starts all instances from their records, where the replica's own state stands.
+    /// Starts all instances from their records, at the replica's own state.
     fn start(
         &mut self,
         at: Moment,
@@ -477,7 +481,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                 lane.started();
             }
         }
-        // Those of earlier generations are of no use any more.
+        // Records of earlier generations are no longer needed.
         let first = self.state.instance(ReplicaId(0));
         self.saved = self.saved.split_off(&first);
         self.must_repropose = true;
@@ -490,7 +494,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             false => Input::Stable(stable),
         };
         self.dispatch(at, 0, input(stable.clone()), out);
-        // Who has not got so far needs the state, not what led to it.
+        // A lagging replica now needs the certified state, not the decisions that led to it.
         self.retired.retain(|it| it.last > stable.slot);
         if installed && stable.slot > self.committed {
             let generation = self.state.generation;
@@ -512,7 +516,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Says who takes this replica's requests, and who leads the order.
+    /// Tells the replica who takes its requests, and who leads the order.
     fn announce(&mut self, out: &mut Out<D, O>) {
         let now =
             match (self.primary.filter(|_| self.bootstrap_deadline.is_none()), self.proposer()) {
@@ -536,7 +540,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         self.announced = now;
     }
 
-    /// This replica where it leads its lane, and else one of those that lead theirs.
+    /// This replica if it leads its lane, and otherwise another replica that leads its own.
     fn proposer(&self) -> Option<ReplicaId> {
         let leads = |owner: &ReplicaId| {
             self.lanes.get(owner.position()).is_some_and(|lane| lane.primary == Some(*owner))
@@ -566,7 +570,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 }
 
 impl<D: LaneEngine + Clone> Dqbft<D, D> {
-    /// [`Self::new`], where the lanes are like the order.
+    /// Like [`Self::new`], with the same kind of engine for the lanes and the order.
     #[must_use]
     pub fn from_engine(config: DqbftConfig, order: D) -> Self {
         Self::new(config, order.clone(), order)
@@ -586,7 +590,7 @@ impl<D: LaneEngine + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
     }
 }
 
-/// An instance's effect as one of the whole engine.
+/// Converts an instance's effect to an effect of the whole engine.
 fn tag_effect<D: LaneEngine, O: OrderEngine<D>>(
     instance: u32,
     effect: Effect<D>,
@@ -594,7 +598,7 @@ fn tag_effect<D: LaneEngine, O: OrderEngine<D>>(
     effect.map(|record| Tagged { instance, record }, |timer| Timer::Of(instance, timer))
 }
 
-/// The place of a lane that a certified slot proves; its beginning where that tells nothing of it.
+/// Maps a lane to the position that a certified slot proves, or to genesis if it proves none.
 fn lane_positions(stable: &Stable) -> impl Fn(u32) -> Stable {
     let lanes = stable.certificate.as_ref().and_then(|certificate| certificate.lanes());
     move |instance| match lanes.as_ref().and_then(|lanes| lanes.position(instance)) {
@@ -675,7 +679,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
             }
             Input::Stable(stable) => self.on_stable(at, &stable, false, out),
             Input::Installed(stable) => self.on_stable(at, &stable, true, out),
-            // Who takes the requests of a lane that another replica leads keeps them waiting.
+            // The replica that takes this one's requests has not proposed them, so try the next.
             Input::Suspect => self.turn = self.turn.wrapping_add(1),
             Input::SuspectPrimary => self.dispatch(at, 0, Input::SuspectPrimary, out),
             Input::Change { to } => self.dispatch(at, 0, Input::Change { to }, out),

@@ -1,4 +1,4 @@
-//! What the order names, votes for, and passes on.
+//! Proposes references, judges them, and assembles decided slots from the lanes' batches.
 
 use super::{Dqbft, LaneEngine, OrderEngine, Out, RETIRED_MAX, Retired, Timer, tag_effect};
 use crate::{Effect, Input, Stable, Verdict};
@@ -21,7 +21,7 @@ pub(super) struct Decided<M> {
     pub(super) proof: M,
 }
 
-/// Whether a proposal of the order may be voted for.
+/// A proposal of the order that waits for its verdict.
 #[derive(Debug)]
 pub(super) struct PendingVerdict {
     pub(super) view: View,
@@ -31,11 +31,11 @@ pub(super) struct PendingVerdict {
     pub(super) arrived: Time,
 }
 
-/// A slot with the batches that it names.
+/// A slot, filled with the batches that it refers to.
 pub(super) struct AssembledSlot {
     pub(super) command: Option<Arc<Batch>>,
     pub(super) lanes: Lanes,
-    /// Whether it passes over a batch of this replica, because it names another.
+    /// Whether it skips a batch of this replica, because it refers to another digest.
     skips_own_batch: bool,
 }
 
@@ -57,7 +57,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                     let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
                     return out.push(judge);
                 }
-                // R4: what an earlier view may have decided is voted for, whatever it names.
+                // R4: a backup votes for what an earlier view may have decided, whatever it refers
+                // to.
                 let Some(batch) = proposal.filter(|_| fresh || seeded(Bug::ImpliedSlotJudged))
                 else {
                     let verdict = Verdict::Accepted;
@@ -81,7 +82,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                 (self.view, self.primary) = (view, Some(primary));
                 self.proposed.clear();
                 self.pending_verdicts.clear();
-                // The new primary has all its time, however long the view took to come.
+                // The new primary gets the full timeout, however long the view change took.
                 self.lanes.iter_mut().for_each(|lane| lane.unreferenced_since = None);
             }
             Effect::Leave { to, .. } => {
@@ -91,13 +92,13 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             }
             Effect::Room(room) => self.room = room,
             Effect::Returned(batch) if is_outcome(&batch) => out.push(Effect::Returned(batch)),
-            // What it named is decided, and will be named again.
+            // The lanes keep these batches, and a later slot refers to them again.
             Effect::Returned(_) => {}
             other => out.push(tag_effect(instance, other)),
         }
     }
 
-    /// Passes on the next slot, once all that it names is here; `false` if there is none.
+    /// Commits the next slot once all its batches are decided. Returns whether it did.
     pub(super) fn commit_next(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let slot = self.committed.next();
         let Some(decided) = self.decided.get(&slot) else { return false };
@@ -112,7 +113,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let own = lanes.positions.get(me) != self.state.positions.get(me);
         out.push(Effect::Commit { slot, digest, command, state, own, decided: proof });
         let before = std::mem::replace(&mut self.state, lanes);
-        // What was passed over is proposed again.
+        // The replica proposes a skipped batch again.
         self.must_repropose |= skips_own_batch;
         (self.committed, self.committed_at) = (slot, at.now);
         self.proposed = self.proposed.split_off(&slot.next());
@@ -127,8 +128,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         true
     }
 
-    /// All lanes begin anew. Who has not got so far may still need what the earlier ones decided,
-    /// and perhaps nothing can be certified without him.
+    /// Retires all lanes. A lagging replica may still need their decisions, and the next
+    /// certificate may need that replica.
     pub(super) fn retire(&mut self, before: &Lanes) {
         let lanes = std::mem::take(&mut self.lanes).into_iter();
         let engines = lanes.map(|lane| (before.instance(lane.owner), lane.engine)).collect();
@@ -138,11 +139,12 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// The slot that names these; `None` as long as a lane's decision is missing (R1).
+    /// Assembles the slot for these references. Returns `None` while a lane's decision is missing
+    /// (R1).
     pub(super) fn assemble(&self, referenced: Option<&Batch>) -> Option<AssembledSlot> {
         let (mut lanes, mut batches, mut skips_own_batch) = (self.state.clone(), Vec::new(), false);
-        // With trusted counters no correct replica may have seen a slot's size (`vet`), and
-        // instances of a service cannot report on more calls.
+        // With trusted counters, no correct replica may have checked the slot's size (see `vet`).
+        // Service instances cannot report on more calls than the limit.
         let is_cut =
             self.config.external_service && self.config.committee.model() == FaultModel::Hybrid;
         let mut room = if is_cut { self.config.items_max } else { usize::MAX };
@@ -185,7 +187,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         Some(AssembledSlot { command, lanes, skips_own_batch })
     }
 
-    /// The first place that the next slot names and that its lane has not decided.
+    /// The first position that the next slot refers to and that its lane has not decided.
     pub(super) fn waits_for(&self) -> Option<(ReplicaId, Slot)> {
         let decided = self.decided.get(&self.committed.next())?;
         let mut lanes = self.state.clone();
@@ -196,8 +198,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         })
     }
 
-    /// R7: whoever leads a lane has it decide on every place that a decided slot names, also what
-    /// it learns after its view began.
+    /// R7: a lane's leader makes the lane decide every position that a decided slot refers to.
     pub(super) fn fill_referenced(&mut self, at: Moment, out: &mut Out<D, O>) {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
@@ -207,7 +208,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Where the lanes stand before a slot, if all lower slots of this view are known.
+    /// The lanes' positions before a slot, if all lower slots of this view are known.
     fn lanes_before(&self, slot: Slot) -> Option<Lanes> {
         let mut lanes = self.state.clone();
         for lower in (self.committed.next().0..slot.0).map(Slot) {
@@ -220,7 +221,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         Some(lanes)
     }
 
-    /// Answers the lowest question that can be answered; `false` if there is none.
+    /// Gives the lowest pending verdict that is ready. Returns whether there was one.
     pub(super) fn give_next_verdict(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let answers = self
             .pending_verdicts
@@ -237,7 +238,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         true
     }
 
-    /// R3, R6 and R8, for a fresh proposal; `None` as long as something is missing that may come.
+    /// Applies R3, R6 and R8 to a fresh proposal. Returns `None` while something that may still
+    /// arrive is missing.
     pub(super) fn verdict(&self, slot: Slot, pending: &PendingVerdict) -> Option<Verdict> {
         let Batch { items, .. } = &*pending.batch;
         if items.len() > self.lanes.len() {
@@ -252,7 +254,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             let Some((reference, view)) = reference_in(item) else { return Some(Verdict::Refused) };
             let generation = generation_of(reference.instance);
             if generation < lanes.generation {
-                // Its primary did not know yet that the lanes begin anew. It executes as nothing.
+                // The primary did not yet know that the lanes had restarted. This executes nothing.
                 continue;
             }
             if generation > lanes.generation {
@@ -263,7 +265,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                 return Some(Verdict::Refused);
             };
             referenced.push(owner);
-            // R6: it need not be what the lane decides, but its leader must have asked for it.
+            // R6: the lane need not decide this batch, but its leader must have proposed it.
             let lane = self.lanes.get(owner.position())?;
             let batch = lane.known(reference.number, &reference.digest)?;
             if view > View(0) && view <= lane.engine.first_view() {
@@ -291,9 +293,10 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         })
     }
 
-    /// What R4 would have to vote for, on the word of one replica. A reference to nothing does no
-    /// harm (R2, R7). A time in the future does, and more places than a lane's window has. So does
-    /// a view that its lane is far from: no later fault of that lane would begin a probation.
+    /// Vets a slot that R4 would force through on one replica's claim. A reference to nothing is
+    /// harmless (R2, R7). A future time is harmful, and so are more positions than a lane's window
+    /// has. So is a view far above the lane's, because no later fault of that lane would begin a
+    /// probation.
     pub(super) fn vet(&self, at: Moment, slot: Slot, batch: &Batch) -> Verdict {
         let lanes: BTreeSet<u32> = references(Some(batch)).map(|(it, _)| it.instance).collect();
         if lanes.len() != batch.items.len() || lanes.len() > self.config.committee.n() {
@@ -309,8 +312,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         if is_early || is_crowded || is_invented { Verdict::Untimely } else { Verdict::Accepted }
     }
 
-    /// As the order's primary, names what lanes decided; `false` if there is nothing to name, or no
-    /// room for it.
+    /// As the order's primary, proposes references to the lanes' next batches. Returns `false` if
+    /// there are none, or if there is no room.
     pub(super) fn propose_references(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
         let assigned = self.order.assigned();
         let decided = self.decided.last_key_value().map_or(self.committed, |(slot, _)| *slot);
@@ -339,16 +342,16 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         true
     }
 
-    /// The last slot that may name what lanes decided. Outcomes have those above it for themselves:
-    /// without them nothing is executed, and the window never moves.
+    /// The last slot that may hold references. The slots above are kept for outcomes, without which
+    /// nothing executes and the window never moves.
     pub(super) fn last_for_references(&self) -> Slot {
         let high = self.order.high();
         let for_outcomes = if self.config.external_service { self.order.window() / 2 } else { 0 };
         Slot(high.0.saturating_sub(for_outcomes))
     }
 
-    /// The next place of each lane, as many as fit, beginning with another lane each time; and how
-    /// many requests there are in them.
+    /// References to the next position of as many lanes as fit, starting with another lane each
+    /// time. Also returns the number of requests in them.
     fn next_references(&self, now: Time, lanes: &Lanes, turn: Slot) -> (Vec<Item>, usize) {
         let (mut items, mut count, mut bytes) = (Vec::new(), 0_usize, 0_usize);
         let n = self.lanes.len();
@@ -374,8 +377,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         (items, count)
     }
 
-    /// The next place of each lane that is decided and that no slot names; `None` where it is not
-    /// known what the slots name.
+    /// For each lane, its next position if that is decided and no slot refers to it. Returns `None`
+    /// if some slot's references are unknown.
     pub(super) fn unreferenced(&self) -> Option<Vec<Option<Slot>>> {
         let decided = self.decided.last_key_value().map_or(self.committed, |(slot, _)| *slot);
         let last = self.proposed.last_key_value().map_or(decided, |(slot, _)| decided.max(*slot));
@@ -388,7 +391,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 }
 
-/// Whether a command of the order is what instances of an outside service answered.
+/// Whether a command of the order is an outcome of an external service.
 pub(super) fn is_outcome(batch: &Batch) -> bool {
     matches!(batch.items[..], [Item::Outcome(_)])
 }

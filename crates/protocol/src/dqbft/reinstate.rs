@@ -1,43 +1,42 @@
-//! A lane goes back to its owner (section 3.2.5).
+//! Gives a lane back to its owner (section 3.2.5).
 //!
-//! The owner's next view may lie many views ahead. A replica that went there alone could not come
-//! back, and the others would follow it one time-out after the other. So replicas first say that
-//! they wish it:
+//! The owner's next view may be many views ahead. A replica that left for it alone could not
+//! return, and the others would follow it only one timeout at a time. So replicas vote first:
 //!
 //! | a replica | when |
 //! |---|---|
-//! | wishes | it has heard of the owner for long enough and no slot waits for the lane; or f + 1 wish |
-//! | leaves for the owner's view, and shows all the wishes | a quorum wishes |
+//! | votes | the owner has been reachable for long enough and no slot waits for the lane; or f + 1 replicas have voted |
+//! | leaves for the owner's view, and forwards all votes | a quorum has voted |
 //!
-//! Wishes are signed, so where one correct replica leaves, all do. With trusted counters the rest
-//! of its quorum may be Byzantine, and tell nobody else. The owner counts as any other: of 2f + 1
-//! replicas only f others may be alive.
+//! The votes are signed and forwarded, so if one correct replica leaves, all do. That matters with
+//! trusted counters, where the rest of its quorum may be Byzantine and tell nobody else. The
+//! owner's vote counts too, because only f others of 2f + 1 replicas may be alive.
 
 use super::{Dqbft, Lane, LaneEngine, OrderEngine, Out};
 use crate::{Input, To, wire::ReinstateVote};
 use quorate_types::{Committee, Moment, ReplicaId, Tally, Time, View};
 use std::{collections::BTreeMap, time::Duration};
 
-/// A replica that was not heard of for so long was away.
+/// A replica that was silent for this long counts as absent.
 const ABSENT_AFTER: Duration = Duration::from_secs(3);
-/// An owner gets its lane back after so long, at first.
+/// An owner gets its lane back after this time, the first time.
 const REINSTATE_AFTER: Duration = Duration::from_secs(2);
-/// Each time within an hour it takes twice as long, at most so often.
+/// That time doubles with each return within an hour, at most this often.
 const REINSTATE_DOUBLINGS_MAX: u32 = 7;
-/// Wishes are repeated after 1, 2, 4 .. looks, and then after so many each time: where links are so
-/// full that a view does not come, more would keep them full.
+/// Votes are sent again after 1, 2, 4 and so on checks, and then at this interval. More would keep
+/// congested links full.
 const RESEND_CHECKS_MAX: u32 = 32;
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Who wants one lane's owner back.
+/// The votes to give one lane back to its owner.
 #[derive(Debug, Default)]
 pub(super) struct ReinstateVotes {
-    /// The highest of each replica, this one included.
+    /// The vote for the highest view of each replica, including this one.
     highest: BTreeMap<ReplicaId, ReinstateVote>,
-    /// How often this replica wished, and when last.
+    /// How often this replica has voted, and when it last did.
     times: u32,
     last: Time,
-    /// How often the lane was looked at since this replica last wished or left.
+    /// How often the watch timer has checked the lane since this replica last voted or left.
     checks: u32,
 }
 
@@ -71,7 +70,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Whether a wish may bring this replica further.
+    /// Whether a vote is new, and for a view above the lane's.
     pub(super) fn is_new(&self, vote: &ReinstateVote) -> bool {
         let lane = self.state.owner(vote.instance).and_then(|it| self.lanes.get(it.position()));
         lane.is_some_and(|lane| vote.view > lane.view && !lane.votes.has(vote.signer, vote.view))
@@ -90,7 +89,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         self.try_reinstate(at, owner, out);
     }
 
-    /// Wishes, and leaves, as the module's table says.
+    /// Votes to reinstate the owner when that is due, and leaves for the owner's view once a quorum
+    /// has voted.
     pub(super) fn try_reinstate(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<D, O>) {
         let (me, committee) = (self.config.me, self.config.committee);
         let is_due =
@@ -113,8 +113,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Says again what this replica wishes, and on the way to an owner's view who else did. A
-    /// restart keeps that it is on its way, and no wish.
+    /// Sends this replica's vote again and, while it waits for the owner's view, the others' votes
+    /// too. After a restart it still waits for that view, but has no votes.
     pub(super) fn resend_reinstate_votes(&mut self, out: &mut Out<D, O>) {
         let (me, committee) = (self.config.me, self.config.committee);
         for lane in self.lanes.iter_mut().filter(|lane| lane.engine.has_entered_view()) {
@@ -138,16 +138,16 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Whether another replica leads a lane whose owner has been there for long enough.
+    /// Whether another replica leads a lane whose owner has been reachable for long enough.
     fn owner_has_returned(&self, now: Time, lane: &Lane<D>) -> bool {
         if lane.primary.is_none_or(|primary| primary == lane.owner) {
             return false;
         }
-        // An owner that is Byzantine would take the lane from whoever is about to fill the place.
+        // A Byzantine owner could take the lane from the leader that is about to fill the position.
         if self.blocked.is_some_and(|(owner, ..)| owner == lane.owner) {
             return false;
         }
-        // Where nobody can propose, waiting protects nothing.
+        // If no replica can propose, waiting protects nothing.
         let times = self.proposer().map_or(0, |_| lane.votes.times(now));
         let wait = REINSTATE_AFTER.saturating_mul(1 << times.min(REINSTATE_DOUBLINGS_MAX));
         let (last, since) = self.heard.get(lane.owner.position()).copied().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! One `Status` a replica, for all its instances.
+//! Sends one `Status` message per replica for all its instances.
 //!
-//! Each instance says by itself when it wants to tell where it stands. Their timers are moved to a
-//! common beat, and what they then say to the same replicas leaves as one message: n(n-1) messages
-//! a beat instead of n(n-1)(n+1).
+//! Each instance sets its own status timer. This module aligns those timers to a common beat, and
+//! bundles the statuses for the same recipients. That takes n(n-1) messages per beat instead of
+//! n(n-1)(n+1).
 
 use super::{Dqbft, LaneEngine, OrderEngine, Out, Timer};
 use crate::{Effect, Input, To};
@@ -23,7 +23,7 @@ impl<M> Default for Statuses<M> {
 }
 
 impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
-    /// Keeps an instance's status, or the timer for its next; gives back every other effect.
+    /// Holds back an instance's status or status timer, and returns any other effect.
     pub(super) fn intercept_status(
         &mut self,
         now: Time,
@@ -32,7 +32,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     ) -> Option<Effect<D>> {
         match effect {
             Effect::Timer { timer, after: Some(after) } if timer == D::STATUS => {
-                // Earlier lanes only answer.
+                // Retired lanes only answer.
                 if instance == 0 || self.state.owner(instance).is_some() {
                     let due = next_beat(now, after);
                     self.statuses.due.insert(instance, due);
@@ -57,7 +57,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Lets every instance speak whose time has come.
+    /// Fires the status timer of every instance that is due.
     pub(super) fn on_status_timer(&mut self, at: Moment, out: &mut Out<D, O>) {
         let beat = self.statuses.armed.take().map_or(at.now, |armed| armed.max(at.now));
         let all = std::mem::take(&mut self.statuses.due).into_iter();
@@ -71,7 +71,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Sends what the instances said during one input.
+    /// Sends the statuses that were held back during one input.
     pub(super) fn send_statuses(&mut self, out: &mut Out<D, O>) {
         for (to, statuses) in std::mem::take(&mut self.statuses.outgoing) {
             out.send(to, D::bundle(statuses));

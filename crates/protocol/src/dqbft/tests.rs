@@ -1,4 +1,4 @@
-//! PBFT in lanes, as a subject of the suite; and a test for each rule.
+//! DQBFT's tests over PBFT, and its adapter for the conformance suite.
 
 use super::*;
 use crate::{
@@ -31,7 +31,7 @@ struct Cluster {
     verifier: Arc<Verifier>,
 }
 
-/// A message whose claims the tests check themselves: certificates hold by name here.
+/// A message whose claims the tests check themselves, because test certificates have no signatures.
 struct Checked(Message<Batch>);
 
 impl Claims for Checked {

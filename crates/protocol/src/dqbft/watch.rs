@@ -1,4 +1,4 @@
-//! Who keeps others waiting.
+//! Suspects a lane's leader or the order's primary when it delays the others.
 
 use super::{Dqbft, LaneEngine, OrderEngine, Out, Timer, order::references};
 use crate::{Effect, Input, To, ordering::transfer_time};
@@ -9,12 +9,12 @@ use quorate_types::{
 use std::time::Duration;
 
 impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
-    /// How much longer than usual anything may take, because lanes had large proposals just now.
+    /// The extra time that the lanes' recent large proposals may take.
     pub(super) fn transfer_time(&self, now: Time) -> Duration {
         transfer_time(self.lanes.iter().filter_map(|lane| lane.large(now)))
     }
 
-    /// Whether anything has to be looked at after a while.
+    /// Whether anything is open that the watch timer must check.
     fn is_due(&self) -> bool {
         let is_open = |lane: &super::Lane<D>| lane.has_any() || lane.primary != Some(lane.owner);
         !self.pending_verdicts.is_empty()
@@ -44,7 +44,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         self.config.committee.replicas().for_each(|owner| self.try_reinstate(at, owner, out));
     }
 
-    /// A slot waits for a lane for too long: the lane's leader is to be replaced.
+    /// Suspects a lane's leader when a slot has waited too long for the lane.
     fn suspect_blocking_lane(&mut self, at: Moment, out: &mut Out<D, O>) {
         let known = self.blocked.take();
         let Some((owner, number)) = self.waits_for() else { return };
@@ -60,8 +60,9 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// A slot that arrives long after a lane's change of view waits for the lane's decision (R8).
-    /// The lane's leader brings one about, so that a lost message costs the order no primary.
+    /// A slot that arrives long after a lane's view change waits for the lane's decision (R8). The
+    /// lane's leader fills that position, so that a lost message does not depose the order's
+    /// primary.
     fn fill_proposed(&mut self, at: Moment, out: &mut Out<D, O>) {
         let referenced = self.proposed.values().flat_map(|it| references(it.as_deref()));
         let free = referenced.map(|(reference, _)| *reference).filter(|it| {
@@ -78,8 +79,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// R5: a lane's leader may have sent its proposal to the order's primary alone, who serves what
-    /// it relies on.
+    /// R5: asks the order's primary for missing proposals, because a lane's leader may have sent
+    /// them to nobody else.
     fn ask_for_proposals(&self, out: &mut Out<D, O>) {
         let Some(primary) = self.primary.filter(|primary| *primary != self.config.me) else {
             return;
@@ -99,8 +100,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    /// Whether a decided place waits to be named for longer than the order's primary may take. One
-    /// that is busy names the lanes in turn: then it is so many slots that count.
+    /// Whether a decided position has waited too long for a reference. A busy primary serves the
+    /// lanes in turn, so it also gets a number of slots.
     fn is_order_ignored(&mut self, now: Time) -> bool {
         // A full window waits for certificates, not for the primary.
         let last = self.proposed.last_key_value().map_or(self.committed, |(slot, _)| *slot);

@@ -1,4 +1,4 @@
-//! What reports prove, and what follows from a quorum of them. Everyone computes it by himself.
+//! Computes what view-change messages prove, and how a view starts. Every replica does this itself.
 
 use crate::{
     ordering::VIEW_CHANGE_WINDOWS,
@@ -15,20 +15,20 @@ use std::{
     sync::Arc,
 };
 
-/// Moves of a counter that a report may hold: who left more views in vain waits until everybody is
-/// there.
+/// The most counter moves in one view-change message. A replica that left more views without
+/// success must wait until all replicas are present.
 pub(super) const MOVES_PER_MESSAGE_MAX: usize = 1_024;
 
 /// How many key announcements are kept per replica. Whichever key a base lists, one of the two
 /// newest keys differs from it.
 const ANNOUNCEMENTS_EACH: usize = 2;
 
-/// What all replicas of an instance were told alike.
+/// The rules for view-change messages, with the parameters that all replicas of an instance share.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HistoryRules {
-    /// Which instance.
+    /// The protocol instance.
     pub(super) instance: u32,
-    /// Who takes part.
+    /// The replicas that take part.
     pub(super) committee: Committee,
     /// How many slots above the stable one may be open.
     pub(super) window: u64,
@@ -36,12 +36,12 @@ pub(super) struct HistoryRules {
     pub(super) noop: Digest,
 }
 
-/// What a sound opening comes to.
+/// The result of a valid new-view message.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct OpenedView {
-    /// What is acknowledged.
+    /// The summary that replicas acknowledge.
     pub(super) summary: ViewSummary,
-    /// What proves its stable slot.
+    /// The certificate of its stable slot.
     pub(super) certificate: Option<Arc<StableCertificate>>,
 }
 
@@ -54,9 +54,8 @@ impl HistoryRules {
         stable.0.saturating_add(self.window.saturating_mul(VIEW_CHANGE_WINDOWS))
     }
 
-    /// Whether enough replicas acknowledged a view: a quorum, of which one is correct; or all,
-    /// where a counter got a new key, so that no two tables of keys can be established for one
-    /// view.
+    /// Whether enough replicas have acknowledged a view. A quorum includes a correct replica. New
+    /// keys need all replicas, so that no view can have two tables of keys.
     pub(super) fn is_established(&self, established: &Established) -> bool {
         let Established { summary, certificate, acks } = established;
         let mut tally = Tally::new(self.committee);
@@ -72,7 +71,7 @@ impl HistoryRules {
             && self.is_certified(summary.stable, certificate.as_ref())
     }
 
-    /// Whether a report is one that a correct replica can make.
+    /// Whether a correct replica could send this view-change message.
     pub(super) fn is_valid(&self, view_change: &HybsterViewChange) -> bool {
         let is_well_formed = self.committee.contains(view_change.signer)
             && view_change.view > View(0)
@@ -97,7 +96,7 @@ impl HistoryRules {
             })
     }
 
-    /// Whether an entry is a proposal of the base's primary that fits how its view began, or a
+    /// Whether an entry is a proposal of the base's primary that matches the base's start, or a
     /// decision under the same keys.
     fn is_entry(&self, entry: &Prepared, base: &ViewSummary) -> bool {
         let header = entry.header;
@@ -115,8 +114,8 @@ impl HistoryRules {
         }
     }
 
-    /// The reports among these that open a view by themselves: complete ones, under the keys that
-    /// the newest of them knows, of replicas whose keys are beyond doubt.
+    /// The messages that count towards a quorum. They are complete, use the keys of the newest base
+    /// among them, and come from replicas that announced no other key.
     pub(super) fn complete_among(
         &self,
         view_changes: &[Arc<HybsterViewChange>],
@@ -137,7 +136,7 @@ impl HistoryRules {
         }
     }
 
-    /// What an opening comes to; `None` if no correct primary opens a view like this.
+    /// Evaluates a new-view message. Returns `None` if no correct primary would send it.
     pub(super) fn open(&self, new_view: &HybsterNewView) -> Option<OpenedView> {
         let HybsterNewView { view, view_changes, signer, .. } = new_view;
         let mut tally = Tally::new(self.committee);
@@ -160,7 +159,7 @@ impl HistoryRules {
                 let replicas = self.committee.replicas();
                 replicas.map(|it| known.key(it).filter(|_| !changed.contains(&it))).collect()
             }
-            // Whatever a quorum committed, a correct replica among all of them tells.
+            // With all replicas present, a correct one reports whatever a quorum committed.
             _ if is_everyone => {
                 let mut keys = vec![None; self.committee.n()];
                 for view_change in view_changes {
@@ -179,8 +178,8 @@ impl HistoryRules {
         Some(OpenedView { summary, certificate })
     }
 
-    /// The highest stable slot reported, and for each slot above it, through the last one that
-    /// anybody knows of, what was proposed in the highest view.
+    /// The highest stable slot in the messages with its certificate, and for each slot above it,
+    /// through the last known one, the digest proposed in the highest view.
     pub(super) fn choose(
         &self,
         view_changes: &[Arc<HybsterViewChange>],
@@ -203,10 +202,10 @@ impl HistoryRules {
 }
 
 impl HybsterViewChange {
-    /// Whether a sound report also proves that it is complete: the counter that is known by that
-    /// key moved from the base, or from below it, to the reported view without a gap, and there is
-    /// an entry for every slot of the base's view that it certified a vote for. What was committed
-    /// below, the base implies.
+    /// Whether a valid message proves that it hides no vote. The counter that the base lists must
+    /// have moved without a gap from the base, or from below it, to the message's view. And there
+    /// must be an entry for every slot that it certified in the base view. The base implies what
+    /// was committed earlier.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let Some(base) = &self.base else { return false };
@@ -247,19 +246,19 @@ impl KeyAnnouncement {
     }
 }
 
-/// How much is behind a candidate, among those of one view.
+/// How strong the evidence for a candidate is, among those of one view.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Weight {
     /// The view began with it.
     Implied,
-    /// Its primary says that it proposed it.
+    /// Its primary claims to have proposed it.
     Claimed,
     /// Its primary's counter certified it.
     Certified,
 }
 
-/// What a report says of slots: what its base implied, and above all what was proposed there. A
-/// vote for a slot that an earlier view committed is in neither only if the base implies it.
+/// The digests that a message names for slots: those that its base implied, and those proposed in
+/// the base view.
 pub(super) fn candidates(
     view_change: &HybsterViewChange,
 ) -> impl Iterator<Item = (Slot, (View, Weight, Digest))> + '_ {
@@ -280,7 +279,7 @@ fn newest_base(view_changes: &[Arc<HybsterViewChange>]) -> Option<Arc<Establishe
     bases.max_by_key(|base| base.summary.view).cloned()
 }
 
-/// Who named another key after the newest known base, for all that these reports know.
+/// The replicas that announced another key after the newest base, as far as these messages show.
 fn with_changed_keys(
     view_changes: &[Arc<HybsterViewChange>],
     newest: Option<&Established>,

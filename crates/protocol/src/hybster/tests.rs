@@ -1,4 +1,4 @@
-//! Hybster as a subject of the suite, and stories about counters.
+//! Hybster's tests, and its adapter for the conformance suite.
 
 use super::*;
 use crate::{
@@ -25,7 +25,7 @@ mod model;
 mod stories;
 mod view_changes;
 
-/// A message whose claims the tests check themselves: certificates hold by name here.
+/// A message whose claims the tests check themselves, because test certificates have no signatures.
 struct Checked(Message<TestCommand>);
 
 impl Claims for Checked {
@@ -81,7 +81,7 @@ impl Counters {
         Self { linear: true, ..Self::new(n) }
     }
 
-    /// Starts a replica's counter again: what it was, nobody can bring back.
+    /// Restarts a replica's counter, which gives it a new key.
     pub(super) fn restart_counter(&self, replica: ReplicaId) {
         let mut all = self.counters.lock().unwrap();
         let (counter, times) = &mut all[replica.position()];
@@ -199,7 +199,7 @@ impl Subject for Counters {
     }
 }
 
-/// A message with right signatures, as far as a vote key makes them, and arbitrary numbers.
+/// A message with arbitrary numbers, whose signatures are valid as far as a vote key makes them.
 fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<TestCommand> {
     fn number(random: &mut Random) -> u64 {
         match random.below(4) {
@@ -239,7 +239,7 @@ fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<TestC
     }
 }
 
-/// A report that says nothing; `chained` says so with moves of a counter that never happened.
+/// An empty view-change message. With `chained` it claims a counter move that never happened.
 fn view_change(
     world: &Counters,
     from: ReplicaId,
@@ -300,7 +300,7 @@ fn it_outlives_storms_with_a_collector() {
     }
 }
 
-/// A cluster at rest, which then orders one batch; what that took, by kinds of message.
+/// An idle cluster that then orders one batch, and counts its messages by kind.
 fn one_batch(world: Counters) -> Network<Counters> {
     let mut network = Network::new(world, 1, Conditions::RELIABLE);
     let begun = |it: &Network<Counters>| it.nodes.iter().all(|node| node.entered.is_some());

@@ -44,7 +44,7 @@ pub(super) struct Views {
     base: Option<Arc<Established>>,
     /// The keys that this replica acknowledged without learning whether all others did.
     pending_keys: Vec<KeyAnnouncement>,
-    /// This replica's last view-change message since the base. Its record holds the counter's moves.
+    /// This replica's last view-change message since the base. Its record holds the moves.
     own: Option<Arc<HybsterViewChange>>,
     view_changes: ViewChanges<Received>,
     /// The new-view message of the awaited view, until that view is established.

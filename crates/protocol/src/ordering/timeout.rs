@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// How long to wait for a primary: doubles with each view that failed, back to the base after one
-/// that worked.
+/// How long to wait for a primary. The timeout doubles with each failed view, and returns to the
+/// base after a view that decides a slot.
 #[derive(Clone, Debug)]
 pub(crate) struct ViewTimeout {
     base: Duration,
@@ -12,10 +12,11 @@ pub(crate) struct ViewTimeout {
 }
 
 impl ViewTimeout {
-    /// At most 64 times the base: a partition of an hour must not cost another hour.
+    /// The timeout grows to at most 64 times the base, so that recovery from a long partition is
+    /// quick.
     const DOUBLINGS_MAX: u32 = 6;
 
-    /// Patience that starts at `base`.
+    /// A timeout that starts at `base`.
     pub(crate) fn new(base: Duration) -> Self {
         Self { base, failed: 0, worked: true }
     }
@@ -25,21 +26,21 @@ impl ViewTimeout {
         self.base.saturating_mul(1 << self.failed.min(Self::DOUBLINGS_MAX))
     }
 
-    /// The current view decided something.
+    /// Notes that the current view has decided a slot.
     pub(crate) fn worked(&mut self) {
         self.worked = true;
         self.failed = 0;
     }
 
-    /// The current view is left.
+    /// Notes that this replica leaves the current view.
     pub(crate) fn left(&mut self) {
         self.failed = if self.worked { 0 } else { self.failed.saturating_add(1) };
         self.worked = false;
     }
 }
 
-/// How much longer than usual proposals of these sizes may take: the large ones at 8 MiB a second,
-/// and two of the largest at most.
+/// The extra time that proposals of these sizes may take. Large ones count at 8 MiB per second, up
+/// to 64 MiB in total.
 pub fn transfer_time(sizes: impl Iterator<Item = usize>) -> Duration {
     let mebibytes: u64 = sizes.map(super::padding).sum();
     Duration::from_millis(mebibytes.min(64).saturating_mul(125))

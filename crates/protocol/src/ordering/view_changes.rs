@@ -1,10 +1,10 @@
-//! What every engine's change of view shares: reports counted, patience that doubles.
+//! Collects view-change messages.
 
 use quorate_types::{Committee, ReplicaId, Tally, View};
 use std::collections::BTreeMap;
 
-/// The newest report of every replica on its way to a view. One a replica: a newer replaces an
-/// older one, so that its size is bounded by the committee's.
+/// The newest view-change message of each replica. A newer one replaces an older one, so the
+/// committee's size bounds the collection.
 #[derive(Clone, Debug)]
 pub(crate) struct ViewChanges<R> {
     committee: Committee,
@@ -12,18 +12,18 @@ pub(crate) struct ViewChanges<R> {
 }
 
 impl<R> ViewChanges<R> {
-    /// No reports yet.
+    /// An empty collection.
     pub(crate) fn new(committee: Committee) -> Self {
         Self { committee, newest: BTreeMap::new() }
     }
 
-    /// Whether a report for this view would be news.
+    /// Whether a message for this view would be newer than the sender's stored one.
     pub(crate) fn is_new(&self, from: ReplicaId, view: View) -> bool {
         self.committee.contains(from)
             && self.newest.get(&from).is_none_or(|(known, _)| *known < view)
     }
 
-    /// Keeps a report if it is newer than what its sender reported before.
+    /// Stores a message if it is newer than the sender's stored one, and returns whether it was.
     pub(crate) fn insert(&mut self, from: ReplicaId, view: View, view_change: R) -> bool {
         let is_new = self.is_new(from, view);
         if is_new {
@@ -32,35 +32,35 @@ impl<R> ViewChanges<R> {
         is_new
     }
 
-    /// How many replicas' reports are kept.
+    /// The number of stored messages.
     pub(crate) fn len(&self) -> usize {
         self.newest.len()
     }
 
-    /// A replica's newest report.
+    /// A replica's newest message.
     pub(crate) fn of(&self, replica: ReplicaId) -> Option<&R> {
         self.newest.get(&replica).map(|(_, view_change)| view_change)
     }
 
-    /// The reports for this view and higher ones, by ascending replica.
+    /// The messages for this view and higher ones, sorted by replica.
     pub(crate) fn from(&self, view: View) -> impl Iterator<Item = (ReplicaId, &R)> {
         let there = self.newest.iter().filter(move |(_, (to, _))| *to >= view);
         there.map(|(replica, (_, view_change))| (*replica, view_change))
     }
 
-    /// The reports for exactly this view, by ascending replica, however many.
+    /// The messages for exactly this view, sorted by replica.
     pub(crate) fn exactly(&self, view: View) -> impl Iterator<Item = &R> {
         let exact = self.newest.values().filter(move |(to, _)| *to == view);
         exact.map(|(_, view_change)| view_change)
     }
 
-    /// Who is on the way to a view above this one.
+    /// The replicas that have left for a view above this one.
     pub(crate) fn above(&self, view: View) -> impl Iterator<Item = ReplicaId> {
         self.newest.iter().filter(move |(_, (to, _))| *to > view).map(|(replica, _)| *replica)
     }
 
-    /// The view to join: f + 1 replicas are on their way to views above `current`, and this is the
-    /// smallest of those; again, until fewer than f + 1 are above it (PBFT, section 4.5.2).
+    /// The highest view above `current` that f + 1 replicas have left for or passed (PBFT, section
+    /// 4.5.2).
     pub(crate) fn join(&self, current: View) -> Option<View> {
         let mut target = None;
         loop {
@@ -72,20 +72,20 @@ impl<R> ViewChanges<R> {
         }
     }
 
-    /// Whether a quorum is on its way to this view or beyond: from then on its primary is awaited.
+    /// Whether a quorum has left for this view or a higher one.
     pub(crate) fn quorum_reached(&self, view: View) -> bool {
         let there = self.newest.iter().filter(|(_, (to, _))| *to >= view);
         self.tally(there.map(|(replica, _)| *replica)).is_quorum()
     }
 
-    /// The reports for exactly this view, by ascending replica, once they make a quorum.
+    /// The messages for exactly this view, sorted by replica, if they come from a quorum.
     pub(crate) fn quorum_for(&self, view: View) -> Option<Vec<&R>> {
         let exact = || self.newest.iter().filter(move |(_, (to, _))| *to == view);
         let quorum = self.tally(exact().map(|(replica, _)| *replica)).is_quorum();
         quorum.then(|| exact().map(|(_, (_, view_change))| view_change).collect())
     }
 
-    /// Drops the reports for this view and earlier ones.
+    /// Drops the messages for this view and lower ones.
     pub(crate) fn drop_through(&mut self, view: View) {
         self.newest.retain(|_, (to, _)| *to > view);
     }

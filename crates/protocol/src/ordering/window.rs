@@ -3,23 +3,23 @@
 use crate::Stable;
 use quorate_types::Slot;
 
-/// Where an engine stands. Marks that rise:
+/// The range of slots that an engine works on.
 ///
 /// ```text
 ///      lowest kept        stable                 high                    far
 ///  ---------|---------------|----------------------|-----------------------|----->
-///           ^ one window    ^ a quorum holds the   ^ votes are cast up     ^ others' votes are
-///             for laggards    state here             to here                 kept up to here
+///           ^ one window    ^ a quorum holds the   ^ this replica votes    ^ it keeps others'
+///             for laggards    state here             up to here              votes up to here
 /// ```
 ///
-/// `committed` is this replica's own position, anywhere up to `far`: below `stable` when it lags
-/// by more than a window.
+/// `committed` is this replica's own position, anywhere up to `far`. It is below `stable` when the
+/// replica lags by more than a window.
 ///
-/// A certificate says that a quorum *held* the state. When everybody lost power, nobody may hold
-/// it any more; then what was voted on below must be voted on again. So `stable` follows what this
-/// replica committed, and jumps ahead only where that lies beyond its records: more than a window
-/// below a slot `known` to be certified. It comes back when the replica gets to hold a certified
-/// slot less than a window below, and `low` stays for the rest of the view.
+/// A certificate says that a quorum *held* the state. After all replicas lose power, none may hold
+/// it, and the slots below it need another vote. So `stable` follows what this replica committed.
+/// It jumps ahead only when it is more than a window below a slot `known` to be certified, because
+/// peers keep no older records. It moves back if the replica then gets the state of a certified
+/// slot within a window of `known`. In that case `low` stays where it is for the rest of the view.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     size: u64,
@@ -66,7 +66,8 @@ impl Window {
         self.committed
     }
 
-    /// The slot above which votes are cast: stable, and not below where the view began.
+    /// The slot above which this replica votes: the stable slot, or the slot at which the view
+    /// began if that is higher.
     pub(crate) fn low(&self) -> Slot {
         self.stable.slot.max(self.opened_at)
     }
@@ -76,26 +77,26 @@ impl Window {
         Slot(self.low().0.saturating_add(self.size))
     }
 
-    /// Notes from where on the current view's NewView says what was decided: below it, this view
-    /// knows nothing, and nothing is voted for.
+    /// Sets the slot above which the current view begins. The view knows nothing about lower slots,
+    /// so nobody votes on them.
     pub(crate) fn open_above(&mut self, slot: Slot) {
         self.opened_at = slot;
     }
 
-    /// The highest slot about which anything is kept: peers may have learnt of a later stable slot
-    /// a little earlier.
+    /// The highest slot that the engine keeps. Peers may have learned of a later stable slot a
+    /// little earlier.
     pub(crate) fn far(&self) -> Slot {
-        // Nothing is decided more than a window above what somebody can prove to be certified: who
-        // committed further waits for the proof, so that he keeps no more than he may.
+        // No slot is decided more than a window above a certified one. A replica that has committed
+        // further waits for the certificate, which keeps its memory bounded.
         let proven = Slot(self.known.slot.0.saturating_add(self.size));
         let base = self.known.slot.max(self.committed.min(proven));
         Slot(base.0.saturating_add(self.size.saturating_mul(2)))
     }
 
-    /// The lowest slot that is kept: a window below the stable slot, and what this replica has not
-    /// committed itself, as far as it may still be needed. That is two windows below what is known
-    /// to be certified: a loss of power takes one and a half from those who held it, and who holds
-    /// less can be helped by a transfer of state alone.
+    /// The lowest slot that the engine keeps: one window below the stable slot, or the first
+    /// uncommitted slot if that is lower. Uncommitted slots are kept down to two windows below the
+    /// newest certified one. A power loss takes at most one and a half windows from its holders,
+    /// and a replica further behind needs a state transfer.
     pub(crate) fn lowest_kept(&self) -> Slot {
         let needed = Slot(self.known.slot.0.saturating_sub(self.size.saturating_mul(2)));
         let open = self.committed.max(needed).0;
@@ -107,19 +108,19 @@ impl Window {
         slot > self.low() && slot <= self.high()
     }
 
-    /// Whether something about the slot can still be learnt: votes to count, or a decision.
+    /// Whether the engine still accepts votes or a decision for the slot.
     pub(crate) fn is_known(&self, slot: Slot) -> bool {
         let open = slot > self.stable.slot.min(self.committed) && slot <= self.far();
         open && slot >= self.lowest_kept()
     }
 
-    /// Whether a replica that committed this far is beyond what others keep for it, when `stable`
-    /// is their stable slot.
+    /// Whether peers with this `stable` slot no longer keep what a replica at `committed` needs.
     pub(crate) fn needs_state_transfer(&self, committed: Slot, stable: Slot) -> bool {
         committed.0.saturating_add(self.size) < stable.0
     }
 
-    /// Learns of a certified slot; `false` if that is no news, or comes without proof.
+    /// Learns of a certified slot. Returns `false` if that changes nothing, or if the certificate
+    /// is missing.
     pub(crate) fn learn(&mut self, stable: Stable) -> bool {
         let is_held = stable.slot <= self.committed;
         let news = stable.slot > self.known.slot || (stable.slot > self.stable.slot && is_held);
@@ -130,8 +131,8 @@ impl Window {
             return false;
         }
         if comes_back {
-            // All records above are still there, for one window below `known` was kept; and it lies
-            // above where the jump began, which was more than that below.
+            // All records above this slot still exist: one window below `known` was kept, and the
+            // jump began further down than that.
             self.opened_at = self.low();
             self.stable = stable;
             self.next = Some(self.known.clone());
@@ -147,8 +148,8 @@ impl Window {
         true
     }
 
-    /// Raises the stable slot to what was learnt and committed, or is beyond this replica's
-    /// records; whether it moved.
+    /// Raises the stable slot to a certified slot that is committed, or that is beyond this
+    /// replica's records. Returns whether it moved.
     pub(crate) fn settle(&mut self) -> bool {
         let before = self.stable.slot;
         if let Some(next) = self.next.take_if(|next| next.slot <= self.committed) {
@@ -167,7 +168,8 @@ impl Window {
         self.committed = self.committed.max(slot);
     }
 
-    /// The slot below which records may go, when that moved by half a window since the last time.
+    /// The slot below which records can be dropped, if it has moved by half a window since the last
+    /// call.
     pub(crate) fn forget(&mut self) -> Option<Slot> {
         let below = self.lowest_kept();
         let step = (self.size / 2).max(1);
@@ -179,9 +181,8 @@ impl Window {
     }
 }
 
-/// How many no-ops follow what has so many bytes: one for each MiB, where it is larger than a usual
-/// batch. What a window of slots keeps in memory and in the write-ahead log is then bounded in
-/// bytes, too.
+/// How many no-ops follow a command of this size: one per MiB if it is larger than a usual batch.
+/// This bounds the bytes that a window keeps in memory and in the write-ahead log.
 #[must_use]
 pub fn padding(bytes: usize) -> u64 {
     u64::try_from(bytes >> 20).ok().filter(|mebibytes| *mebibytes > 2).unwrap_or(0)
@@ -225,7 +226,7 @@ mod tests {
         let mut window = Window::new(8);
         let mut raised = Vec::new();
         for slot in 1..=20 {
-            // Certified slots are always three ahead, and only the newest is heard of.
+            // The certified slot is always three ahead, and the replica hears only of the newest.
             window.learn(stable(slot + 3));
             window.raise_committed(Slot(slot));
             if window.settle() {

@@ -1,5 +1,5 @@
-//! Two signed votes of one replica for one (view, slot) and two digests: no correct replica casts
-//! them, so they convict it before anyone who has the committee's keys (rule 26).
+//! Evidence of a double vote: two signed votes of one replica for different digests in one view and
+//! slot. It convinces anyone who has the committee's keys.
 
 use crate::{
     Accusation,
@@ -25,7 +25,7 @@ impl SignedVote {
     pub const BYTES_MAX: usize = 256;
 }
 
-/// The stable word for two votes of a phase.
+/// The fixed name of the accusation for two votes in a phase.
 fn charge_of(phase: Phase) -> &'static str {
     match phase {
         Phase::PrePrepare => "equivocation",
@@ -33,16 +33,16 @@ fn charge_of(phase: Phase) -> &'static str {
     }
 }
 
-/// The charge that two conflicting votes make.
+/// The accusation for two conflicting votes.
 pub(super) fn charge(instance: u32, phase: Phase, first: Vote, second: Vote) -> Accusation {
     let wire = |vote| SignedVote { instance, phase, vote }.to_wire();
     let evidence = vec![wire(first), wire(second)];
     Accusation { replica: second.signer, charge: charge_of(phase), evidence }
 }
 
-/// Whether an accusation convicts, for someone who took no part: its evidence is two votes of the
-/// accused, of one instance, phase, view and slot, for two digests, and `check` finds that both
-/// signatures hold. An accusation without evidence convicts nobody.
+/// Whether an accusation convinces a third party. Its evidence must be two votes of the accused for
+/// different digests in one instance, phase, view and slot, and `check` must accept both
+/// signatures. An accusation without evidence convicts nobody.
 #[must_use]
 pub fn evidence_holds(
     accusation: &Accusation,

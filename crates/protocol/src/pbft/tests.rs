@@ -1,4 +1,4 @@
-//! PBFT as a subject of the suite, and stories.
+//! PBFT's tests, and its adapter for the conformance suite.
 
 use super::{voting::PHASES, *};
 use crate::{
@@ -44,7 +44,7 @@ impl Claims for TestCommand {
     fn claims(&self, _: &Domain, _: &mut Vec<Claim>) {}
 }
 
-/// A message whose claims the tests check themselves: certificates hold by name here.
+/// A message whose claims the tests check themselves, because test certificates have no signatures.
 struct Checked(Message<TestCommand>);
 
 impl Claims for Checked {
@@ -174,7 +174,7 @@ impl Subject for MacCluster {
             Body::PrePrepare(proposal) => (Phase::PrePrepare, &proposal.vote),
             Body::Prepare(vote) => (Phase::Prepare, vote),
             Body::Commit(vote) => (Phase::Commit, vote),
-            // A replica reports once for each view.
+            // A replica sends one view-change message per view.
             Body::ViewChange(view_change) if view_change.signer == from => {
                 return Some((
                     (9u8, view_change.view).to_wire(),
@@ -200,7 +200,7 @@ fn hash(bytes: &[u8]) -> [u8; 32] {
     sha2::Sha256::digest(bytes).into()
 }
 
-/// A message with right signatures and arbitrary numbers.
+/// A message with valid signatures and arbitrary numbers.
 fn garbage(cluster: &MacCluster, from: ReplicaId, random: &mut Random) -> Message<TestCommand> {
     fn number(random: &mut Random) -> u64 {
         match random.below(4) {

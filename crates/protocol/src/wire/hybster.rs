@@ -1,4 +1,4 @@
-//! What Hybster replicas say to each other beside PBFT's messages, and what of it is signed.
+//! Hybster's messages, the statements that they sign, and the requests to a trusted counter.
 
 use super::{Ballot, Header, Prepared, UNSIGNED};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -13,10 +13,10 @@ use quorate_types::{
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// A move of a counter from where it stood to the beginning of a view.
+/// A move of a counter from its last value to the beginning of a view.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct CounterMove {
-    /// The last value before.
+    /// The counter's value before the move.
     pub from: Value,
     /// The view.
     pub to: View,
@@ -24,36 +24,36 @@ pub struct CounterMove {
     pub signature: Signature,
 }
 
-/// What is to be known of a view to vote in it.
+/// What a replica must know about a view to vote in it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct ViewSummary {
     /// The view.
     pub view: View,
-    /// The slot below which everything is certified.
+    /// The stable slot above which the view begins.
     pub stable: Slot,
-    /// What must be proposed again in the slots after that.
+    /// The digests that the primary must propose again in the following slots.
     pub implied: Vec<Digest>,
-    /// Under which counter key each replica votes; none for one whose counter was started again.
+    /// The counter key of each replica. A replica without one cannot vote.
     pub keys: Vec<Option<PublicKey>>,
-    /// The view since which these keys hold.
+    /// The first view in which these keys were valid.
     pub since: View,
-    /// Whether it takes the acknowledgement of all replicas: new keys do.
+    /// Whether all replicas must acknowledge the view. New keys require that.
     pub all: bool,
 }
 
 impl ViewSummary {
-    /// What an acknowledgement names.
+    /// The digest that an acknowledgement signs.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest(Sha256::digest(self.to_wire()).into())
     }
 
-    /// What must be proposed again, with its slots.
+    /// The digests that the primary must propose again, with their slots.
     pub fn slots(&self) -> impl Iterator<Item = (Slot, Digest)> + '_ {
         (self.stable.next().0..).map(Slot).zip(self.implied.iter().copied())
     }
 
-    /// What must be proposed again in a slot.
+    /// The digest that the primary must propose again in a slot.
     #[must_use]
     pub fn implied_at(&self, slot: Slot) -> Option<Digest> {
         self.implied.get(usize::try_from(slot.0.checked_sub(self.stable.next().0)?).ok()?).copied()
@@ -66,75 +66,76 @@ impl ViewSummary {
     }
 }
 
-/// A view in which replicas vote: enough of them checked how it was opened.
+/// A view in which replicas may vote, because enough of them have checked its new-view message.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Established {
-    /// What they found.
+    /// The summary that they acknowledged.
     pub summary: ViewSummary,
-    /// What proves its stable slot; absent for genesis alone.
+    /// The certificate of its stable slot. Only genesis has none.
     pub certificate: Option<Arc<StableCertificate>>,
     /// Their acknowledgements.
     pub acks: Vec<Ballot>,
 }
 
-/// "I left for this view; here is what I certified, and that it is all."
+/// Hybster's view-change message: the sender's certified votes, and the proof that none is missing.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct HybsterViewChange {
-    /// The view that its maker wants to enter.
+    /// The view that the sender wants to enter.
     pub view: View,
     /// A stable slot, at or above that of `base`.
     pub stable: Slot,
-    /// What proves it; absent for genesis alone.
+    /// The certificate of that slot. Only genesis has none.
     pub certificate: Option<Arc<StableCertificate>>,
-    /// For the slots above, the proposal that it voted for in the view of `base`, or a decision. A
-    /// proposal of its own may lack the certificate, if the counter that made it is gone.
+    /// For each slot above, the proposal that the sender voted for in the view of `base`, or a
+    /// decision. The sender's own proposal may lack its certificate if the counter is gone.
     pub entries: Vec<Prepared>,
     /// The key of its counter.
     pub key: PublicKey,
-    /// The signature of the counter's identity over that key, where it has one.
+    /// The signature of the counter's identity over that key, if the counter has an identity.
     pub endorsement: Option<Signature>,
-    /// The last view in which it could vote; none if it knows of none.
+    /// The last established view that the sender adopted, if any.
     pub base: Option<Arc<Established>>,
-    /// All moves of its counter since.
+    /// All moves of its counter since that view.
     pub moves: Vec<CounterMove>,
-    /// The keys that it acknowledged since, without hearing whether everybody did.
+    /// The keys that it has acknowledged since then, without learning whether all replicas did.
     pub pending_keys: Vec<KeyAnnouncement>,
-    /// Who reports.
+    /// The sender.
     pub signer: ReplicaId,
-    /// With its vote key, over everything above.
+    /// The signature of its vote key over all fields above.
     pub signature: Signature,
 }
 
-/// A [`HybsterViewChange`] as it was written while doubts had no signatures. A restart reads its moves alone.
+/// An earlier form of [`HybsterViewChange`], with unsigned pending keys. A restart reads only its
+/// moves.
 pub type HybsterViewChangeV1 = (
     (View, Slot, Option<Arc<StableCertificate>>, Vec<Prepared>, PublicKey, Option<Established>),
     Vec<CounterMove>,
     (Vec<(View, ReplicaId)>, ReplicaId, Signature),
 );
 
-/// "For this view my counter has this key": what is signed of a report.
+/// The signed part of a view-change message. It binds the sender to a counter key in a view.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct KeyAnnouncement {
     /// The view.
     pub view: View,
     /// The key.
     pub key: PublicKey,
-    /// Of the rest of the report.
+    /// The hash of the rest of the view-change message.
     pub digest: Digest,
-    /// Whose counter it is.
+    /// The counter's replica.
     pub signer: ReplicaId,
-    /// With its vote key.
+    /// The signature of its vote key.
     pub signature: Signature,
 }
 
 impl KeyAnnouncement {
-    /// What its maker signs.
+    /// The statement that the sender signs.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         domain.statement("quorate-hybster-leave/2", &(instance, self.view, self.key, self.digest))
     }
 
-    /// What it claims.
+    /// The signatures and certificates to verify.
     #[must_use]
     pub fn claim(&self, domain: &Domain, instance: u32) -> Claim {
         let bytes = self.statement(domain, instance);
@@ -142,33 +143,33 @@ impl KeyAnnouncement {
     }
 }
 
-/// The opening of a view: everyone computes the same [`ViewSummary`] from it.
+/// Hybster's new-view message. Every replica computes the same [`ViewSummary`] from it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct HybsterNewView {
     /// The view.
     pub view: View,
-    /// Reports for it, by ascending replica.
+    /// The view-change messages for that view, sorted by replica.
     pub view_changes: Vec<Arc<HybsterViewChange>>,
     /// Its primary.
     pub signer: ReplicaId,
-    /// With its vote key, over everything above.
+    /// The signature of its vote key over all fields above.
     pub signature: Signature,
 }
 
-/// "I checked this opening, and hold all that it proposes again."
+/// Confirms that the sender has checked a new-view message, and holds all commands that it implies.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ack {
     /// The view.
     pub view: View,
-    /// Of its summary.
+    /// The digest of the view's summary.
     pub digest: Digest,
-    /// By whom.
+    /// The sender.
     pub signer: ReplicaId,
-    /// With its vote key.
+    /// The signature of its vote key.
     pub signature: Signature,
 }
 
-/// What a collector shows of a proposal: one text, and who signed it.
+/// A collector's certificate: one header, and the signatures of its voters.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Collected {
     /// The proposal.
@@ -184,26 +185,26 @@ impl Collected {
     }
 }
 
-/// Whether an entry is its reporter's own proposal, without a certificate.
+/// Whether an entry is the sender's own proposal without a certificate.
 #[must_use]
 pub fn is_uncertified(entry: &Prepared, sender: ReplicaId) -> bool {
     entry.proposal == Ballot { signer: sender, signature: UNSIGNED } && entry.prepares.is_empty()
 }
 
-/// What a counter is asked to certify as a vote.
+/// The request that makes a counter certify a vote.
 #[must_use]
 pub fn vote_request(instance: u32, header: Header) -> Request {
     let new = Value { view: header.view, slot: header.slot };
     Request { instance, operation: Operation::Share, new, message: header.to_wire() }
 }
 
-/// What a counter is asked to move on.
+/// The request that moves a counter to a value.
 #[must_use]
 pub fn move_request(instance: u32, new: Value) -> Request {
     Request { instance, operation: Operation::Continuing, new, message: Vec::new() }
 }
 
-/// That a counter with this key certified a vote.
+/// The claim that the counter with this key certified a vote.
 #[must_use]
 pub fn vote_claim(
     domain: &Domain,
@@ -249,7 +250,7 @@ impl Ack {
         Self { view, digest, signer, signature }
     }
 
-    /// What it claims.
+    /// The signatures and certificates to verify.
     #[must_use]
     pub fn claim(&self, domain: &Domain, instance: u32) -> Claim {
         let bytes = Self::statement(domain, instance, self.view, self.digest);
@@ -258,7 +259,7 @@ impl Ack {
 }
 
 impl Established {
-    /// What it claims.
+    /// The signatures and certificates to verify.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
         let (view, digest) = (self.summary.view, self.summary.digest());
         let ack = |ack: &Ballot| Ack { view, digest, signer: ack.signer, signature: ack.signature };
@@ -268,7 +269,7 @@ impl Established {
 }
 
 impl HybsterViewChange {
-    /// What its maker signs.
+    /// The statement that the sender signs.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         self.announcement().statement(domain, instance)
@@ -287,7 +288,7 @@ impl HybsterViewChange {
         KeyAnnouncement { view, key, digest, signer, signature }
     }
 
-    /// What it claims.
+    /// The signatures and certificates to verify.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
         out.push(self.announcement().claim(domain, instance));
         out.extend(domain.endorsement_claim(self.signer, &self.key, self.endorsement));
@@ -312,7 +313,7 @@ impl HybsterViewChange {
 }
 
 impl HybsterNewView {
-    /// What its maker signs: the view, and the hash of the reports.
+    /// What the primary signs: the view, and the hash of the view-change messages.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -322,7 +323,7 @@ impl HybsterNewView {
         domain.statement("quorate-hybster-opening/1", &(instance, self.view, digest))
     }
 
-    /// What it claims.
+    /// The signatures and certificates to verify.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
         let bytes = self.statement(domain, instance);
         out.push(Claim::Vote { signer: self.signer, bytes, signature: self.signature });

@@ -1,4 +1,4 @@
-//! What PBFT replicas say to each other, what of it is signed, and what they persist.
+//! The messages between replicas, and the statements that they sign.
 
 use super::{
     Ack, Collected, Command, Established, HybsterNewView, HybsterViewChange, ReinstateVote,
@@ -13,16 +13,16 @@ use quorate_types::{
 use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeSet, io::BufWriter, sync::Arc};
 
-/// A message of one instance of the protocol.
+/// A message of one protocol instance.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Message<C: Clone> {
-    /// Which instance: part of everything signed, so that one lane's vote is void in another.
+    /// The instance. Every signature covers it, so a vote of one lane is invalid in another.
     pub instance: u32,
-    /// What it says.
+    /// The message's body.
     pub body: Body<C>,
 }
 
-/// The kinds of message; the module's table says when each is sent.
+/// The kinds of message. Each engine's module documentation says when it sends them.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Body<C: Clone> {
     /// The primary proposes.
@@ -33,11 +33,11 @@ pub enum Body<C: Clone> {
     Commit(Vote),
     /// A decision with its proof.
     Decided(Decided<C>),
-    /// A replica left for a view.
+    /// PBFT: a replica has left for a view.
     ViewChange(ViewChange),
-    /// The primary of a view opens it.
+    /// PBFT: the primary starts its view.
     NewView(NewView),
-    /// Where a replica stands, so that others send what it lacks.
+    /// A replica's progress, so that peers can send what it lacks.
     Status(Status),
     /// Asks for a payload.
     Fetch(Fetch),
@@ -45,19 +45,19 @@ pub enum Body<C: Clone> {
     Payload(Payload<C>),
     /// The newest stable slot, for a replica that lags.
     Stable(Arc<StableCertificate>),
-    /// With trusted counters: a replica left for a view.
+    /// Hybster: a replica has left for a view.
     HybsterViewChange(Arc<HybsterViewChange>),
-    /// With trusted counters: the primary of a view opens it.
+    /// Hybster: the primary proposes how its view starts.
     HybsterNewView(Arc<HybsterNewView>),
-    /// With trusted counters: a replica checked an opening.
+    /// Hybster: a replica has checked a new-view message.
     Ack(Ack),
-    /// With trusted counters: a view in which replicas vote.
+    /// Hybster: the proof that replicas may vote in a view.
     Established(Arc<Established>),
-    /// With trusted counters and a collector: a quorum's votes for a proposal.
+    /// Hybster with a collector: a quorum's votes for a proposal.
     Collected(Collected),
-    /// Where there are lanes: the statuses of several instances, each with its name.
+    /// DQBFT: the statuses of several instances, each with its instance's number.
     Statuses(Arc<Vec<(u32, Status)>>),
-    /// Where there are lanes: who wants one to go back to its owner.
+    /// DQBFT: votes to give a lane back to its owner.
     ReinstateVotes(Arc<[ReinstateVote]>),
 }
 
@@ -84,14 +84,14 @@ impl Phase {
     }
 }
 
-/// What a vote is for. The digest stands in every vote (rule 8).
+/// What a vote is for. Every vote signs the digest, so it cannot count for another command.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Header {
     /// The view in which it was proposed.
     pub view: View,
     /// The slot that it would fill.
     pub slot: Slot,
-    /// Of the command, or of the no-op.
+    /// The digest of the command, or of the no-op.
     pub digest: Digest,
 }
 
@@ -109,11 +109,11 @@ impl Header {
 /// A signed vote.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Vote {
-    /// What for.
+    /// What it is for.
     pub header: Header,
-    /// By whom.
+    /// The voter.
     pub signer: ReplicaId,
-    /// Over [`Header::statement`].
+    /// The signature over [`Header::statement`].
     pub signature: Signature,
 }
 
@@ -146,9 +146,9 @@ impl Vote {
 /// A vote inside a certificate, whose header all votes share.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ballot {
-    /// Who voted.
+    /// The voter.
     pub signer: ReplicaId,
-    /// Over the certificate's header.
+    /// The signature over the certificate's header.
     pub signature: Signature,
 }
 
@@ -179,7 +179,7 @@ pub fn digest_of<C: Wire>(command: Option<&C>) -> Digest {
 pub struct PrePrepare<C: Clone> {
     /// The primary's vote for it.
     pub vote: Vote,
-    /// What fills the slot.
+    /// The command for the slot.
     pub command: Option<Arc<C>>,
 }
 
@@ -203,7 +203,8 @@ impl Prepared {
     }
 }
 
-/// A decision: the command and a quorum of Commits of one view. Holds for ever, in any view.
+/// A decision: the command and a quorum of `Commit` votes of one view. It stays valid in every
+/// later view.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Decided<C: Clone> {
     /// What was decided.
@@ -214,21 +215,21 @@ pub struct Decided<C: Clone> {
     pub commits: Vec<Ballot>,
 }
 
-/// "I left for this view, and this is what I know": headers and certificates, no payloads.
+/// PBFT's view-change message. It holds headers and certificates, but no payloads.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct ViewChange {
-    /// The view that its maker wants to enter; it votes in no lower one any more.
+    /// The view that the sender wants to enter. It no longer votes in any lower view.
     pub view: View,
     /// Its newest stable slot.
     pub stable: Slot,
-    /// What proves it; absent for genesis alone.
+    /// The certificate of that slot. Only genesis has none.
     pub certificate: Option<Arc<StableCertificate>>,
     /// Its prepared certificate of the highest view for every slot above `stable` that has one,
     /// by ascending slot.
     pub prepared: Vec<Prepared>,
-    /// Who reports.
+    /// The sender.
     pub signer: ReplicaId,
-    /// Over everything above.
+    /// The signature over all fields above.
     pub signature: Signature,
 }
 
@@ -236,7 +237,7 @@ impl ViewChange {
     /// The statement's kind.
     pub const KIND: &'static str = "quorate-pbft-view-change/1";
 
-    /// What its maker signs: the view, and the hash of the rest.
+    /// What the sender signs: the view, and the hash of the rest.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         let fields = (&self.stable, &self.certificate, &self.prepared, &self.signer);
@@ -260,16 +261,16 @@ impl ViewChange {
     }
 }
 
-/// The opening of a view: everyone computes from the reports what must be proposed again.
+/// PBFT's new-view message. Every replica computes from it what the primary must propose again.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct NewView {
     /// The view.
     pub view: View,
-    /// A quorum of reports for it, by ascending replica.
+    /// A quorum of view-change messages for that view.
     pub view_changes: Vec<ViewChange>,
     /// Its primary.
     pub signer: ReplicaId,
-    /// Over everything above.
+    /// The signature over all fields above.
     pub signature: Signature,
 }
 
@@ -277,7 +278,7 @@ impl NewView {
     /// The statement's kind.
     pub const KIND: &'static str = "quorate-pbft-new-view/1";
 
-    /// What the primary signs: the view, and the hash of the reports.
+    /// What the primary signs: the view, and the hash of the view-change messages.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         let fields = (&self.view_changes, &self.signer);
@@ -285,28 +286,28 @@ impl NewView {
     }
 }
 
-/// Where a replica stands.
+/// A replica's progress.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Status {
-    /// The view that it is in, or on its way to.
+    /// The view that it is in or waits for.
     pub view: View,
-    /// Whether it is in it.
+    /// Whether it has entered that view.
     pub active: bool,
     /// Whether it suspects the primary of this view.
     pub suspects: bool,
     /// Whether it asks for the decisions that it lacks.
     pub pull: bool,
-    /// Counts its sender's Statuses, so that helpers take turns.
+    /// Counts the sender's statuses, so that peers can take turns at retransmission.
     pub round: u32,
     /// Its newest stable slot.
     pub stable: Slot,
     /// Its last committed slot.
     pub committed: Slot,
-    /// How far it is with each slot from `committed + 1` on; nothing after the last.
+    /// Its stage in each slot from `committed + 1` on. It knows nothing about later slots.
     pub stages: Vec<Stage>,
 }
 
-/// How far a replica is with a slot in the current view.
+/// How far a replica has got with a slot in the current view.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Stage {
     /// It has no proposal.
@@ -399,7 +400,7 @@ impl<C: Command> Claims for Message<C> {
                     bytes,
                     signature: new_view.signature,
                 });
-                // Reports share most of their votes; each is checked once.
+                // View-change messages share most of their votes, so each vote is checked once.
                 let mut votes = BTreeSet::new();
                 for view_change in &new_view.view_changes {
                     view_change.own_claims(domain, instance, out);
@@ -415,8 +416,8 @@ impl<C: Command> Claims for Message<C> {
                 let votes = collected.ballots().map(|ballot| ballot.vote(collected.header));
                 out.extend(votes.map(|vote| vote.claim(domain, instance, Phase::Commit)));
             }
-            // Its digest was prepared or decided by a quorum, which checked its own signatures.
-            // With trusted counters one report is enough to have it fetched.
+            // In PBFT a quorum has prepared or decided the digest, and has checked the command's
+            // signatures. In Hybster a single view-change message can cause the fetch.
             Body::Payload(Payload { command, digest, .. }) => {
                 claim_digest_matches(Some(&**command), *digest, out);
                 if domain.counters().is_some() {

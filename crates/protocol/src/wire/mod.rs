@@ -38,7 +38,7 @@ use std::fmt::Debug;
 /// The placeholder for a signature that has not been made yet.
 pub const UNSIGNED: Signature = Signature([0; 64]);
 
-/// What can be ordered.
+/// A command that an engine can order.
 pub trait Command: Wire + Claims + Clone + Debug + Eq {}
 
 impl<C: Wire + Claims + Clone + Debug + Eq> Command for C {}

@@ -8,36 +8,35 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, ReplicaId, StableCertificate, View};
 use std::sync::Arc;
 
-/// What a replica persists. Votes are signed deterministically, so that a record is enough to send
-/// the identical vote again.
+/// What an engine persists. Signatures are deterministic, so a record is enough to send the same
+/// vote again.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Record<C: Clone> {
     /// Written before the PrePrepare (primary) or the Prepare (backup) is sent.
     Proposal(PrePrepare<C>),
     /// Written before the Commit is sent.
     Prepared(Prepared),
-    /// Written before a decision is passed on that this replica did not vote to commit; noted,
-    /// without a barrier, of any other.
+    /// A decision. The engine waits until it is durable, unless its own durable vote covers it.
     Decided(Header, Vec<Ballot>),
-    /// The command of such a decision, unless it was written before.
+    /// A command that no earlier record holds.
     Payload(Payload<C>),
-    /// No vote is cast at or below this slot; written again after each `Forget`.
+    /// The newest stable certificate. The engine writes it again after each `Forget`.
     Stable(Arc<StableCertificate>),
-    /// This replica left for a view; written before it says so.
+    /// PBFT: this replica has left for a view. Written before the message is sent.
     ViewChange(ViewChange),
-    /// This replica entered a view; written before it votes there.
+    /// PBFT: this replica has entered a view. Written before it votes there.
     NewView(NewView),
-    /// With trusted counters: this replica entered a view; written before it votes there.
+    /// Hybster: an established view. Written before this replica votes there.
     Established(Arc<Established>),
     /// An earlier form of `Acked`, which is only read.
     AckedV1(View, Digest, Vec<(View, ReplicaId)>),
-    /// With trusted counters: its counter is about to be moved to this view.
+    /// Hybster: this replica is about to move its counter to this view.
     Leaving(View),
-    /// An earlier form of `Leave`, which is only read.
+    /// An earlier form of `HybsterViewChange`, which is only read.
     HybsterViewChangeV1(Box<HybsterViewChangeV1>),
-    /// With trusted counters: it acknowledged the opening of a view with this summary, and doubts
-    /// these keys.
+    /// Hybster: this replica has acknowledged the summary with this digest for the view. The list
+    /// holds the keys that it does not yet know all replicas to have accepted.
     Acked(View, Digest, Vec<KeyAnnouncement>),
-    /// With trusted counters: its report, which holds all moves of its counter.
+    /// Hybster: this replica's view-change message, which holds all moves of its counter.
     HybsterViewChange(Arc<HybsterViewChange>),
 }

@@ -4,21 +4,21 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Domain, VoteSigner};
 use quorate_types::{ReplicaId, Signature, View};
 
-/// "This lane's owner is to lead it again."
+/// A vote to make a lane's owner its primary again.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReinstateVote {
-    /// The lane's name.
+    /// The lane's instance number.
     pub instance: u32,
-    /// In which view.
+    /// The view that the owner would lead.
     pub view: View,
-    /// Who wishes it.
+    /// The voter.
     pub signer: ReplicaId,
-    /// With its vote key.
+    /// The signature of its vote key.
     pub signature: Signature,
 }
 
 impl ReinstateVote {
-    /// Signs a wish.
+    /// Signs a vote.
     #[must_use]
     pub fn sign(
         (instance, view): (u32, View),
@@ -29,7 +29,7 @@ impl ReinstateVote {
         Self { instance, view, signer, signature: key.sign(&statement(domain, instance, view)) }
     }
 
-    /// What it claims.
+    /// The signature to verify.
     #[must_use]
     pub fn claim(&self, domain: &Domain) -> Claim {
         let bytes = statement(domain, self.instance, self.view);

@@ -1,20 +1,19 @@
-//! Records with the name of their instance.
+//! A record with the number of its protocol instance.
 //!
-//! Those of instance 0 are written as they are, so that the log of an engine that has no other one
-//! is what it always was.
+//! Records of instance 0 have no tag, so an engine with a single instance writes plain records.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::io;
 
-/// What no record begins with by itself: they are enumerations of a few kinds.
+/// No plain record begins with this byte, because records are enums with few variants.
 const TAG: u8 = 0xff;
 
 /// A record of an instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Tagged<R> {
-    /// Which instance.
+    /// The protocol instance.
     pub instance: u32,
-    /// What it wrote.
+    /// The record.
     pub record: R,
 }
 

@@ -1,4 +1,4 @@
-//! What each rule is for.
+//! One test for each rule.
 
 use super::{super::order::Decided, *};
 use crate::wire::{Fetch, Record};
@@ -264,7 +264,7 @@ fn r6_and_r9_a_proposal_is_ordered_once_it_was_judged_whatever_its_lane_decides(
     let other = Reference { digest: Digest([3; 32]), ..reference };
     assert_eq!(engine.verdict(Slot(1), &question(other)), None, "its lane never had it");
     assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
-    // The lane changed its view and decided on nothing: the vote stands, the entry is void.
+    // The lane changed its view and decided on nothing: the vote stays, and nothing runs.
     engine.lanes[2].decided.insert(reference.number, (Digest([9; 32]), None));
     assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
     let joined = engine.assemble(Some(&question(reference).batch)).unwrap();
@@ -386,13 +386,13 @@ fn last_of_seven() -> (Cluster, DqPbft) {
     (cluster, engine)
 }
 
-/// That r5 get its lane back.
+/// A vote to give r5 its lane back.
 fn vote_of(cluster: &Cluster, signer: u16) -> ReinstateVote {
     let (signer, lane) = (ReplicaId(signer), Lanes::new(cluster.committee).instance(ReplicaId(5)));
     ReinstateVote::sign((lane, View(7)), signer, &cluster.key(signer), &cluster.domain)
 }
 
-/// Has r0 show wishes; gives those that the engine sent last.
+/// Delivers votes from r0, and returns those that the engine sent last.
 fn show(cluster: &Cluster, engine: &mut DqPbft, votes: Vec<ReinstateVote>) -> Vec<ReinstateVote> {
     let Delivery { signer, via, message } =
         cluster.verify(ReplicaId(0), Pbft::bundle_reinstate_votes(votes)).unwrap();

@@ -1,6 +1,6 @@
 //! The stories of `testdata/lanes`: what becomes of requests when lanes, the order, or both fail.
 //! They are told as those of one engine are ([`crate::pbft::tests::stories`]), and in fewer words:
-//! where everybody stands in the end.
+//! the state of every replica in the end.
 //!
 //! | command | what it does |
 //! |---|---|
@@ -9,15 +9,15 @@
 //! | `settle` | the same, until all requests are in the log of all replicas that are up |
 //! | `crash r2`, `start r2` | r2 loses what was not synced; it starts from its disk |
 //! | `cut r3`, `heal r3` | no message to or from r3 gets through; they do again |
-//! | `depose` | all replicas lost patience with the order's primary |
+//! | `depose` | all replicas suspect the order's primary |
 //! | `whisper r3 r0` | from now on, r3 sends what it proposes to r0 alone |
 //! | `propose r2` | r2 proposes one request, which nobody retries |
-//! | `depose r2` | all replicas lost patience with the leader of r2's lane |
+//! | `depose r2` | all replicas suspect the leader of r2's lane |
 //! | `lose order.Prepare`, `lose lane.NewView r0` | such messages are lost; those to r0 |
-//! | `lose order.Prepare 1`, `stop-losing` | those about place 1 are lost; none are any more |
-//! | `rename r2` | r0, the order's primary, names the first place of r2's lane again |
-//! | `log` | each slot, and where the lanes stand after it |
-//! | `show` | where everybody stands |
+//! | `lose order.Prepare 1`, `stop-losing` | those about position 1 are lost; none are any more |
+//! | `rename r2` | r0, the order's primary, names the first position of r2's lane again |
+//! | `log` | each slot, and the lanes' positions after it |
+//! | `show` | the state of every replica |
 
 use super::*;
 use crate::{

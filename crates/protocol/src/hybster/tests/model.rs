@@ -1,8 +1,9 @@
-//! Every way through some views for one slot, with the production rules of [`history`].
+//! Explores every path through a few views for one slot, with the production rules of [`history`].
 //!
-//! r0 and r1 are correct. r2 is Byzantine and has two counters. It makes every opening, chooses who
-//! acknowledges, enters and votes, and reports with either counter from any established view. Left
-//! out: signatures, restarts of correct replicas, and replicas that are in different views at once.
+//! r0 and r1 are correct. r2 is Byzantine and has two counters. It makes every new-view message,
+//! chooses which replicas acknowledge, enter and vote, and sends view-change messages with either
+//! counter from any established view. The model omits signatures, restarts of correct replicas, and
+//! replicas in different views.
 
 use super::*;
 use borsh::BorshSerialize;
@@ -49,7 +50,7 @@ fn establish(summary: ViewSummary) -> Arc<Established> {
     Arc::new(Established { summary, certificate: None, acks })
 }
 
-/// A report for a view, by a counter that last voted in `last`.
+/// A view-change message from a counter that last voted in `last`.
 fn view_change(
     counter: u8,
     view: View,
@@ -80,7 +81,7 @@ fn view_change(
 }
 
 impl State {
-    /// The reports of the correct replicas first, and then every set with one of r2.
+    /// The correct replicas' messages first, and then every set that includes one from r2.
     fn new_views(&self, view: View) -> Vec<Vec<Arc<HybsterViewChange>>> {
         let [a, b] = [0, 1].map(|counter| {
             let it = &self.correct[usize::from(counter)];

@@ -121,8 +121,8 @@ impl Fixture {
     }
 }
 
-/// r0 and r1 commit in view 3. Of view 4 nobody hears anything. r0 moves its counter on, and with
-/// r2, which was away, tells that nothing happened.
+/// r0 and r1 commit in view 3, and nobody hears of view 4. r0 moves its counter on and, together
+/// with r2, which was away, claims that nothing happened.
 #[test]
 fn a_commit_survives_views_that_were_skipped() {
     let fixture = Fixture::new();
@@ -177,8 +177,8 @@ fn new_keys_need_view_changes_and_acknowledgements_from_all() {
     assert!(!fixture.rules.is_established(&established));
 }
 
-/// Its old counter lives on beside the new one. Whoever acknowledged the new key believes neither,
-/// as long as he does not know what became of it.
+/// r2's old counter runs beside its new one. A replica that acknowledged the new key trusts neither
+/// until it learns whether all others did.
 #[test]
 fn a_counter_that_is_kept_beside_its_successor_is_of_no_use() {
     let fixture = Fixture::new();

@@ -1,4 +1,4 @@
-//! What one real replica reports and acknowledges, while the two others are played by hand.
+//! The view-change messages and acknowledgements of one real replica. The tests play the other two.
 
 use super::{stories::Fixture, *};
 use crate::{Effect, Input, Outbox, Protocol as _, Stable, Verdict, ordering::Timer};
@@ -72,7 +72,7 @@ impl Harness {
         }));
     }
 
-    /// The view of the last report, and whether that was complete.
+    /// The view of the last view-change message, and whether that message was complete.
     fn last_view_change(&self) -> Option<(u64, bool)> {
         self.sent.iter().rev().find_map(|body| match body {
             Body::HybsterViewChange(view_change) => {
@@ -191,7 +191,7 @@ fn records_of_the_earlier_form_lead_to_a_complete_view_change() {
     assert_eq!(harness.view_change_after_restart(7), Some((7, true)));
 }
 
-/// r0 shows a proposal in its report alone. r2 leads view 5, and r0 itself view 6.
+/// r0 shows a proposal only in its view-change message. r2 leads view 5, and r0 leads view 6.
 #[test]
 fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
     for (view, word) in [(5, 1), (5, BAD), (6, 1), (6, BAD)] {

@@ -9,7 +9,7 @@ fn with(n: u16, seed: u64, behaviours: &[(u16, Behaviour)]) -> Network<MacCluste
     conformance::serves_beside(MacCluster::new(n), seed, behaviours)
 }
 
-/// Whoever is convicted did something; everyone who did this is convicted.
+/// The replicas that a correct replica has accused with valid evidence.
 fn convicted(network: &Network<MacCluster>) -> BTreeSet<ReplicaId> {
     let cluster = &network.subject;
     let honest = network.nodes.iter().zip(cluster.committee.replicas());

@@ -7,7 +7,7 @@ fn noop() -> Digest {
     digest_of::<TestCommand>(None)
 }
 
-/// A quorum's reports for a view, the first with these certificates.
+/// A quorum's view-change messages. The first holds these certificates.
 fn view_changes(rig: &Rig, view: u64, prepared: Vec<Prepared>) -> Vec<ViewChange> {
     let mut view_changes = vec![rig.view_change(1, view, prepared)];
     view_changes.extend([2, 3].map(|by| rig.view_change(by, view, Vec::new())));
@@ -77,7 +77,7 @@ fn an_invalid_view_change_convicts_its_sender() {
         PHASES
             .is_valid_view_change(&rig.cluster.config(rig.me), &rig.view_change(2, 2, vec![good]))
     );
-    // What its signatures let through, the engine still refuses.
+    // The engine refuses it although its signatures are valid.
     let mut rig = rig;
     let doubled = vec![rig.prepared(0, 2, 5), rig.prepared(0, 2, 5)];
     let effects = rig.receive(2, Body::ViewChange(rig.view_change(2, 2, doubled)));
@@ -583,8 +583,8 @@ fn a_crash_at_any_step_of_a_view_change_costs_neither_safety_nor_progress() {
     }
 }
 
-/// On a slow line between two sites, reports and openings that everybody repeated to everybody ten
-/// times a second waited for each other for longer than views last.
+/// Without the back-off, repeated view-change and new-view messages fill a slow link for longer
+/// than a view lasts.
 #[test]
 fn a_replica_that_missed_the_new_view_is_told() {
     let mut rig = Rig::new(4, 1);

@@ -52,8 +52,8 @@ fn a_pull_is_answered_by_decisions_and_a_position() {
     assert_eq!(summary(&rig.receive(3, Body::Status(pull))), "Decided(2) Decided(3) Status");
 }
 
-/// A replica below its own stable slot may have collected what the others, on their way to the next
-/// view, did not: it asks for votes in vain, and nobody asks it, who lags, for decisions.
+/// A lagging replica may hold a decision that the others missed during a view change. Nobody pulls
+/// from it, so it must send the decision unasked.
 #[test]
 fn a_lagging_replica_sends_decisions_of_an_earlier_view() {
     let mut rig = Rig::new(4, 1);

@@ -1,66 +1,62 @@
-//! PBFT, checked state by state: four replicas, one of them Byzantine, the engine of production.
+//! Checks PBFT state by state: four replicas with the production engine, one of them Byzantine.
 //!
-//! A `stateright` model in which the correct replicas are three [`Pbft`] values. Whatever can
-//! happen to them on any network happens in some run, and what must hold is looked at in each
-//! state.
+//! In this `stateright` model the correct replicas are three [`Pbft`] values. Everything that a
+//! network can do to them happens in some run, and the properties are checked in every state.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `local` | one correct replica: engine, disk, what can happen to it, when two states are one |
-//! | `Byzantine replica` | the Byzantine replica: everything that it can sign |
-//! | `space` | the states of replicas by number, and what leads from one to the next |
-//! | `said` | messages by name |
+//! | `local` | one correct replica: its engine, its disk, its events, and when two states are equal |
+//! | `byzantine` | every message that the Byzantine replica can sign |
+//! | `space` | the numbered states of replicas, and the transitions between them |
+//! | `messages` | the numbered messages |
 //!
 //! # What can happen
 //!
-//! - Messages are never lost and never late: what was sent stays, and is delivered to anyone at any
-//!   later time, or never. This is loss, delay, duplication, reordering, and relaying at once.
-//! - A message is handled even if the engine would not want it any more: between that question and
-//!   the answer of the verify stage anything may happen.
-//! - Time stands still. A replica leaves for the next view whenever it likes, which covers every
-//!   timer, every suspicion and every Status that could make it. Statuses are not delivered: all
-//!   else that they cause is that messages are sent again, which stay anyway.
-//! - A proposal is judged at once: accepted, or, a bounded number of times, refused.
-//! - A bounded number of times a replica crashes, between two inputs or before any record that it
-//!   writes, and starts again from its records, with or without those that no barrier followed.
-//! - A correct primary with room is given a command, for each slot once.
-//! - The Byzantine replica has no plan. At any time everything has been sent that can be signed
-//!   with its key and made of what others signed: two proposals and the no-op to whomever it likes,
-//!   votes for all of them, reports that conceal or claim whatever there is a certificate for, and
-//!   some that there is none for, openings of its view from any reports, and from too few,
-//!   decisions from any Commits, and from too few.
+//! - A sent message stays available, and reaches any replica at any later time, or never. This
+//!   covers loss, delay, duplication, reordering and relaying.
+//! - The engine handles a message even if it no longer wants it, because its state can change while
+//!   the verify stage works.
+//! - Time does not pass. Instead a replica may leave for the next view at any moment, which covers
+//!   every timer, suspicion and status. Statuses are not delivered: their only other effect is to
+//!   repeat messages, which stay available anyway.
+//! - A proposal is judged at once. It is accepted or, a bounded number of times, refused.
+//! - A bounded number of times, a replica crashes between two inputs or before any record. It
+//!   restarts from its records, with or without those that no barrier followed.
+//! - A correct primary with room gets one command per slot.
+//! - The Byzantine replica has no strategy. It has always sent everything that it can sign or build
+//!   from others' messages: two proposals and the no-op, votes for all of them, view-change
+//!   messages that hide or show any certificate, including invalid ones, new-view messages from any
+//!   set of those, and decisions from any set of `Commit` votes. The sets include ones that are too
+//!   small.
 //!
-//! A check is of one Byzantine replica: the first primary, the second, or a backup in both views.
-//! Replicas 2 and 3 do the same in two views, so three checks are all four.
+//! Each check fixes the Byzantine replica: the first primary, the second, or a backup in both
+//! views. Replicas 2 and 3 have the same role in two views, so three checks cover all four.
 //!
 //! # Why so few states are enough
 //!
-//! 1. *A state is that of three replicas, no more.* What is under way follows from what they said;
-//!    the Byzantine one has no state.
-//! 2. *What nobody notices is put off.* A delivery after which the replica has said and decided
-//!    nothing new, in the same view, can come later in any run, up to the next delivery to the same
-//!    replica that it makes a difference to: others do not depend on it, and what it delivers will
-//!    still be there. So replicas advance by *bursts*: quiet deliveries, then one that is noticed.
-//!    A burst is left out if the same state is reached, on the engine itself, without one of the
-//!    quiet deliveries, or with it last; or by quiet deliveries after another burst. Nothing is
-//!    presumed of what the engine should do with a message, so a bug is not reduced away. Two quiet
-//!    deliveries are enough where a quorum is three: the third vote is noticed. That three lead to
-//!    the same states is a test.
-//! 3. *Votes of a view are delivered when it is open.* Early ones are kept, and handled right when
-//!    it opens, wanted or not; to deliver them then is the same. A slow check delivers them early,
-//!    too, and compares what others notice.
-//! 4. *What makes no difference is not compared* (`Local::text`): clocks, quotas, which quorum
-//!    signed a certificate, votes of a kind that is settled in this view, reports for a view that
-//!    another replica opens, which reports a NewView has beside what follows from them and whose
-//!    they are; and records, once the replica cannot restart any more. States that differ in these
-//!    go on alike. A merged state may have heard a vote that in this run was not cast; therefore
-//!    evidence is checked by its signatures, and against whom by nobody contradicting himself.
+//! 1. *A state consists only of the three correct replicas.* The available messages follow from
+//!    what they have sent, and the Byzantine replica has no state.
+//! 2. *Unobservable deliveries are postponed.* A delivery is *quiet* if the replica then sends and
+//!    decides nothing new and stays in its view. Other replicas do not depend on it, and the
+//!    message stays available, so it can wait until it matters. Replicas therefore advance in
+//!    *bursts*: quiet deliveries, then an observable one. The model omits a burst if the real
+//!    engine reaches the same state without one of the quiet deliveries, with that delivery last,
+//!    or by quiet deliveries after another burst. This assumes nothing about the engine, so it
+//!    cannot hide a bug. With a quorum of three, two quiet deliveries are enough; a test shows that
+//!    three add no state.
+//! 3. *Votes are delivered only when their view has started.* The engine buffers early votes and
+//!    handles them at that moment anyway. A slow check also delivers them early, and compares.
+//! 4. *Irrelevant state is not compared* (`ReplicaState::text`): clocks, quotas, which quorum
+//!    signed a certificate, votes of a phase that is complete, view-change messages for another
+//!    primary, the details of a `NewView` beyond its result and signers, and records once no
+//!    restart is left. A merged state may have seen a vote that this run never cast. So evidence is
+//!    checked by its signatures, and a separate property says that no correct replica contradicts
+//!    itself.
 //!
 //! # What is left out
 //!
-//! Stable slots and the moving window, state transfer, forgotten records, malformed bytes, verdicts
-//! that come late, and progress: nothing here says that anything is ever decided. The simulator's
-//! seeds and the other tests are about these.
+//! Stable slots and the moving window, state transfer, forgotten records, malformed bytes, late
+//! verdicts, and liveness. The simulator and the other tests cover these.
 
 mod bugs;
 mod byzantine;
@@ -95,17 +91,17 @@ struct Setting {
     refusals: u8,
     /// Whether votes are delivered before their view opens, too.
     early: bool,
-    /// How many deliveries that nobody notices come before one that somebody does.
+    /// The most quiet deliveries in one burst.
     quiet: usize,
-    /// How many bursts long a run is, at most; without end if it is to be exhaustive.
+    /// The most bursts in a run. An exhaustive check has no limit.
     bursts: usize,
-    /// Whether to keep all that others can notice, to compare two checks.
+    /// Whether to keep all observations, to compare two checks.
     records_observations: bool,
     bug: Option<Bug>,
 }
 
 impl Setting {
-    /// One slot and two views, without end.
+    /// One slot and two views, checked exhaustively.
     fn new(byzantine: u16) -> Self {
         Self {
             cluster: MacCluster { window: 1, ..MacCluster::new(4) },
@@ -138,7 +134,7 @@ impl Setting {
         (1..=self.slots).map(Slot)
     }
 
-    /// What there is to propose. No-ops come with a change of view.
+    /// The possible proposals. No-ops appear only after a view change.
     fn commands(view: View) -> Vec<Option<TestCommand>> {
         let noop = (view > View(0)).then_some(None);
         [Some(TestCommand(1)), Some(TestCommand(2))].into_iter().chain(noop).collect()
@@ -167,7 +163,7 @@ impl Setting {
     }
 }
 
-/// Where the correct replicas stand.
+/// The states of the correct replicas.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct World([StateId; 3]);
 
@@ -201,8 +197,8 @@ impl ClusterModel {
             .all(|(slot, (_, digest))| *known.entry(slot).or_insert(digest) == digest)
     }
 
-    /// Whether everything committed was proposed: by a correct replica, or by the Byzantine
-    /// replica, who proposes all there is, and no no-op in view 0.
+    /// Whether every committed command was proposed. A Byzantine primary proposes every command,
+    /// but no no-op in view 0.
     fn was_proposed(&self, world: &World) -> bool {
         let space = self.space();
         let locals: Vec<&ReplicaState> = world.0.iter().map(|id| space.local(*id)).collect();
@@ -279,7 +275,7 @@ impl Model for ClusterModel {
     }
 }
 
-/// What a check came to.
+/// The result of a check.
 #[derive(Debug, Default)]
 struct CheckResult {
     generated: usize,
@@ -290,7 +286,7 @@ struct CheckResult {
     size: String,
     observed: BTreeSet<[Observation; 3]>,
     examples: BTreeSet<&'static str>,
-    /// What does not hold, with a run that shows it.
+    /// The violated properties, each with a run that shows it.
     violations: BTreeMap<&'static str, String>,
 }
 
@@ -336,8 +332,8 @@ impl Reporter<ClusterModel> for CheckResult {
 /// What a bug must lead to.
 const HARMS: [&str; 2] = ["agreement", "what is committed was proposed"];
 
-/// Looks at every state, or at those within a number of bursts; at the first violation it ends, or,
-/// with a bug, at the first that does harm.
+/// Checks every state, or those within a number of bursts. It stops at the first violation or, with
+/// a seeded bug, at the first harmful one.
 fn check(setting: Setting) -> CheckResult {
     let what = setting.describe();
     let bursts = setting.bursts;
@@ -362,8 +358,8 @@ fn check(setting: Setting) -> CheckResult {
     result
 }
 
-/// Runs to their ends, drawn by chance, until so many states were seen: what is too much to look at
-/// as a whole is so looked at in depth.
+/// Follows random runs to their ends until it has seen this many states. This explores in depth
+/// what is too large to check exhaustively.
 fn walks(setting: Setting, states: usize) {
     let what = setting.describe();
     let checker =
@@ -391,14 +387,14 @@ fn walks(setting: Setting, states: usize) {
     assert!(!result.examples.is_empty(), "nothing was reached");
 }
 
-/// Nothing is violated.
+/// Asserts that no property is violated.
 fn holds(setting: Setting) -> CheckResult {
     let result = check(setting);
     result.assert_no_violation();
     result
 }
 
-/// The same, and everything is reached that shows the check not to be empty.
+/// Also asserts that the check reaches every example state, so that it is not vacuous.
 fn holds_everywhere(setting: Setting) -> CheckResult {
     let model = ClusterModel(Mutex::new(Space::new(setting.clone())));
     let result = holds(setting);
@@ -448,7 +444,7 @@ fn a_restart_is_safe_when_a_primary_is_byzantine_slow() {
     }
 }
 
-/// The reductions hide nothing that others could notice.
+/// The reductions hide nothing observable.
 #[test]
 #[ignore = "slow"]
 fn longer_bursts_and_early_votes_lead_nowhere_else_slow() {

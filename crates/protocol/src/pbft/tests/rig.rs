@@ -1,4 +1,4 @@
-//! One engine on a bench: everything that it hears is made by hand, everything it does is seen.
+//! Runs one engine. The test builds every input, and sees every effect.
 
 use super::*;
 use crate::Verdict;
@@ -47,7 +47,7 @@ impl Rig {
         self.restart_at(Stable::genesis())
     }
 
-    /// The same, and the state after a slot was still there.
+    /// The same, with the state after a slot still on disk.
     pub(super) fn restart_at(&mut self, stable: Stable) -> Effects {
         self.engine = self.cluster.pbft(self.me);
         let records = self.records.clone();
@@ -81,7 +81,7 @@ impl Rig {
         Body::Commit(self.cluster.vote(by, Phase::Commit, view, slot, digest(word)))
     }
 
-    /// Answers every question in these effects.
+    /// Answers every `Judge` in these effects.
     pub(super) fn answer(&mut self, asked: &Effects, accept: bool) -> Effects {
         self.give(asked, if accept { Verdict::Accepted } else { Verdict::Refused })
     }
@@ -103,7 +103,7 @@ impl Rig {
         effects
     }
 
-    /// A proposal heard, judged good and voted for.
+    /// Delivers a proposal and accepts it.
     pub(super) fn accept(&mut self, view: u64, slot: u64, word: u64) -> Effects {
         let primary = self.cluster.committee.primary(View(view)).0;
         let body = self.propose(view, slot, word);
@@ -214,7 +214,7 @@ pub(super) fn stable(slot: u64) -> Stable {
     Stable::certified(Arc::new(certificate(Slot(slot))))
 }
 
-/// What was sent, in short: `Prepare 3 All`.
+/// The bodies of the sent messages.
 pub(super) fn sent(effects: &Effects) -> Vec<Body<TestCommand>> {
     effects
         .iter()
@@ -245,7 +245,7 @@ pub(super) fn accusations(effects: &Effects) -> Vec<Accusation> {
         .collect()
 }
 
-/// One word an effect, in order.
+/// One word per effect, in order.
 pub(super) fn summary(effects: &Effects) -> String {
     let kind = |record: &Record<TestCommand>| match record {
         Record::Proposal(_) => "Proposal",

@@ -1,4 +1,4 @@
-//! The stories of `testdata`: files to be read, in which each command stands above what the
+//! The stories of `testdata`: files to be read, in which each command is followed by what the
 //! replicas then do. They are played on a [`Stage`], whose documentation lists the commands.
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //! what happens, up to the next empty line
 //! ```
 //!
-//! `QUORATE_REWRITE=1 cargo test -p quorate-protocol stories` writes anew what happens; the
+//! `QUORATE_REWRITE=1 cargo test -p quorate-protocol stories` rewrites the outputs; the
 //! difference is then read before it is committed.
 
 mod stage;
@@ -18,7 +18,7 @@ mod text;
 use stage::Stage;
 use std::{fs, path::Path};
 
-/// What parts the commands from what they lead to.
+/// Separates the commands from their output.
 const RULE: &str = "----";
 const UNFINISHED: &str = "the commands above have no outcome: a line of ---- is missing";
 
@@ -30,15 +30,15 @@ enum Part {
     Outcome,
 }
 
-/// Where commands lead to something.
+/// Runs the commands of a story.
 pub(crate) trait StoryRunner: Default {
-    /// Carries a command out; or says what is wrong with it.
+    /// Runs a command, or says what is wrong with it.
     fn command(&mut self, line: &str) -> Result<(), String>;
 
-    /// What happened since this was asked last.
+    /// The output since the last call.
     fn take_output(&mut self) -> String;
 
-    /// How much happened in all.
+    /// How many inputs the story has caused.
     fn inputs(&self) -> usize;
 }
 
@@ -66,7 +66,7 @@ fn play(name: &str, text: &str) -> Result<String, String> {
     play_on::<Stage>(name, text)
 }
 
-/// The story as it goes today; what is wrong with it, by file and line, if it cannot be told.
+/// The story with its current output, or an error with file and line.
 fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
     let mut stage = T::default();
     let mut output = String::new();
@@ -108,7 +108,7 @@ fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
     }
 }
 
-/// Where a story and what happens part, with what happens from there on.
+/// The first difference between a story and its current output.
 fn difference(name: &str, text: &str, output: &str) -> Option<String> {
     if text == output {
         return None;
@@ -125,7 +125,7 @@ fn difference(name: &str, text: &str, output: &str) -> Option<String> {
     Some(format!("{name}:{at}: it says\n{wanted}\nbut this happens:\n{}\n", happens.join("\n")))
 }
 
-/// What is wrong with the stories of a folder, after they were written anew if that is wanted.
+/// The errors in a folder's stories. With `rewrite`, outputs are updated instead of compared.
 fn faults<T: StoryRunner>(folder: &Path, rewrite: bool) -> Vec<String> {
     let entries = fs::read_dir(folder).map(|entries| entries.map(|it| it.unwrap().path()));
     let mut paths: Vec<_> = entries.map(Iterator::collect).unwrap_or_default();
@@ -151,7 +151,7 @@ fn faults<T: StoryRunner>(folder: &Path, rewrite: bool) -> Vec<String> {
     faults
 }
 
-/// Fails unless the stories of a folder in `testdata` go as they say.
+/// Fails unless the stories in a folder of `testdata` match their output.
 #[track_caller]
 pub(crate) fn assert_stories_match<T: StoryRunner>(folder: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(folder);

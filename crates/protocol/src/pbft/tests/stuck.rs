@@ -1,4 +1,4 @@
-//! Who waits for a state that nobody holds, who lags, and what a Byzantine replica makes of either.
+//! Replicas that lag or wait for a lost state, and how a Byzantine replica can exploit them.
 
 use super::{rig::*, *};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(200);
 
 impl Rig {
-    /// The others' NewView for the view that this replica is on its way to.
+    /// Starts the view that this replica waits for, with the others' messages.
     fn opened(&mut self, stable: u64) {
         let view = self.engine.view().0;
         let view_changes: Vec<_> =
@@ -20,7 +20,7 @@ impl Rig {
         assert!(self.engine.is_active());
     }
 
-    /// Asks for a state in vain, until it wants another view.
+    /// Lets state transfers fail until the replica wants another view.
     fn fail_state_transfers(&mut self) {
         for _ in 0..30 {
             self.pass(Duration::from_secs(1));
@@ -108,7 +108,7 @@ fn the_delay_to_follow_a_peer_doubles_even_if_the_peer_returns_at_once() {
             assert!(waited < 100, "{waits:?}");
         }
         waits.push(waited);
-        // The others suspect on his behalf; he comes back, and suspects too.
+        // The others suspect the primary for the peer. It returns, and suspects too.
         rig.receive(2, rig.suspicion());
         assert_eq!(rig.engine.view(), view.next());
         rig.opened(0);
@@ -127,7 +127,7 @@ fn a_stuck_primary_waits_for_more_view_changes_and_takes_the_lowest() {
     rig.fail_state_transfers();
     rig.handle(Input::Change { to: View(1) });
     let prepared = vec![rig.prepared(0, 9, 9)];
-    // The Byzantine replica's report begins at slot 9, whose state nobody holds.
+    // The Byzantine replica's message begins at slot 9, whose state nobody holds.
     rig.receive(3, Body::ViewChange(rig.view_change_above(3, 1, 9, Vec::new())));
     let effects = rig.receive(2, Body::ViewChange(rig.view_change_above(2, 1, 8, prepared)));
     assert!(!summary(&effects).contains("NewView"), "one more may come: {}", summary(&effects));

@@ -1,4 +1,4 @@
-//! The wire: frozen bytes, and decoders that take anything.
+//! The bytes of messages are frozen, and decoders survive any input.
 
 use super::{rig::*, *};
 use proptest::prelude::*;

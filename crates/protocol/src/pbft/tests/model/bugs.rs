@@ -1,10 +1,10 @@
-//! Bugs on purpose: the check is worth what it finds. Needs the feature `seeded-bugs`.
+//! Seeded bugs that the model check must find. Needs the feature `seeded-bugs`.
 
 #![cfg(feature = "seeded-bugs")]
 
 use super::*;
 
-/// Whoever lies, the bug makes replicas disagree, or commit what nobody proposed.
+/// Whichever replica is Byzantine, the bug makes replicas disagree or commit what nobody proposed.
 fn is_found(bug: Bug) {
     for byzantine in 0..3 {
         let result = check(Setting { bug: Some(bug), ..Setting::new(byzantine) });

@@ -1,5 +1,5 @@
-//! The Byzantine replica. It has no state and no plan: at any time it has sent whatever can be
-//! signed with its key and made of what the correct ones signed so far.
+//! The Byzantine replica. It has no state and no strategy: it has always sent everything that it
+//! can sign or build from the correct replicas' messages.
 
 use super::{
     super::*,
@@ -7,17 +7,17 @@ use super::{
     messages::{MessageId, MessageTable},
 };
 
-/// What the correct replicas signed, sorted, and what can be made of it.
+/// The correct replicas' messages, and the messages that can be built from them.
 struct Adversary<'a> {
     setting: &'a Setting,
     /// Every vote that can be in a certificate, by phase and header.
     votes: BTreeMap<(Phase, Header), Vec<Ballot>>,
-    /// Of the correct ones, who make one for each view.
+    /// The correct replicas' view-change messages.
     view_changes: Vec<ViewChange>,
     bodies: Vec<Body<TestCommand>>,
 }
 
-/// Everything that can be delivered once this was said.
+/// Every message that can be delivered after the correct replicas have sent these.
 pub(super) fn deliverable(
     setting: &Setting,
     table: &mut MessageTable,
@@ -63,7 +63,7 @@ impl Adversary<'_> {
         self.setting.cluster.committee.primary(view)
     }
 
-    /// Proposes as primary whatever there is, and votes for everything.
+    /// Makes every possible proposal as the primary, and votes for everything.
     fn vote(&mut self) {
         let setting = self.setting;
         let me = setting.byzantine;
@@ -135,8 +135,8 @@ impl Adversary<'_> {
         view_change
     }
 
-    /// Reports each choice of what there are certificates for, nothing first; and certificates
-    /// that lack a vote.
+    /// One view-change message for each subset of the possible certificates, the empty one first,
+    /// and some whose certificate lacks a vote.
     fn view_changes(&self, view: View) -> Vec<ViewChange> {
         let mut claims: Vec<Vec<Prepared>> = vec![Vec::new()];
         for slot in self.setting.slots() {
@@ -163,7 +163,7 @@ impl Adversary<'_> {
         }
     }
 
-    /// Opens its view with any reports of others and at most one of its own; or with two of these.
+    /// Starts its view with any view-change messages of others, and none, one or two of its own.
     fn open(&mut self, view: View, own: &[ViewChange]) {
         let others: Vec<ViewChange> = self
             .view_changes
@@ -192,7 +192,7 @@ impl Adversary<'_> {
     }
 }
 
-/// All of them, by the bits of a number.
+/// All subsets.
 fn subsets<T: Clone>(of: &[T]) -> impl Iterator<Item = Vec<T>> + '_ {
     (0..1_u32 << of.len()).map(|bits| {
         let held = of.iter().enumerate().filter(move |(at, _)| bits & (1 << at) != 0);

@@ -1,4 +1,4 @@
-//! One correct replica: its engine, its disk, and what came of it so far.
+//! One correct replica: its engine, its disk, and its history.
 
 use super::{
     super::*,
@@ -24,7 +24,7 @@ pub(super) enum Event {
         /// Whether records that no barrier followed were written all the same.
         notes: bool,
     },
-    /// A message arrives, and what it proposes is found good.
+    /// A message arrives, and the replica accepts any proposal in it.
     Deliver(MessageId),
     /// The same, but what it proposes is refused.
     Refuse(MessageId),
@@ -37,7 +37,7 @@ impl Event {
     const BEFORE_MESSAGES: usize = 4;
     const OF_A_MESSAGE: usize = 4;
 
-    /// A place in a table.
+    /// The event's index in a table.
     pub(super) fn id(self) -> usize {
         let of = |number: MessageId| Self::BEFORE_MESSAGES + number as usize * Self::OF_A_MESSAGE;
         match self {
@@ -76,7 +76,7 @@ pub(super) enum Violation {
     GoesTooFar,
 }
 
-/// What was spent of what is bounded.
+/// How often each bounded event has happened.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Spent {
     pub(super) restarts: u8,
@@ -91,28 +91,28 @@ pub(super) struct ReplicaState {
     records: Vec<Record<TestCommand>>,
     /// How many of them are behind a barrier.
     durable: usize,
-    /// What it signed and sent, ever.
+    /// Every message that it has signed and sent.
     pub(super) sent: BTreeSet<MessageId>,
-    /// What of it are proposals of its own.
+    /// The digests of its own proposals.
     pub(super) proposed: BTreeSet<Digest>,
     /// With the view in which it was decided.
     pub(super) committed: BTreeMap<Slot, (View, Digest)>,
     /// It committed a command that a NewView carried into its view.
     pub(super) carried: bool,
-    /// It committed something anew after a restart.
+    /// It committed a new slot after a restart.
     pub(super) committed_after_restart: bool,
     pub(super) violation: Option<Violation>,
     pub(super) spent: Spent,
 }
 
-/// One event as it unfolds.
+/// One event in progress.
 struct Transition<'a> {
     setting: &'a Setting,
     table: &'a mut MessageTable,
     local: ReplicaState,
     inputs: VecDeque<Input<Pbft<TestCommand>>>,
     verdict: Verdict,
-    /// Crash instead of writing one more.
+    /// How many records it writes before it crashes.
     records_left: usize,
 }
 
@@ -145,7 +145,7 @@ impl ReplicaState {
         }
     }
 
-    /// What an event makes of it; `None` if it cannot happen.
+    /// The state after an event; `None` if the event cannot happen.
     pub(super) fn after(
         &self,
         event: Event,
@@ -169,7 +169,7 @@ impl ReplicaState {
                 })
             }
             Event::Restart { notes } => {
-                // Where nothing is left to chance there is one way to restart.
+                // If all records are durable, there is only one way to restart.
                 if notes && self.durable == self.records.len() {
                     return None;
                 }
@@ -242,7 +242,8 @@ impl ReplicaState {
         self.engine.state().is_ahead(vote.header.view)
     }
 
-    /// What others can notice, or what was spent: a step that changes it cannot be put off.
+    /// What other replicas can observe, and the counts of bounded events. A step that changes this
+    /// cannot be postponed.
     pub(super) fn observation(&self, table: &MessageTable) -> String {
         let slots = self.engine.state().slots.iter();
         let decided = slots.filter_map(|(slot, state)| Some((*slot, state.decided_digest()?)));
@@ -261,9 +262,8 @@ impl ReplicaState {
         format!("{sent:?} {stands:?} {came_of:?}")
     }
 
-    /// Everything that can make a difference to what it does from here on. Left out are clocks and
-    /// what follows from them (no timer fires and no Status arrives), and what nothing reads:
-    /// who signed a certificate beside that they are a quorum.
+    /// Everything that can affect its later behaviour. This omits clocks, because no timer fires
+    /// and no status arrives, and the signers of certificates, which nothing reads.
     pub(super) fn text(&self, setting: &Setting) -> String {
         let (engine, config) = (&self.engine, &self.engine.state().config);
         let mut text = String::new();
@@ -289,7 +289,7 @@ impl ReplicaState {
             .replicas()
             .filter_map(|it| engine.voting().view_changes.of(it))
         {
-            // For a view that another opens, nobody but that one reads them.
+            // Only a view's primary reads these messages.
             let collects =
                 engine.state().primary(view_change.view) == self.me && !engine.is_active();
             if view_change.view > engine.view() || (view_change.view == engine.view() && collects) {
@@ -355,12 +355,13 @@ impl Transition<'_> {
         self.start()
     }
 
-    /// Feeds all inputs, the answers to what the engine asks among them. Whether it asked.
+    /// Handles all inputs, including the verdicts that the engine asks for. Returns whether it
+    /// asked.
     fn run(&mut self) -> Result<bool, Crashed> {
         let mut asked = false;
         while let Some(input) = self.inputs.pop_front() {
             let mut out = Outbox::new();
-            // Time stands still: what timers would do may happen at any moment instead.
+            // Time does not pass. Whatever a timer would cause may happen at any moment instead.
             let handled = catch_unwind(AssertUnwindSafe(|| {
                 self.local.engine.handle(Time(0).into(), input, &mut out);
             }));
@@ -400,7 +401,7 @@ impl Transition<'_> {
                 let cluster = &self.setting.cluster;
                 let holds =
                     evidence_holds(&accusation, &cluster.domain, |claims| cluster.holds(claims));
-                // With evidence, signatures speak: nobody correct makes two that contradict.
+                // Valid evidence is enough, because no correct replica signs conflicting votes.
                 if !(holds || guilty && accusation.evidence.is_empty()) {
                     self.local.violation = Some(Violation::AccusesTheCorrect);
                 }
@@ -419,8 +420,8 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// What it signed is known to everyone who wants it from now on. What others signed, it repeats
-    /// only; and what nobody signed can be made up.
+    /// Makes a message that this replica signed available to all. Relayed messages are already
+    /// available, and the Byzantine replica can forge unsigned ones.
     fn record_sent(&mut self, message: Message<TestCommand>) {
         let me = self.local.me;
         if message.signer() != Some(me) {

@@ -1,5 +1,5 @@
-//! Messages by number and by name. What two messages differ in and no engine ever looks at, namely
-//! which quorum signed a certificate, is left out of the name: they are one message here.
+//! Numbers and names the messages. A name omits which quorum signed a certificate, because no
+//! engine looks at that. Messages that differ only there count as one.
 
 use super::super::*;
 use quorate_crypto::Verified;
@@ -16,7 +16,7 @@ pub(super) struct KnownMessage {
     pub(super) message: Verified<Message<TestCommand>>,
 }
 
-/// All messages that anybody sent, or could have, in the order in which they came up.
+/// All messages that were or could have been sent, in order of appearance.
 #[derive(Debug, Default)]
 pub(super) struct MessageTable {
     known: Vec<KnownMessage>,
@@ -32,7 +32,7 @@ impl MessageTable {
         self.known.len()
     }
 
-    /// The number of a message; `via` is who delivers what nobody signed.
+    /// The number of a message. `via` delivers it if it has no signer.
     pub(super) fn number(
         &mut self,
         cluster: &MacCluster,
@@ -76,7 +76,7 @@ pub(super) fn view_change(view_change: &ViewChange) -> String {
     format!("ViewChange v{} by {} [{}]", view_change.view, view_change.signer, prepared.join(", "))
 }
 
-/// An opening by what follows from it, and whose reports it has.
+/// Names a new-view message by its result and its signers.
 pub(super) fn new_view(config: &OrderingConfig, new_view: &NewView) -> String {
     let signers: Vec<String> =
         new_view.view_changes.iter().map(|it| it.signer.to_string()).collect();

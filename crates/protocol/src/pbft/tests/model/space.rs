@@ -1,4 +1,4 @@
-//! The states that replicas get into, by number, and what leads from one to the next.
+//! The numbered states of replicas, and the transitions between them.
 
 use super::{
     super::*,
@@ -10,10 +10,10 @@ use super::{
 /// A state of one replica.
 pub(super) type StateId = u32;
 
-/// A hash of what others can notice of a replica.
+/// A hash of what other replicas can observe of a replica.
 pub(super) type Observation = u64;
 
-/// Deliveries to one replica after which others may notice something.
+/// Deliveries to one replica, of which the last is observable.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Burst {
     pub(super) replica: usize,
@@ -21,7 +21,7 @@ pub(super) struct Burst {
     pub(super) to: StateId,
 }
 
-/// What can be delivered, and what of the rest can happen.
+/// The set of deliverable messages, and whether a restart and a refusal are still allowed.
 type Offer = (MessageId, bool, bool);
 
 pub(super) struct Space {
@@ -30,11 +30,12 @@ pub(super) struct Space {
     locals: Vec<Arc<ReplicaState>>,
     by_text: BTreeMap<[u8; 32], StateId>,
     observations: Vec<Observation>,
-    /// All that can be noticed of all, where the setting asks for it.
+    /// All combinations of observations, if the setting asks for them.
     pub(super) observed: BTreeSet<[Observation; 3]>,
-    /// For each place and event: 0 unknown, 1 impossible or without effect, else a place plus 2.
+    /// For each state and event: 0 if unknown, 1 if impossible or without effect, else the next
+    /// state plus 2.
     steps: Vec<Vec<u32>>,
-    /// What the correct replicas said, with what can be delivered then.
+    /// Numbers each set of sent messages; the number indexes `deliverable`.
     unions: BTreeMap<Vec<MessageId>, MessageId>,
     deliverable: Vec<Arc<[MessageId]>>,
     bursts: BTreeMap<(StateId, Offer), Arc<[Burst]>>,
@@ -60,7 +61,7 @@ impl Space {
         &self.locals[id as usize]
     }
 
-    /// What the states are made of.
+    /// The number of replica states and messages.
     pub(super) fn size(&self) -> String {
         let (locals, messages) = (self.locals.len(), self.table.len());
         format!("{locals} states of a replica, {messages} messages")
@@ -116,7 +117,7 @@ impl Space {
         self.steps[from as usize][at].checked_sub(2)
     }
 
-    /// The number of everything that these replicas said.
+    /// The number of the set of messages that these replicas have sent.
     fn union(&mut self, ids: &[StateId]) -> MessageId {
         let sent: BTreeSet<MessageId> =
             ids.iter().flat_map(|id| self.local(*id).sent.iter().copied()).collect();
@@ -131,7 +132,7 @@ impl Space {
         number
     }
 
-    /// Everything that can happen next, where the correct replicas stand at these places.
+    /// All bursts that are possible in these states.
     pub(super) fn next(&mut self, ids: &[StateId; 3]) -> Vec<Burst> {
         if self.setting.records_observations {
             self.observed.insert(ids.map(|id| self.observation(id)));
@@ -204,7 +205,7 @@ impl Space {
         self.without_quiet_ends(bursts, &events)
     }
 
-    /// Leaves out what is only on from where another burst ends, by deliveries that nobody notices.
+    /// Omits bursts whose result another burst also reaches through quiet deliveries.
     fn without_quiet_ends(&mut self, bursts: Vec<Burst>, events: &[Event]) -> Vec<Burst> {
         let mut later: BTreeSet<StateId> = BTreeSet::new();
         for burst in &bursts {
@@ -226,8 +227,8 @@ impl Space {
         bursts.into_iter().filter(|burst| !later.contains(&burst.to)).collect()
     }
 
-    /// Whether one of the deliveries that nobody notices can be left out, or come after the one
-    /// that somebody does, and all is the same.
+    /// Whether the same state results if one quiet delivery is omitted, or comes after the
+    /// observable one.
     fn is_reducible(&mut self, from: StateId, quiet: &[Event], last: Event, to: StateId) -> bool {
         (0..quiet.len()).any(|without| {
             let mut at = from;

@@ -1,16 +1,16 @@
-//! Four replicas, each on its bench, and the messages between them, which go where and when a
+//! Four replicas, each in a `Rig`, and the messages between them, which go where and when a
 //! story says. Nothing is random; verdicts are given and records are written at once.
 //!
 //! | command | what it does |
 //! |---|---|
 //! | `propose r0 a b` | r0 is given commands to order, each a letter |
-//! | `deliver Prepare s1 from r1 to r2 r3` | what is under way arrives; each part may be left out |
+//! | `deliver Prepare s1 from r1 to r2 r3` | messages in transit arrive; each part may be left out |
 //! | `drop ...` | such messages are lost |
 //! | `contradict ...` | their sender sends, with its own signature, the contrary instead |
 //! | `settle` | all arrives, and the answers, until it is quiet; told where it changes something |
 //! | `tick 200ms` | time passes and timers fire, nothing arrives |
 //! | `run 5s` | time passes and everything arrives at once; only what matters in the end is told |
-//! | `suspect r1 r2` | these replicas lost patience with the primary |
+//! | `suspect r1 r2` | these replicas suspect the primary |
 //! | `leave r1 1` | r1 leaves for view 1, on its own |
 //! | `judge r1 untimely` | what r1's judge says from now on: `accepted`, `refused`, `untimely` |
 //! | `certify 2 r0 r1` | these, or all that are up, learn that the state after s2 is certified |
@@ -19,14 +19,14 @@
 //! | `resume r0 8` | the same, and the state after s8 was on its disk |
 //! | `lose-disk r0` | r0's records are gone |
 //! | `cut r3`, `heal r3` | no message to or from r3 gets through; they do again |
-//! | `show` | where everybody stands |
+//! | `show` | the state of every replica |
 //! | `quietly ...` | any of these, and nothing of it is told |
 
 use super::{super::rig::*, super::*, text};
 use crate::{Stable, Verdict};
 use std::time::Duration;
 
-/// How much of what happens is told.
+/// How much output a command produces.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Verbosity {
     All,
@@ -89,7 +89,7 @@ const KINDS: [&str; 10] = [
     "Stable",
 ];
 
-/// A story whose messages never end is wrong.
+/// The bound on delivery rounds, for a story whose messages never end.
 const ROUNDS_MAX: usize = 1000;
 
 type Played = Result<(), String>;
@@ -132,12 +132,12 @@ impl Stage {
         stage
     }
 
-    /// What engines were told since they started.
+    /// How many inputs the engines have had since they started.
     pub(super) fn inputs(&self) -> usize {
         self.inputs
     }
 
-    /// What happened since it was asked last.
+    /// The output since the last call.
     pub(super) fn take_output(&mut self) -> String {
         let output = std::mem::take(&mut self.output);
         if output.is_empty() {
@@ -278,7 +278,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Whether it matters in the end, and what it is in words.
+    /// Whether the effect is a milestone, and its description.
     fn carry_out_one(
         &mut self,
         replica: ReplicaId,
@@ -343,7 +343,7 @@ impl Stage {
         })
     }
 
-    /// Whatever a story does: slots come in order, and nobody commits what others did not.
+    /// Checks that slots come in order, and that all replicas commit the same command.
     fn commit(
         &mut self,
         by: ReplicaId,
@@ -379,7 +379,7 @@ impl Stage {
         self.in_transit.extend(letters);
     }
 
-    /// Takes the messages that a command is about off the way, ordered by receiver.
+    /// Removes the messages that match a command from the network, sorted by receiver.
     fn select(&mut self, filter: &[&str]) -> Result<Vec<Envelope>, String> {
         let mut wanted = Filter::default();
         let mut of = "";

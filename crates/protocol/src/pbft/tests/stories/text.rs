@@ -1,5 +1,5 @@
-//! What replicas say, write and do, in the words of a story: `v0` a view, `s1` a slot, `a` what
-//! was proposed.
+//! Formats messages, records and effects for stories: `v0` is a view, `s1` a slot, and `a` a
+//! command.
 
 use super::super::*;
 use crate::Verdict;
@@ -109,7 +109,7 @@ pub(super) fn record(it: &Record<TestCommand>) -> String {
     }
 }
 
-/// To whom.
+/// The recipients.
 pub(super) fn receivers(to: &To) -> String {
     match to {
         To::All => "all".to_owned(),
