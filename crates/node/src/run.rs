@@ -28,7 +28,7 @@ use crate::{
     },
     status::{BarrierFigures, NodeStatus, evidence::Evidence, reach::Reach},
     storage::{
-        keys::{load_keys, verifier},
+        keys::{load_keys, membership, verifier},
         log_writer::LogWriter,
         pruning::Pruner,
         recovery::{self, Opened},
@@ -36,17 +36,15 @@ use crate::{
     },
 };
 use quorate_config::{Config, data::DataFolder, is_development_name, settings::SharedSettings};
-use quorate_crypto::{
-    CounterKeys, Domain, KeyLock, ReplicaKeys, VoteSigner, counter::Backend as _,
-};
+use quorate_crypto::{CounterKeys, Domain, KeyLock, ReplicaKeys, counter::Backend as _};
 use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
 use quorate_host::{Host, Past, Reset, Saves, ServiceInstance, Unbatcher};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
-use quorate_protocol::{
-    Engine, EngineKind, Protocol, dqbft::DqbftConfig, ordering::OrderingConfig,
+use quorate_protocol::{Engine, EngineKind, Protocol};
+use quorate_replica::{
+    AssembleError, EngineOptions, Message, Record, Recovered, Replica, assemble,
 };
-use quorate_replica::{Message, Record, Recovered, Replica};
 use quorate_service::Service;
 use quorate_system::signals::end_signal;
 use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
@@ -83,7 +81,7 @@ pub struct RunOptions {
 /// whoever writes the log. `service` is what [`Config::service`] gives.
 ///
 /// # Errors
-/// [`RunError`] when it cannot start, and when it has to halt (P8). The process should then end
+/// [`RunError`] when it cannot start, and when it has to halt. The process should then end
 /// with exit code 1.
 pub fn run(
     config: Config,
@@ -319,10 +317,19 @@ fn replica(
     coverage: Coverage,
     trust: &Trust,
 ) -> Result<Replica<Engine>, RunError> {
-    let engine = engine(config, keys.vote_signer(), trust)?;
-    let (signer, cosigner, verifier) = (keys.vote_signer(), keys.cosigner(), verifier(config)?);
-    let config = replica_config(config, coverage);
-    Ok(Replica::new(config, engine, service, signer, cosigner, verifier))
+    let options = EngineOptions {
+        kind: config.engine(),
+        view_timeout: config.file().ordering.view_timeout(),
+        domain: trust.domain.clone(),
+        counter: trust.key,
+        endorsement: trust.endorsement,
+    };
+    let (membership, own) = (membership(config), replica_config(config, coverage));
+    let replica = assemble(&membership, own, options, service, keys.vote_signer(), keys.cosigner());
+    replica.map_err(|error| match error {
+        AssembleError::Keys(_) => RunError::new("config-policy", error),
+        AssembleError::NoCounter => RunError::new("counter-start", error),
+    })
 }
 
 fn edge(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> PbftEdge {
@@ -538,23 +545,6 @@ impl Trust {
             Box::new(move |request, answer| inbox.notify(Notice::Attested { request, answer }));
         Some((self.counter.clone()?, attested))
     }
-}
-
-fn engine(config: &Config, key: VoteSigner, trust: &Trust) -> Result<Engine, RunError> {
-    let ordering = &config.file().ordering;
-    let pbft = OrderingConfig {
-        window: ordering.window,
-        view_timeout: ordering.view_timeout(),
-        counter: trust.key,
-        endorsement: trust.endorsement,
-        ..OrderingConfig::new(config.me(), config.committee(), trust.domain.clone())
-    };
-    let (items, bytes) = (ordering.batch_requests_max, ordering.batch_bytes_max);
-    let lanes = DqbftConfig::new(config.me(), config.committee());
-    let lanes = DqbftConfig { view_timeout: ordering.view_timeout(), ..lanes };
-    let lanes = lanes.with_batches(items, bytes, config.instance().is_some());
-    Engine::new(config.engine(), pbft, lanes, key)
-        .ok_or_else(|| RunError::new("counter-start", "the engine has no trusted counter"))
 }
 
 /// The links to the other replicas, and what goes over them beside the replicas' protocol.

@@ -2,7 +2,8 @@
 
 use crate::error::RunError;
 use quorate_config::Config;
-use quorate_crypto::{KeyLock, ReplicaKeys, Verifier};
+use quorate_crypto::{KeyLock, Membership, ReplicaKeys, Verifier, VoteKeys};
+use quorate_types::Epoch;
 
 /// Loads the replica's keys. No other process on this host can use them while the lock is held.
 pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
@@ -20,9 +21,18 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
     Ok((keys, lock))
 }
 
+/// The members that the configuration lists.
+pub(crate) fn membership(config: &Config) -> Membership {
+    let votes = config.members().iter().map(|member| member.keys.vote).collect();
+    Membership {
+        epoch: Epoch(0),
+        committee: config.committee(),
+        vote_keys: VoteKeys::Ed25519(votes),
+        policy: config.policy().clone(),
+    }
+}
+
 /// Builds the verifier for the members' signatures.
 pub(crate) fn verifier(config: &Config) -> Result<Verifier, RunError> {
-    let votes: Vec<_> = config.members().iter().map(|member| member.keys.vote).collect();
-    Verifier::new(config.committee(), &votes, config.policy().clone())
-        .map_err(|error| RunError::new("config-policy", error))
+    membership(config).verifier().map_err(|error| RunError::new("config-policy", error))
 }
