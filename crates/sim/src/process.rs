@@ -484,6 +484,10 @@ impl Process {
         if !cfg!(debug_assertions) {
             self.replica.check_invariants();
         }
+        // A seeded bug has to reach the harm that it does, so that the outer checks are tested.
+        if !quorate_types::bug::is_any_seeded() {
+            self.replica.engine().check_invariants();
+        }
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Timer { timer, after } => acts.push(Act::Timer { timer, after }),

@@ -185,8 +185,16 @@ pub const fn seeded(_: Bug) -> bool {
     false
 }
 
+/// Whether any bug is seeded on this thread.
+#[cfg(not(feature = "seeded-bugs"))]
+#[inline]
+#[must_use]
+pub const fn is_any_seeded() -> bool {
+    false
+}
+
 #[cfg(feature = "seeded-bugs")]
-pub use switch::{Seeded, seed, seeded};
+pub use switch::{Seeded, is_any_seeded, seed, seeded};
 
 #[cfg(feature = "seeded-bugs")]
 mod switch {
@@ -201,6 +209,12 @@ mod switch {
     #[must_use]
     pub fn seeded(bug: Bug) -> bool {
         SEEDED.get() == Some(bug)
+    }
+
+    /// Whether any bug is seeded on this thread.
+    #[must_use]
+    pub fn is_any_seeded() -> bool {
+        SEEDED.get().is_some()
     }
 
     /// Has this thread make a mistake, or none, until what this gives is dropped.

@@ -774,7 +774,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     /// The thorough check, which follows every input in this crate's tests. It is off while a bug
     /// is seeded, because the model check must reach the harm that the bug does.
     fn check_all_slots(&self) {
-        if !Bug::ALL.iter().any(|bug| seeded(*bug)) {
+        if !quorate_types::bug::is_any_seeded() {
             self.check_invariants();
             for (number, slot) in &self.state.slots {
                 invariants::check_slot(&self.state, &self.voting, *number, slot);
