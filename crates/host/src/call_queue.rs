@@ -94,6 +94,11 @@ impl CallQueue {
         self.waiting.as_ref()?.calls.first().map(|call| call.index)
     }
 
+    /// Whether no call waits, and none is on its way.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_none() && self.work.is_empty()
+    }
+
     /// The agreed time of the calls that wait.
     pub(super) fn time(&self) -> Option<UnixMillis> {
         self.waiting.as_ref()?.calls.first().map(|call| call.time)

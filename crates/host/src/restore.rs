@@ -204,6 +204,21 @@ impl<D: Disk> Restorer<D> {
         self.next < index.min(self.past.end())
     }
 
+    /// Whether the log has a request that the instance has not executed. A replica that has lost
+    /// its disk gets such requests from the others, without a call.
+    pub(super) fn misses_request(&mut self) -> bool {
+        // With versions of a program, `look` has passed the entries that are no requests.
+        while self.schedule.is_none() && self.next < self.past.end() {
+            match self.past.item(self.next).and_then(|item| self.past.call(self.next, &item)) {
+                Ok(None) => self.next = self.next.next(),
+                _ => return true,
+            }
+        }
+        self.schedule.is_some()
+            && self.look().is_ok_and(|is_followed| !is_followed)
+            && self.next < self.past.end()
+    }
+
     /// Whether another version of the program goes on here. The log tells it in entries that no
     /// instance executes.
     pub(super) fn is_followed(&mut self) -> bool {

@@ -196,6 +196,7 @@ impl<D: Disk> Hosting<D> {
             if self.restorer.is_followed()
                 || self.restorer.is_lost()
                 || self.queue.first().is_some_and(|it| self.restorer.is_before(it))
+                || self.queue.is_empty() && self.restorer.misses_request()
             {
                 self.restore().await?;
                 continue;

@@ -327,6 +327,19 @@ async fn a_difference_that_nobody_tells_of_is_found_in_the_log() {
 }
 
 #[tokio::test]
+async fn requests_that_reach_the_log_without_a_call_are_executed_at_once() {
+    let fake = counter().await;
+    let mut scene = Scene::new(&fake.address, None, true, &[]);
+    scene.record("/a", said("1"));
+    scene.record("/b", said("2"));
+    scene.host.grown();
+    scene.comes_to(InstanceState::InStep { next: Index(3) }).await;
+    scene.record("/c", said("another"));
+    scene.host.grown();
+    scene.comes_to(InstanceState::Fenced).await;
+}
+
+#[tokio::test]
 async fn a_restarted_replica_brings_its_copy_in_step_before_the_next_call() {
     let fake = counter().await;
     let past = [("/a", said("1")), ("/b", said("2"))];
