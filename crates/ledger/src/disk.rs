@@ -125,6 +125,9 @@ impl DiskError {
             Self::ReadOnly { .. } => "read-only",
             Self::Descriptors { .. } => "descriptors-none",
             Self::Missing { .. } => "file-missing",
+            Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+                "file-denied"
+            }
             Self::Io { .. } => "disk-failed",
         }
     }

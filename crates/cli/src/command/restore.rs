@@ -63,6 +63,7 @@ impl Restore {
             .map_err(backup::BackupError::from)
             .and_then(|from| backup::restore(&config, &from))
             .map_err(|error| failure(&error))?;
+        files::give_to_owner_of(&data, &self.config)?;
         let (size, replica) = (copied.certificate.head.size, config.me());
         if console.is_json() {
             console.json(&serde_json::json!({

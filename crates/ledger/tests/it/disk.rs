@@ -84,10 +84,10 @@ fn system_errors_are_told_apart() {
     let code = |number| {
         DiskError::from_io("append", "f", std::io::Error::from_raw_os_error(number)).code()
     };
-    // ENOSPC, EDQUOT, EROFS, ENOENT, EIO as Linux numbers them.
+    // ENOSPC, EDQUOT, EROFS, ENOENT, EACCES, EIO as Linux numbers them.
     assert_eq!(
-        [28, 122, 30, 2, 5].map(code),
-        ["disk-full", "disk-full", "read-only", "file-missing", "disk-failed"]
+        [28, 122, 30, 2, 13, 5].map(code),
+        ["disk-full", "disk-full", "read-only", "file-missing", "file-denied", "disk-failed"]
     );
 }
 

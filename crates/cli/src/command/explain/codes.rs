@@ -260,7 +260,11 @@ pub(super) const ALL: &[(&str, &str)] = &[
          names the `[copy]` of a replica); or the service is not deterministic; or enough \
          instances lied together.",
     ),
-    ("audit-from", "The log has fewer entries than --from asks for."),
+    (
+        "audit-from",
+        "The log has fewer entries than --from asks for, or a fresh instance would have to begin \
+         after the first request.",
+    ),
     ("audit-folder", "The folder is no data folder of a replica."),
     // Policies and keys in them.
     (
@@ -702,6 +706,11 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "file-missing",
         "A file of the data folder is not there. If the whole folder was lost, start \
          with an empty one: the replica rejoins.",
+    ),
+    (
+        "file-denied",
+        "This user may not use a file of the data folder, most often because root made it. Nothing \
+         is lost: give the folder to the replica's user (`chown -R`), and start again.",
     ),
     (
         "disk-failed",
