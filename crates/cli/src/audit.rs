@@ -143,11 +143,8 @@ pub(crate) async fn audit(
     }
     let bar = progress(console, certified.head.size);
     let pruned = source.pruned();
-    if let (1.., Some(instance)) = (pruned, &instance) {
-        let url = instance.url();
-        let message = format!("{url} cannot begin at entry {pruned}: what lies before was pruned");
-        return Err(Failure::usage("audit-from", message).into());
-    }
+    // No instance can begin after the first request. The report says that nothing was executed.
+    instance = instance.filter(|_| pruned == 0);
     walk.skip_exchanges(pruned);
     while walk.next() < certified.head.size {
         bundle(source, &mut walk, (policy, certified.head.size), instance.as_deref_mut(), &bar)

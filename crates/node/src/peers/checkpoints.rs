@@ -106,9 +106,9 @@ impl Checkpoints {
         self.vouched.load(Relaxed)
     }
 
-    /// Whether replicas should hold a later state alike by now, in a log of that size.
-    pub(crate) fn is_overdue(&self, size: u64) -> bool {
-        size.saturating_sub(self.vouched()) > self.every.saturating_mul(3)
+    /// Whether replicas should hold a later state alike by now, after so many entries without one.
+    pub(crate) fn is_overdue(&self, entries: u64) -> bool {
+        entries > self.every.saturating_mul(3)
     }
 
     /// Takes a frame of this kind; `false` for any other.
