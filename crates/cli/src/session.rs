@@ -22,6 +22,11 @@ use tokio::net::TcpListener;
 /// The largest body of a request or a reply, in bytes.
 pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
 
+/// Where to look for a free port at which a program reaches its database. Its sandbox closes the
+/// ports that the system hands out.
+pub(crate) const DATABASE_HOST: [u8; 4] = [127, 0, 0, 2];
+pub(crate) const DATABASE_PORTS: std::ops::Range<u16> = 6500..6600;
+
 /// How often the files of a certificate are checked for a renewal.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 

@@ -35,6 +35,14 @@ pub(crate) struct ProgramArguments {
 }
 
 impl ProgramArguments {
+    /// The options that delay a replay, and whether each is given.
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 2] {
+        [
+            ("--ready-output", self.ready_output.is_some()),
+            ("--start-wait-ms", self.start_wait_ms.is_some()),
+        ]
+    }
+
     /// Whether a cluster was created with a different program than these arguments name.
     pub(crate) fn differs(&self, table: &InstanceTable) -> bool {
         let files = self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default());

@@ -40,7 +40,7 @@ pub use files::{FilesError, copy_files};
 pub use guard::run_program;
 pub use port::Port;
 pub use readiness::Readiness;
-pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS};
+pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS, port_range};
 pub use versions::Inheritance;
 
 pub use descendants::parent_of;

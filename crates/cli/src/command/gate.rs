@@ -36,6 +36,9 @@ pub(crate) struct Gate {
     /// With --check-log, check them
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
+    /// With --check-log: keys that the gate had before; as often as needed, from the oldest on
+    #[arg(long, value_name = "FILE", requires_all = ["keys", "check_log"])]
+    earlier_keys: Vec<PathBuf>,
     #[command(flatten)]
     certificate: Certificate,
     /// How many middle tiers there are; 2f+1 survive f faults
@@ -69,7 +72,8 @@ pub(crate) struct Gate {
 impl Gate {
     /// Serves until it is told to stop.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let keys = self.keys.as_deref().map(public_keys).transpose()?.unwrap_or_default();
+        let files = self.earlier_keys.iter().chain(&self.keys);
+        let mut keys = files.map(|it| public_keys(it)).collect::<Result<Vec<_>, _>>()?;
         if let Some(path) = &self.check_log {
             return check_log(path, &keys, console);
         }
@@ -78,7 +82,7 @@ impl Gate {
             upstream: database(self.upstream.as_deref().unwrap_or_default())?,
             reader: self.read_upstream.as_deref().map(database).transpose()?,
             tls: None,
-            keys,
+            keys: keys.pop().unwrap_or_default(),
             replicas: self.replicas,
             folder: self.dir.clone(),
             connections_max: usize::from(self.connections),
@@ -130,19 +134,16 @@ impl Gate {
 
 fn check_log(
     path: &std::path::Path,
-    keys: &[PublicKey],
+    keys: &[Vec<PublicKey>],
     console: &Console,
 ) -> Result<Exit, Failure> {
-    let summary = Summary::check(path, &Vec::from_iter((!keys.is_empty()).then(|| keys.to_vec())))
-        .map_err(|error| {
-            let error = GateError::Journal(error);
-            match error.code() {
-                code @ ("gate-log-changed" | "gate-log-unsigned") => {
-                    Failure::not_verified(code, error)
-                }
-                code => Failure::usage(code, error),
-            }
-        })?;
+    let summary = Summary::check(path, keys).map_err(|error| {
+        let error = GateError::Journal(error);
+        match error.code() {
+            code @ ("gate-log-changed" | "gate-log-unsigned") => Failure::not_verified(code, error),
+            code => Failure::usage(code, error),
+        }
+    })?;
     let Summary { lines, operations, committed, deviations, head, signed, .. } = &summary;
     if !keys.is_empty() && *operations > 0 && *signed == 0 {
         let message = format!("{}: no operation is signed", path.display());

@@ -25,6 +25,7 @@ pub use access::POSTGRES_SOCKETS;
 pub use exceptions::{Allowance, Exceptions};
 pub use kernel::Kernel;
 pub(super) use kernel::Trial;
+pub use rules::port_range;
 
 use super::{ProgramPlan, files};
 use access::Access;

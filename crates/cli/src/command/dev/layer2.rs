@@ -59,6 +59,10 @@ impl Member {
 }
 
 impl Layer2Arguments {
+    pub(super) fn is_asked(&self) -> bool {
+        self.layer2
+    }
+
     /// Makes the members' keys; gives them as `layer2` in `quorate.toml` has them.
     pub(super) fn make_keys(&self, dir: &Path) -> Result<Vec<String>, Failure> {
         if !self.layer2 {

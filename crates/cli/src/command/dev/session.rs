@@ -71,8 +71,11 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
         ("--engine", dev.engine.is_some()),
         ("--service", dev.service.is_some()),
         ("--name", dev.name.is_some()),
+        ("--layer2", dev.layer2.is_asked()),
     ];
-    if let Some((option, _)) = senseless.iter().find(|(_, is_given)| *is_given) {
+    if let Some((option, _)) =
+        senseless.into_iter().chain(dev.program.replay_options()).find(|it| it.1)
+    {
         let message = format!("{option} belongs to a cluster that orders requests");
         return Err(Failure::usage("dev-session", message).hint("leave it out with --session"));
     }
@@ -90,6 +93,15 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     ended.map(|()| Exit::Done)
 }
 
+/// Where the gate listens: at this port, unless the sandbox closes it to programs.
+fn gate_address(port: u16) -> SocketAddr {
+    let wanted = SocketAddr::from(([127, 0, 0, 1], port));
+    let is_closed = quorate_host::program::port_range().contains(&port);
+    let mut others =
+        session::DATABASE_PORTS.map(|it| SocketAddr::from((session::DATABASE_HOST, it)));
+    others.find(|it| is_closed && std::net::TcpListener::bind(it).is_ok()).unwrap_or(wanted)
+}
+
 async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal()?);
     let n = dev.replicas.unwrap_or(3);
@@ -97,8 +109,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let database = session::database(dev.session.database.as_deref().unwrap_or_default())?;
     let closed_ports = database.tcp_port().into_iter().collect();
     let options = Options {
-        // Programs may not connect to ports that the system hands out: other instances have those.
-        listen: SocketAddr::from(([127, 0, 0, 1], port + 1)),
+        listen: gate_address(port + 1),
         upstream: database,
         reader: None,
         tls: None,
@@ -282,4 +293,16 @@ fn say_ready(
         folder.display(),
         log.display(),
     ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gate_listens_where_programs_may_connect() {
+        let closed = quorate_host::program::port_range();
+        assert_eq!(gate_address(8401).port(), 8401);
+        assert!(!closed.contains(&gate_address(*closed.start()).port()));
+    }
 }

@@ -36,10 +36,6 @@ use tokio::sync::{mpsc, watch};
 const TIER_KEY: &str = "tier.key";
 const MADE: &str = "made";
 
-/// Where a relay looks for a free port. A program's sandbox closes those that the system hands out.
-const RELAY_HOST: [u8; 4] = [127, 0, 0, 2];
-const RELAY_PORTS: std::ops::Range<u16> = 6500..6600;
-
 /// Where a sidecar listens, and its certificate.
 type Listen<'a> = (SocketAddr, &'a Certificate);
 
@@ -163,7 +159,8 @@ impl Arguments {
         if gate.login().1.is_empty() {
             return Err(wrong("the URL has no password".to_owned()));
         }
-        let free = RELAY_PORTS.map(|port| SocketAddr::from((RELAY_HOST, port)));
+        let free = crate::session::DATABASE_PORTS
+            .map(|port| SocketAddr::from((crate::session::DATABASE_HOST, port)));
         for listen in self.database_listen.map_or_else(|| free.collect(), |it| vec![it]) {
             let opened = Relay::open(listen, gate.clone(), key.clone()).await;
             match opened.and_then(|relay| Ok((relay.url()?, relay))) {

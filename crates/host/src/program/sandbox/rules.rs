@@ -70,7 +70,9 @@ fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
     })
 }
 
-fn port_range() -> RangeInclusive<u16> {
+/// The ports that the system hands out. Instances listen there, so programs may not connect to them.
+#[must_use]
+pub fn port_range() -> RangeInclusive<u16> {
     let text = fs::read_to_string(PORT_RANGE).unwrap_or_default();
     let mut numbers = text.split_whitespace().map_while(|number| number.parse().ok());
     match (numbers.next(), numbers.next()) {
