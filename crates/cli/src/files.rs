@@ -218,13 +218,13 @@ mod tests {
     fn what_root_restores_belongs_to_the_replicas_user() {
         use std::os::unix::fs::{MetadataExt as _, chown};
         let home = tempfile::tempdir().unwrap();
-        if chown(home.path(), Some(4321), Some(4321)).is_err() {
-            return eprintln!("skipped: only root can give files away");
-        }
+        // Only root can give files away. For another user, nothing may change.
+        let _ = chown(home.path(), Some(4321), Some(4321));
+        let owner = home.path().metadata().unwrap().uid();
         let file = home.path().join("data/log/entries");
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(&file, "").unwrap();
         give_to_owner_of(&home.path().join("data"), &home.path().join("quorate.toml")).unwrap();
-        assert!(file.ancestors().take(3).all(|it| it.metadata().unwrap().uid() == 4321));
+        assert!(file.ancestors().take(3).all(|it| it.metadata().unwrap().uid() == owner));
     }
 }
