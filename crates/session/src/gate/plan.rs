@@ -131,6 +131,28 @@ impl Names {
         own.flatten().unwrap_or_else(|| name.to_owned())
     }
 
+    /// Why the gate does not run a text. It cannot put its own names into one that it cannot read.
+    fn refusal(&self, script: &Script) -> Option<&'static str> {
+        const USES: [&str; 8] =
+            ["savepoint", "release", "rollback", "fetch", "move", "close", "execute", "deallocate"];
+        if script.refused.is_some() || self.own.is_empty() || !script.has_form(&[Form::Unsure]) {
+            return script.refused;
+        }
+        let text = script.text.to_lowercase();
+        let has = |word: &str| {
+            let is_in_word = |it: char| it.is_alphanumeric() || it == '_';
+            text.match_indices(word).any(|(at, _)| {
+                !text[..at].ends_with(is_in_word)
+                    && !text[at + word.len()..].starts_with(is_in_word)
+            })
+        };
+        let is_needed =
+            USES.into_iter().any(has) && self.own.keys().any(|it| has(&it.1.to_lowercase()));
+        is_needed.then_some(
+            "a savepoint, cursor or statement name in one text with U& or \\': send it separately",
+        )
+    }
+
     pub(super) fn end_transaction(&mut self) {
         self.portals.clear();
         self.own.retain(|_, it| it.1);
@@ -213,8 +235,7 @@ impl Plan {
 
     pub(super) fn query(&mut self, names: &mut Names, script: Script) {
         names.statements.remove("");
-        let refused = script.refused;
-        if let Some(what) = refused {
+        if let Some(what) = names.refusal(&script) {
             self.refuse_feature(what);
         }
         if self.is_refused {
@@ -301,7 +322,7 @@ impl Plan {
 
     fn parse(&mut self, names: &mut Names, name: &str, text: &str, types: Vec<u32>) {
         let script = Arc::new(Script::read(text));
-        if let Some(what) = script.refused {
+        if let Some(what) = names.refusal(&script) {
             return self.refuse_feature(what);
         }
         let is_full = names.statements.len() + self.statements.len() >= KEPT_MAX

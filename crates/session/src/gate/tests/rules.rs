@@ -222,7 +222,8 @@ async fn rule_9_a_slow_replica_delays_nobody_and_a_lonely_one_changes_nothing() 
 async fn rule_10_what_the_gate_does_not_do_is_refused_with_the_way_out() {
     let Some(stage) = Stage::new().await else { return };
     let mut replica = stage.replica(0, "s10").await;
-    for sql in ["COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'"] {
+    replica.text("BEGIN; SAVEPOINT a").await.unwrap();
+    for sql in ["SELECT 'b\\'; ROLLBACK TO a", "COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'"] {
         let refused = replica.text(sql).await.unwrap_err().to_string();
         assert!(refused.contains("the gate does not do this"), "{sql}: {refused}");
     }
