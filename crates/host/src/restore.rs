@@ -48,6 +48,9 @@ pub(super) struct Restorer<D> {
     sight: Arc<InstanceFigures>,
     /// The instance executed everything before this place, unless it is lost.
     next: Index,
+    /// What a replay continues from. After a start on an empty log, the requests that the replica
+    /// then fetches are the real restore, and get its checks.
+    continues: Start,
     /// Whether the instance was sent anything since its beginning.
     touched: bool,
     lost: bool,
@@ -117,6 +120,7 @@ impl<D: Disk> Restorer<D> {
             saves,
             sight,
             next: BEGINNING,
+            continues: Start::Lagging,
             touched: false,
             lost: false,
             listeners: None,
@@ -386,7 +390,7 @@ impl<D: Disk> Restorer<D> {
     async fn catch_up_in_version(&mut self) -> Result<(), Lost> {
         let was_lost = self.lost;
         let start = match was_lost {
-            false => Start::Lagging,
+            false => self.continues,
             true if self.start_again().await? => Start::Snapshot,
             true => Start::Reset,
         };
@@ -394,6 +398,9 @@ impl<D: Disk> Restorer<D> {
         let from = self.next.0;
         if let Some((difference, logged)) = self.next_difference(start).await? {
             return Err(self.reject(difference, &logged, start).await);
+        }
+        if was_lost {
+            self.continues = if self.touched { Start::Lagging } else { start };
         }
         self.review.matched();
         if let Some(saves) = &mut self.saves {
@@ -654,6 +661,7 @@ impl<D: Disk> Restorer<D> {
             }
         }
         if !self.lost && !served.answers.is_empty() {
+            self.continues = Start::Lagging;
             self.served = Some(served);
         }
         answers.resize(calls.len(), None);

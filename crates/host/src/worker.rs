@@ -175,7 +175,7 @@ impl<D: Disk> Hosting<D> {
 
     /// Gets the instance in step, and the call that waits executed.
     async fn settle(&mut self) -> Result<(), Ended> {
-        let mut saved = false;
+        let (mut saved, mut has_restored) = (false, false);
         loop {
             if self.queue.is_disk_lost() {
                 self.restorer.lose(&Lost::Restarted);
@@ -196,8 +196,10 @@ impl<D: Disk> Hosting<D> {
             if self.restorer.is_followed()
                 || self.restorer.is_lost()
                 || self.queue.first().is_some_and(|it| self.restorer.is_before(it))
-                || self.queue.is_empty() && self.restorer.misses_request()
+                // An instance that is not up yet is asked again when the log grows.
+                || !has_restored && self.queue.is_empty() && self.restorer.misses_request()
             {
+                has_restored = true;
                 self.restore().await?;
                 continue;
             }

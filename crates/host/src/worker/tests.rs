@@ -340,6 +340,20 @@ async fn requests_that_reach_the_log_without_a_call_are_executed_at_once() {
 }
 
 #[tokio::test]
+async fn a_difference_in_requests_fetched_after_a_lost_disk_is_one_of_the_replay() {
+    let fake = counter().await;
+    let mut scene = Scene::new(&fake.address, reset_of(&fake), false, &[]);
+    scene.comes_to(InstanceState::InStep { next: Index(1) }).await;
+    scene.record("/a", said("another"));
+    scene.host.grown();
+    let code = || scene.host.sight().trouble().map(|it| it.code);
+    while code().is_none_or(|it| it == Lost::Restarted.code()) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(code(), Some("replay-differs"));
+}
+
+#[tokio::test]
 async fn a_restarted_replica_brings_its_copy_in_step_before_the_next_call() {
     let fake = counter().await;
     let past = [("/a", said("1")), ("/b", said("2"))];
