@@ -143,8 +143,13 @@ pub(crate) async fn audit(
     }
     let bar = progress(console, certified.head.size);
     let pruned = source.pruned();
-    // No instance can begin after the first request. The report says that nothing was executed.
-    instance = instance.filter(|_| pruned == 0);
+    // No instance can begin after the first request. `--config` has other uses, so with it alone
+    // the audit goes on, and its report says that nothing was executed.
+    if let Some(instance) = instance.take_if(|_| pruned > 0).filter(|it| it.is_external()) {
+        let url = instance.url();
+        let message = format!("{url} cannot begin at entry {pruned}: what lies before was pruned");
+        return Err(Failure::usage("audit-from", message).into());
+    }
     walk.skip_exchanges(pruned);
     while walk.next() < certified.head.size {
         bundle(source, &mut walk, (policy, certified.head.size), instance.as_deref_mut(), &bar)

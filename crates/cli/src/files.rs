@@ -164,9 +164,12 @@ pub(crate) fn fresh_folder(prefix: &str) -> Result<PathBuf, Failure> {
 /// that user.
 pub(crate) fn give_to_owner_of(folder: &Path, config: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::{MetadataExt as _, lchown};
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
     let home = config.with_file_name(".");
     let owner = fs::metadata(&home).map_err(|error| Failure::file(&home, &error))?;
-    let mut paths = vec![folder.to_owned()];
+    let mut paths = vec![folder.canonicalize().map_err(|error| Failure::file(folder, &error))?];
     while let Some(path) = paths.pop().filter(|_| owner.uid() != 0) {
         let mut give = || {
             let found = fs::symlink_metadata(&path)?;

@@ -127,6 +127,11 @@ impl Upstream {
         })
     }
 
+    /// Whether the operator started the instance, and not the audit.
+    pub(crate) fn is_external(&self) -> bool {
+        self.started.is_none()
+    }
+
     /// Where the instance is.
     pub(super) fn url(&self) -> &str {
         &self.url

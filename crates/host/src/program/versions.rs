@@ -164,14 +164,18 @@ impl Versions {
             return Ok(());
         }
         let path = self.folder(version).join(READY);
-        let bytes = serde_json::json!([output, wait_ms]).to_string();
+        let stored = self.stored_readiness(version);
+        let bytes = serde_json::json!([output.or(stored.0), wait_ms.or(stored.1)]).to_string();
         write(&path, bytes).map_err(FilesError::at(&path))
     }
 
-    fn readiness(&self, version: &Digest, configured: &Readiness) -> Readiness {
+    fn stored_readiness(&self, version: &Digest) -> (Option<String>, Option<u64>) {
         let bytes = fs::read(self.folder(version).join(READY)).unwrap_or_default();
-        let (output, wait_ms): (Option<String>, Option<u64>) =
-            serde_json::from_slice(&bytes).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn readiness(&self, version: &Digest, configured: &Readiness) -> Readiness {
+        let (output, wait_ms) = self.stored_readiness(version);
         Readiness {
             output: output.or_else(|| configured.output.clone()),
             wait: wait_ms.map_or(configured.wait, Duration::from_millis),

@@ -68,6 +68,10 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         let (versions, run, files) = (Versions::beside(&plan.home), new.run, new.files);
         let added = blocking(move || {
             let (version, is_new) = versions.add(&run, files.as_deref())?;
+            // The command may yet be refused, because this version runs already.
+            if !is_new && !new.accept {
+                return Ok((version, is_new));
+            }
             let noted = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
             noted.map(|()| (version, is_new))
         });
