@@ -407,6 +407,7 @@ impl Config {
                 limits.in_flight_body_bytes_max =
                     16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
             }
+            layer2::admit_batches(&mut file);
         }
         Self::check(file, folder)
     }

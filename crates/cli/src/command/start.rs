@@ -38,7 +38,6 @@ impl Start {
         let service = config
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;
-        config.check_batches_fit().map_err(|error| Failure::config(&self.config, &error))?;
         if config.is_exposed() && !self.insecure_http {
             let message = format!(
                 "the gateway of {} can be reached from elsewhere, without TLS",

@@ -1,6 +1,6 @@
 //! The members of layer 2, as the configuration names them.
 
-use super::{Config, ConfigError, ConfigFile, PROGRAM, is_outside, value};
+use super::{ConfigError, ConfigFile, PROGRAM, is_outside, value};
 use crate::member::parse_key;
 use quorate_proof::{
     ChainRules,
@@ -14,25 +14,13 @@ const BODY_BYTES_MIN: usize = (4 << 20) + (256 << 10);
 // A batch has its records, four bytes of length for each, and a seal with signatures.
 const _: () = assert!(RECORD_BYTES_MAX + 4 * BATCH_RECORDS_MAX + 4096 <= BODY_BYTES_MIN);
 
-impl Config {
-    /// Checks that the gateway admits every batch of layer 2. A sequencer has promised a batch's
-    /// answers and cannot make it smaller, so one refused batch would block the chain.
-    ///
-    /// Only a replica that starts needs this, so that backups and audits work with any limit.
-    ///
-    /// # Errors
-    /// [`ConfigError`] that names the limit.
-    pub fn check_batches_fit(&self) -> Result<(), ConfigError> {
-        let limits = &self.file.limits;
-        let limits = [
-            ("limits.body_bytes_max", limits.body_bytes_max),
-            ("limits.in_flight_body_bytes_max", limits.in_flight_body_bytes_max),
-        ];
-        let reason = "at least 4456448 (4.25 MiB) on a chain with a layer 2, so that every batch \
-                      of a sequencer fits; raise it or remove it, at all replicas";
-        match limits.iter().find(|(_, bytes)| *bytes < BODY_BYTES_MIN && !self.layer2.is_empty()) {
-            Some((field, bytes)) => Err(value(*field, bytes.to_string(), reason)),
-            None => Ok(()),
+/// Raises limits that would refuse a batch. A sequencer has promised a batch's answers and cannot
+/// make it smaller, so one refused batch would block the chain.
+pub(super) fn admit_batches(file: &mut ConfigFile) {
+    let limits = &mut file.limits;
+    for limit in [&mut limits.body_bytes_max, &mut limits.in_flight_body_bytes_max] {
+        if !file.layer2.is_empty() {
+            *limit = BODY_BYTES_MIN.max(*limit);
         }
     }
 }

@@ -256,17 +256,18 @@ fn bytes_that_are_no_configuration_never_panic() {
 }
 
 #[test]
-fn a_limit_that_would_refuse_a_batch_of_layer_2_is_named() {
-    let sequencers = vec![format!("s0 {}", key(101)), format!("s1 {}", key(102))];
-    for field in ["limits.body_bytes_max", "limits.in_flight_body_bytes_max"] {
-        let check = |bytes: i64, layer2: &[String]| {
-            let mut table = with(field, bytes);
-            table.insert("rules".to_owned(), 2.into());
-            table.insert("layer2".to_owned(), layer2.to_vec().into());
-            load(&table).unwrap().check_batches_fit().map_err(|error| error.to_string())
-        };
-        let refused = check(4_456_447, &sequencers).unwrap_err();
-        assert!(refused.starts_with(field) && refused.contains("at least 4456448"), "{refused}");
-        assert_eq!((check(4_456_448, &sequencers), check(1_000, &[])), (Ok(()), Ok(())));
-    }
+fn a_limit_that_would_refuse_a_batch_of_layer_2_is_raised() {
+    let limits = |layer2: &[String]| {
+        let mut table = with("limits.body_bytes_max", 1_000);
+        table["limits"]
+            .as_table_mut()
+            .unwrap()
+            .insert("in_flight_body_bytes_max".into(), 2_000.into());
+        table.insert("rules".to_owned(), 2.into());
+        table.insert("layer2".to_owned(), layer2.to_vec().into());
+        let limits = load(&table).unwrap().file().limits.clone();
+        [limits.body_bytes_max, limits.in_flight_body_bytes_max]
+    };
+    assert_eq!(limits(&[format!("s0 {}", key(101)), format!("s1 {}", key(102))]), [4_456_448; 2]);
+    assert_eq!(limits(&[]), [1_000, 2_000]);
 }
