@@ -133,8 +133,7 @@ impl Names {
 
     /// Why the gate does not run a text. It cannot put its own names into one that it cannot read.
     fn refusal(&self, script: &Script) -> Option<&'static str> {
-        const USES: [&str; 8] =
-            ["savepoint", "release", "rollback", "fetch", "move", "close", "execute", "deallocate"];
+        const USES: &str = "savepoint release rollback declare fetch move close current prepare execute deallocate";
         if script.refused.is_some() || self.own.is_empty() || !script.has_form(&[Form::Unsure]) {
             return script.refused;
         }
@@ -147,7 +146,7 @@ impl Names {
             })
         };
         let is_needed =
-            USES.into_iter().any(has) && self.own.keys().any(|it| has(&it.1.to_lowercase()));
+            USES.split(' ').any(has) && self.own.keys().any(|it| has(&it.1.to_lowercase()));
         is_needed.then_some(
             "a savepoint, cursor or statement name in one text with U& or \\': send it separately",
         )

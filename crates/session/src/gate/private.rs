@@ -211,6 +211,7 @@ impl Connection {
             && (self.transaction.has_read_alone || batch.any(may_read));
         let shows_level = |it: &Script| {
             it.has_form(&[Form::Query, Form::Show]) && it.text.to_lowercase().contains("isolation")
+                || it.has_form(&[Form::Show]) && it.has(&["all"])
         };
         // It would show the level of the gate's own transaction.
         if is_lowered && batch.any(shows_level) {

@@ -156,7 +156,8 @@ impl Random {
                 // Only the comments around a text may differ between instances.
                 let both = format!("{}\n; {}", self.statement(), self.statement());
                 // The gate refuses a name beside quotes that depend on a setting.
-                let has_name = ["@", "FETCH", "CLOSE"].iter().any(|it| both.contains(it));
+                let has_name =
+                    ["@", "DECLARE", "FETCH", "CLOSE"].iter().any(|it| both.contains(it));
                 let is_unsure = both.contains("'a\\'") && has_name;
                 let both = both.replace("/* @", "/*").replace("-- @", "--");
                 Group::Query(if is_unsure { self.statement() } else { both })
