@@ -54,7 +54,7 @@ impl Keys {
         Ok(())
     }
 
-    /// A commit for which a request claimed its key failed. The key is free if that was the only one.
+    /// A commit that claimed its request's key failed. If it was the only one, the key is free.
     pub(crate) fn release(&self, request: &str) {
         let Some((key, _)) = read(request) else { return };
         if let Entry::Occupied(mut owner) = locked(&self.0).0.entry(key) {

@@ -133,7 +133,8 @@ impl Names {
 
     /// Why the gate does not run a text. It cannot put its own names into one that it cannot read.
     fn refusal(&self, script: &Script) -> Option<&'static str> {
-        const USES: &str = "savepoint release rollback declare fetch move close current prepare execute deallocate";
+        const USES: &str = "savepoint release rollback declare fetch move close current prepare \
+                            execute deallocate";
         if script.refused.is_some() || self.own.is_empty() || !script.has_form(&[Form::Unsure]) {
             return script.refused;
         }

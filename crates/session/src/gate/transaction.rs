@@ -113,7 +113,7 @@ impl Transaction {
 
     /// Whether the transaction has failed, so that PostgreSQL will execute nothing of a batch.
     pub(super) fn refuses(&self, batch: &Batch) -> bool {
-        // The status is known only after a Sync. A portal of an earlier batch could hold a ROLLBACK.
+        // Only a Sync tells the status. A portal of an earlier batch could hold a ROLLBACK.
         self.status == b'E'
             && self.phase == Phase::Ready
             && batch.is_closed()

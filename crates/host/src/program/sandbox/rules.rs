@@ -70,7 +70,7 @@ fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
     })
 }
 
-/// The ports that the system hands out. Instances listen there, so programs may not connect to them.
+/// The ports that the system hands out. Instances listen there, so the sandbox closes them.
 #[must_use]
 pub fn port_range() -> RangeInclusive<u16> {
     let text = fs::read_to_string(PORT_RANGE).unwrap_or_default();
