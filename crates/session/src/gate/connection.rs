@@ -267,6 +267,9 @@ impl Connection {
             self.transaction.remember(&prepared);
             self.transaction.phase = Phase::Unsynced;
         }
+        if is_idle && self.prepared.is_some() && batch.forms() == [Form::Begin] {
+            self.transaction.note_query_before_begin();
+        }
         if batch.is_synced() || !batch.forms().is_empty() {
             self.prepared = None;
         } else if is_idle && batch.only_prepares() && batch.takes_snapshot() {

@@ -135,7 +135,7 @@ impl Names {
     fn refusal(&self, script: &Script) -> Option<&'static str> {
         const USES: &str = "savepoint release rollback declare fetch move close current prepare \
                             execute deallocate";
-        if script.refused.is_some() || self.own.is_empty() || !script.has_form(&[Form::Unsure]) {
+        if script.refused.is_some() || !script.has_form(&[Form::Unsure]) {
             return script.refused;
         }
         let text = script.text.to_lowercase();
@@ -146,8 +146,8 @@ impl Names {
                     && !text[at + word.len()..].starts_with(is_in_word)
             })
         };
-        let is_needed =
-            USES.split(' ').any(has) && self.own.keys().any(|it| has(&it.1.to_lowercase()));
+        let is_needed = script.has(&["declare", "savepoint"])
+            || USES.split(' ').any(has) && self.own.keys().any(|it| has(&it.1.to_lowercase()));
         is_needed.then_some(
             "a savepoint, cursor or statement name in one text with U& or \\': send it separately",
         )

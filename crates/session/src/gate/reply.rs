@@ -184,7 +184,10 @@ impl Connection {
         let names = &mut self.names;
         let mut forget = |space: Space, name: Option<&String>| {
             let is_meant = |it: &String| name.is_none_or(|name| name == it) && !it.is_empty();
-            names.own.retain(|(kind, it), _| *kind != space || !is_meant(it));
+            // A later statement of the same text may create the name again.
+            let is_made =
+                |name: &String| script.names.iter().any(|it| it.is_new && it.name == *name);
+            names.own.retain(|(kind, it), _| *kind != space || !is_meant(it) || is_made(it));
             match space {
                 Space::Statement => names.statements.retain(|it, _| !is_meant(it)),
                 _ => names.portals.retain(|it, _| !is_meant(it)),

@@ -139,6 +139,11 @@ impl Transaction {
         self.private_query.get_or_insert(self.history.len());
     }
 
+    /// The same for a query before the `BEGIN` that comes now, without a Sync between them.
+    pub(super) fn note_query_before_begin(&mut self) {
+        self.private_query = Some(self.history.len() + 1);
+    }
+
     /// Notes the isolation level that the transaction may have once a batch has run. Tells whether
     /// the history has changed, so that a private connection has to run it again.
     pub(super) fn note_modes(&mut self, modes: &Modes, batch: &Batch) -> bool {
@@ -151,7 +156,7 @@ impl Transaction {
             return false;
         };
         // PostgreSQL refuses to change the modes after a query.
-        self.history.insert(at, Arc::new(Batch::query("SELECT")));
+        self.history.insert(at.min(self.history.len()), Arc::new(Batch::query("SELECT")));
         !may_keep_snapshot && !self.is_opaque
     }
 
