@@ -160,34 +160,6 @@ pub(crate) fn fresh_folder(prefix: &str) -> Result<PathBuf, Failure> {
     Ok(path)
 }
 
-/// Gives a folder that root made to the user whose folder holds `config`, since a replica runs as
-/// that user.
-pub(crate) fn give_to_owner_of(folder: &Path, config: &Path) -> Result<(), Failure> {
-    use std::os::unix::fs::{MetadataExt as _, lchown};
-    if !rustix::process::geteuid().is_root() {
-        return Ok(());
-    }
-    let home = config.with_file_name(".");
-    let owner = fs::metadata(&home).map_err(|error| Failure::file(&home, &error))?;
-    let mut paths = vec![folder.canonicalize().map_err(|error| Failure::file(folder, &error))?];
-    while let Some(path) = paths.pop().filter(|_| owner.uid() != 0) {
-        let mut give = || {
-            let found = fs::symlink_metadata(&path)?;
-            if found.is_dir() {
-                for entry in fs::read_dir(&path)? {
-                    paths.push(entry?.path());
-                }
-            }
-            match found.uid() {
-                0 => lchown(&path, Some(owner.uid()), Some(owner.gid())),
-                _ => Ok(()),
-            }
-        };
-        give().map_err(|error| Failure::file(&path, &error))?;
-    }
-    Ok(())
-}
-
 /// Removes a folder, and retries while a program that is ending still writes to it.
 pub(crate) fn remove_folder(path: &Path) {
     let until = Instant::now() + REMOVE_MAX;
@@ -215,19 +187,5 @@ mod tests {
         let failed = |text| or_missing_path(text, Failure::failed("connect", "refused")).message;
         assert!(failed("backup.zip").ends_with("was read as a URL, because no such file exists"));
         assert_eq!([failed("a:7400/b"), failed("http://a")], ["refused"; 2]);
-    }
-
-    #[test]
-    fn what_root_restores_belongs_to_the_replicas_user() {
-        use std::os::unix::fs::{MetadataExt as _, chown};
-        let home = tempfile::tempdir().unwrap();
-        // Only root can give files away. For another user, nothing may change.
-        let _ = chown(home.path(), Some(4321), Some(4321));
-        let owner = home.path().metadata().unwrap().uid();
-        let file = home.path().join("data/log/entries");
-        fs::create_dir_all(file.parent().unwrap()).unwrap();
-        fs::write(&file, "").unwrap();
-        give_to_owner_of(&home.path().join("data"), &home.path().join("quorate.toml")).unwrap();
-        assert!(file.ancestors().take(3).all(|it| it.metadata().unwrap().uid() == owner));
     }
 }

@@ -13,7 +13,10 @@ use quorate_config::Config;
 use quorate_ledger::Owner;
 use quorate_node::backup;
 use quorate_types::ReplicaId;
-use std::path::PathBuf;
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -63,7 +66,15 @@ impl Restore {
             .map_err(backup::BackupError::from)
             .and_then(|from| backup::restore(&config, &from))
             .map_err(|error| failure(&error))?;
-        files::give_to_owner_of(&data, &self.config)?;
+        let owner = |path: &Path| path.metadata().ok().map(|it| it.uid());
+        if let Some(user) = owner(&self.config).filter(|it| *it != 0)
+            && owner(&data.join("log")) == Some(0)
+        {
+            let data = data.display();
+            console.note(format_args!(
+                "root owns the files; before the start: chown -R {user} {data}"
+            ));
+        }
         let (size, replica) = (copied.certificate.head.size, config.me());
         if console.is_json() {
             console.json(&serde_json::json!({
