@@ -384,7 +384,7 @@ impl Connection {
         let (began, core) = (Instant::now(), Arc::clone(&self.core));
         let (mut failed, deadline) = (None, began + core.vote_timeout);
         let is_first = request.ballot().is_first(self.replica) && self.transaction.is_idle();
-        let alone_at = began + self.alone_after((request, ticket), batch, read, is_first);
+        let mut alone_at = began + self.alone_after((request, ticket), batch, read, is_first);
         let may_compare = read.is_none();
         loop {
             let changed = request.changed.notified();
@@ -419,6 +419,11 @@ impl Connection {
                         if core.change(request, answer) {
                             return Ok((None, outcome));
                         }
+                    }
+                    // Another instance may have borrowed the connection just now.
+                    None if trouble.is_none() => {
+                        let pause = began.elapsed().max(core.alone_after / 10);
+                        (read, alone_at) = (Some(class), Instant::now() + pause);
                     }
                     None => {}
                 }

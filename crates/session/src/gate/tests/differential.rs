@@ -229,8 +229,8 @@ async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<S
 }
 
 /// Seeds that once showed a difference.
-const ONCE_WRONG: [u64; 9] =
-    [2_604, 5_303, 27_323, 101_839, 109_364, 114_136, 200_013, 249_211, 341_575];
+const ONCE_WRONG: [u64; 10] =
+    [2_604, 5_303, 27_323, 101_839, 109_364, 114_136, 200_013, 249_211, 341_575, 368_365];
 
 fn seeds(cases: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
