@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Four applications behind `quorate dev --session`, each with 20 clients at once in three rounds:
 # while instance 0 is killed and restarted, with all instances, and with instance 1 killed for good.
-# Every request has to succeed, and the database has to hold each item once.
+# Every request has to succeed, no instance may deviate at the gate, and the database has to hold
+# each item once.
 #
 #   examples/session/applications/check.sh [django] [sequelize] [kinto] [trac]
 #
@@ -103,6 +104,7 @@ for name in "$@"; do
     round 3 r1
     wait_for "^r1's instance ended"
     [ "$(count)" = 60 ] || { echo "$name: the database holds $(count) of 60 items" && exit 1; }
+    ! grep '"do":"deviation"' "$dir/$name.tier/gate/audit.log" || exit 1
     echo "$name: right, $("$quorate" gate --check-log "$dir/$name.tier/gate/audit.log" | head -n1)"
     kill "${pids[-1]}" && wait "${pids[-1]}" || true
     unset 'pids[-1]'

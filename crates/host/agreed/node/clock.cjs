@@ -14,6 +14,12 @@ const now = () => agreed()?.clock.timeMs ?? realNow();
 /** How long a request has agreed counters, in ms. Some programs limit their work by them. */
 const COUNTERS_AGREED_MS = 5000;
 
+/** The global by which the session tier says how many timers of a request are ignored. */
+const IGNORED_MAX = Symbol.for("quorate.ignoredTimersMax");
+
+/** @type {WeakMap<object, number>} */
+const ignored = new WeakMap();
+
 /** Replaces the clocks. */
 function install() {
   follow(moveClock);
@@ -73,10 +79,25 @@ function moveClock(timer, { clock }) {
   if (!timer.hasRef?.() || typeof callback !== "function") return;
   let at = clock.timeMs;
   timer._onTimeout = function (/** @type {any[]} */ ...args) {
+    if (isIgnored(delay, clock)) return callback.apply(this, args);
     at += delay;
     clock.timeMs = Math.max(clock.timeMs, at);
     return callback.apply(this, args);
   };
+}
+
+/**
+ * Whether a timer without a delay leaves the clock alone. In the session tier the first ones of a
+ * request do: a restarted instance runs a library's one-time work in them, and the others do not.
+ *
+ * @param {number} delay
+ * @param {object} clock
+ */
+function isIgnored(delay, clock) {
+  const count = ignored.get(clock) ?? 0;
+  if (delay > 1 || count >= Number(Reflect.get(globalThis, IGNORED_MAX) ?? 0)) return false;
+  ignored.set(clock, count + 1);
+  return true;
 }
 
 module.exports = { install };

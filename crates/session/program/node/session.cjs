@@ -23,6 +23,8 @@ const BOUND = Symbol("quorate.session");
 /** @typedef {(this: any, ...args: any[]) => any} Method */
 
 if (process.env.QUORATE_SECRET_FILE) {
+  // After so many, a loop that polls the clock with `setTimeout(.., 0)` still ends.
+  Reflect.set(globalThis, Symbol.for("quorate.ignoredTimersMax"), 100);
   for (const { prototype } of [http.Server, https.Server]) {
     prototype.emit = handling(prototype.emit);
   }
