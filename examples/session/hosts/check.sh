@@ -46,6 +46,11 @@ start() {
     "$quorate" "${@:2}" "${tls[@]}" >> "$1.log" 2>&1 &
     pids+=($!) pid[$1]=$!
 }
+# stop SIGNAL NAME: fails if the process has ended by itself.
+stop() {
+    kill "-$1" "${pid[$2]}" || fail "$2 ended"
+    wait "${pid[$2]}" 2> /dev/null || [ "$1" = KILL ] || fail "$2 did not stop cleanly"
+}
 ready() {
     for name in "$@"; do
         until grep -q ^ready "$name.log"; do
@@ -89,7 +94,7 @@ expect "another authority" certificate \
     "$("$quorate" gate --dir other --upstream "${database/host.pem/other.pem}" 2>&1 || true)"
 
 # With r1 paused, nothing happens unless the restarted r2 counts.
-kill "${pid[r2]}" && wait "${pid[r2]}" || true
+stop TERM r2
 sidecar 2 && ready r2
 kill -STOP "${pid[r1]}"
 trap 'kill -CONT "${pid[r1]}"; finish' EXIT
@@ -99,7 +104,7 @@ kill -CONT "${pid[r1]}"
 key=(-H 'Idempotency-Key: 0b5e3a52-6f0e-4a0c-9d57-1c1f6f2f7a10')
 first=$(ask 0 /one "${key[@]}")
 expect "the first attempt" ' 200$' "$first"
-kill -9 "${pid[gate]}" && wait "${pid[gate]}" 2> /dev/null || true
+stop KILL gate
 gate
 [ "$(ask 1 /one "${key[@]}")" = "$first" ] || fail "a retry through the other side differs"
 book_all
