@@ -33,13 +33,13 @@ impl Answer {
     /// [`Client`](crate::Client) gives.
     #[must_use]
     pub fn proven(&self) -> Option<Proven> {
-        let coverage = match field(&self.response, "quorate-covers") {
+        let coverage = match header(&self.response, "quorate-covers") {
             Some(covers) => Coverage::parse(covers.trim()).ok()?,
             None => Coverage::default(),
         };
         let ReceivedResponse { status, fields, body } = self.response.clone();
         let response = with_defaults(Response { status, fields, body }, &coverage);
-        let proof = field(&self.response, "quorate-proof")?.trim();
+        let proof = header(&self.response, "quorate-proof")?.trim();
         let proof = proof.strip_prefix(':')?.strip_suffix(':')?;
         let proof = String::from_utf8(STANDARD.decode(proof).ok()?).ok()?;
         Some(Proven { response, facts: self.verdict.facts, proof })
@@ -152,10 +152,10 @@ impl SendError {
     }
 
     /// Whether no gateway could do anything with the request.
-    pub(crate) fn is_about_request(&self) -> bool {
+    pub(crate) fn is_request_error(&self) -> bool {
         match self {
             Self::Unsendable(_) => true,
-            Self::Transport(error) => error.is_about_request(),
+            Self::Transport(error) => error.is_request_error(),
             Self::Refused(_) | Self::NotVerified(_) => false,
         }
     }
@@ -185,12 +185,12 @@ struct Problem {
 /// whoever passes a result off as a refusal gains nothing, for a refusal is never believed.
 ///
 /// An error without a word of Quorate's is one of whatever stands in front of the gateways.
-pub(crate) fn refusal(response: &ReceivedResponse) -> Option<Refused> {
-    if response.status < 400 || field(response, "quorate-index").is_some() {
+pub(crate) fn parse_refusal(response: &ReceivedResponse) -> Option<Refused> {
+    if response.status < 400 || header(response, "quorate-index").is_some() {
         return None;
     }
     let Ok(problem) = serde_json::from_slice::<Problem>(&response.body) else {
-        return front_end(response);
+        return front_end_refusal(response);
     };
     if problem.proven {
         return None;
@@ -199,16 +199,16 @@ pub(crate) fn refusal(response: &ReceivedResponse) -> Option<Refused> {
         status: response.status,
         code: problem.code,
         detail: problem.detail,
-        retry_after_s: field(response, "retry-after").and_then(|value| value.parse().ok()),
+        retry_after_s: header(response, "retry-after").and_then(|value| value.parse().ok()),
         response: response.clone(),
     })
 }
 
-fn front_end(response: &ReceivedResponse) -> Option<Refused> {
+fn front_end_refusal(response: &ReceivedResponse) -> Option<Refused> {
     if response.fields.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with("quorate-")) {
         return None;
     }
-    let server = field(response, "server").map_or(String::new(), |it| format!(" ({it})"));
+    let server = header(response, "server").map_or(String::new(), |it| format!(" ({it})"));
     Some(Refused {
         status: response.status,
         code: FRONT_END.to_owned(),
@@ -216,13 +216,13 @@ fn front_end(response: &ReceivedResponse) -> Option<Refused> {
             "something in front of the gateway{server} answered by itself; the gateway behind it \
              may be down"
         ),
-        retry_after_s: field(response, "retry-after").and_then(|value| value.parse().ok()),
+        retry_after_s: header(response, "retry-after").and_then(|value| value.parse().ok()),
         response: response.clone(),
     })
 }
 
 /// The first value of a field, by its lower-case name.
-pub(crate) fn field<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
     let mut fields = response.fields.iter();
     fields.find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
@@ -241,24 +241,24 @@ mod tests {
 
     #[test]
     fn an_error_that_says_it_is_unproven_is_a_refusal() {
-        let refused = refusal(&response(503, &[("retry-after", "2")], BODY)).unwrap();
+        let refused = parse_refusal(&response(503, &[("retry-after", "2")], BODY)).unwrap();
         assert_eq!((refused.status, refused.code.as_str()), (503, "overloaded"));
         assert_eq!((refused.detail.as_str(), refused.retry_after_s), ("later", Some(2)));
     }
 
     #[test]
     fn a_result_is_never_a_refusal() {
-        assert_eq!(refusal(&response(200, &[], BODY)), None);
-        assert_eq!(refusal(&response(503, &[("quorate-index", "7")], BODY)), None);
-        assert_eq!(refusal(&response(404, &[], r#"{"code":"x","proven":true}"#)), None);
-        assert_eq!(refusal(&response(200, &[], "<html>")), None);
-        assert_eq!(refusal(&response(502, &[("Quorate-Time", "7")], "<html>")), None);
+        assert_eq!(parse_refusal(&response(200, &[], BODY)), None);
+        assert_eq!(parse_refusal(&response(503, &[("quorate-index", "7")], BODY)), None);
+        assert_eq!(parse_refusal(&response(404, &[], r#"{"code":"x","proven":true}"#)), None);
+        assert_eq!(parse_refusal(&response(200, &[], "<html>")), None);
+        assert_eq!(parse_refusal(&response(502, &[("Quorate-Time", "7")], "<html>")), None);
     }
 
     #[test]
-    fn an_error_without_a_word_of_ours_is_a_front_ends() {
+    fn an_error_without_quorate_headers_comes_from_a_front_end() {
         for (status, body) in [(502, "<html>"), (503, ""), (404, r#"{"code":"x","detail":"y"}"#)] {
-            let refused = refusal(&response(status, &[("server", "nginx")], body)).unwrap();
+            let refused = parse_refusal(&response(status, &[("server", "nginx")], body)).unwrap();
             assert_eq!((refused.status, refused.code.as_str()), (status, FRONT_END));
             assert!(refused.detail.contains("(nginx)"), "{}", refused.detail);
             assert_eq!(SendError::Refused(Box::new(refused)).is_passing(), status > 500);

@@ -3,7 +3,7 @@
 use rustls::CertificateError;
 
 /// The reason as one sentence without a full stop.
-pub(crate) fn reason(error: &CertificateError) -> String {
+pub(crate) fn describe(error: &CertificateError) -> String {
     use CertificateError as E;
     match error {
         E::Expired | E::ExpiredContext { .. } => {
@@ -17,8 +17,8 @@ pub(crate) fn reason(error: &CertificateError) -> String {
         E::NotValidForName => "it does not name the URL's host".to_owned(),
         E::NotValidForNameContext { expected, presented } => {
             // The library names them as `DnsName("a.example")`.
-            let plain = |name: &String| name.split('"').nth(1).unwrap_or(name).to_owned();
-            let names: Vec<_> = presented.iter().map(plain).collect();
+            let unquote = |name: &String| name.split('"').nth(1).unwrap_or(name).to_owned();
+            let names: Vec<_> = presented.iter().map(unquote).collect();
             let names = if names.is_empty() { "no host".to_owned() } else { names.join(", ") };
             format!("it names {names}, and not {}", expected.to_str())
         }
@@ -59,15 +59,15 @@ mod tests {
     impl std::error::Error for Inner {}
 
     #[test]
-    fn reasons_are_told_in_words_and_not_by_the_librarys_names() {
+    fn descriptions_use_plain_words_instead_of_the_librarys_names() {
         let other = |name| CertificateError::Other(OtherError(Arc::new(Inner(name))));
         let name = CertificateError::NotValidForNameContext {
             expected: ServerName::try_from("a.example").unwrap(),
             presented: vec!["DnsName(\"b.example\")".to_owned()],
         };
-        assert_eq!(reason(&name), "it names b.example, and not a.example");
+        assert_eq!(describe(&name), "it names b.example, and not a.example");
         for error in [other("CaUsedAsEndEntity"), other("x"), CertificateError::UnknownIssuer] {
-            let reason = reason(&error);
+            let reason = describe(&error);
             assert!(!reason.contains("Other") && !reason.contains("EndEntity"), "{reason}");
             assert!(reason.starts_with(char::is_lowercase), "{reason}");
         }

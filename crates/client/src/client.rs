@@ -2,11 +2,12 @@
 
 use crate::{
     answer::{
-        Answer, FRONT_END, NO_QUORUM, NotVerified, Reason, SendError, Unsendable, field, refusal,
+        Answer, FRONT_END, NO_QUORUM, NotVerified, Reason, SendError, Unsendable, header,
+        parse_refusal,
     },
     key::{RequestSigner, idempotency_key},
     tls::Authorities,
-    transport::{Patience, Transport, TransportError},
+    transport::{ExchangeTimeout, Transport, TransportError},
     url::Endpoint,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -78,7 +79,7 @@ impl Call {
 }
 
 /// How many times in a row all gateways may be out of reach before the client gives up.
-const DEAD_ROUNDS_MOST: u32 = 3;
+const FAILED_ROUNDS_MAX: u32 = 3;
 
 /// Sends requests, retries them under the same key, believes only what a quorum stands behind.
 #[derive(Clone, Debug)]
@@ -111,15 +112,15 @@ impl Client {
     /// and of the answer as it comes. [`Options::deadline`] holds all the same. A gateway itself
     /// waits a second longer for each MiB of a request.
     #[must_use]
-    pub fn allowing_per_mebibyte(mut self, time: Duration) -> Self {
-        self.per_mebibyte = time;
+    pub fn allowing_per_mebibyte(mut self, extra: Duration) -> Self {
+        self.per_mebibyte = extra;
         self
     }
 
     /// Gives all attempts together so much more than [`Options::deadline`].
     #[must_use]
-    pub fn allowing_longer(mut self, time: Duration) -> Self {
-        self.options.deadline = self.options.deadline.saturating_add(time);
+    pub fn allowing_longer(mut self, extra: Duration) -> Self {
+        self.options.deadline = self.options.deadline.saturating_add(extra);
         self
     }
 
@@ -160,7 +161,7 @@ impl Client {
     /// # Errors
     /// [`SendError`].
     pub async fn send_prepared(&self, sent: SentRequest) -> Result<Answer, SendError> {
-        self.ask(&self.endpoints, sent).await.map_err(most_telling)
+        self.ask(&self.endpoints, sent).await.map_err(most_relevant_error)
     }
 
     /// As [`Self::send_prepared`], asking these gateways in this order.
@@ -178,12 +179,12 @@ impl Client {
         let mut round = Round::default();
         loop {
             for endpoint in endpoints.clone() {
-                let left = self.options.deadline.saturating_sub(start.elapsed());
-                if left.is_zero() {
+                let remaining = self.options.deadline.saturating_sub(start.elapsed());
+                if remaining.is_zero() {
                     return Err(passed_over);
                 }
-                let patience = self.patience(sent.body.len(), left, endpoints.len());
-                let error = match self.attempt(&endpoint, &sent, patience).await {
+                let timeout = self.attempt_timeout(sent.body.len(), remaining, endpoints.len());
+                let error = match self.attempt(&endpoint, &sent, timeout).await {
                     Ok((verdict, response, first_form)) => {
                         let sent = first_form.unwrap_or(sent);
                         let elapsed = start.elapsed();
@@ -201,17 +202,17 @@ impl Client {
                 if !error.is_passing() {
                     endpoints.retain(|other| *other != endpoint);
                 }
-                let hopeless = error.is_about_request();
-                round.note(&error);
+                let is_fatal = error.is_request_error();
+                round.record(&error);
                 passed_over.push((endpoint, error));
-                if hopeless {
+                if is_fatal {
                     return Err(passed_over);
                 }
             }
             let pause = round.pause(endpoints.len());
-            let left = self.options.deadline.saturating_sub(start.elapsed());
+            let remaining = self.options.deadline.saturating_sub(start.elapsed());
             match pause {
-                Some(pause) if pause < left => tokio::time::sleep(pause).await,
+                Some(pause) if pause < remaining => tokio::time::sleep(pause).await,
                 _ => return Err(passed_over),
             }
         }
@@ -246,19 +247,25 @@ impl Client {
     pub async fn fetch(
         &self,
         endpoint: &Endpoint,
-        what: &str,
+        resource: &str,
     ) -> Result<ReceivedResponse, TransportError> {
-        let path = format!("/.well-known/quorate/{what}");
-        fetch_from(&self.transport, endpoint, &path, self.patience(0, Duration::MAX, 1)).await
+        let path = format!("/.well-known/quorate/{resource}");
+        fetch_from(&self.transport, endpoint, &path, self.attempt_timeout(0, Duration::MAX, 1))
+            .await
     }
 
     /// How long one of so many gateways may take. One that is silent about a large request, or
     /// answers drop by drop, leaves the others half of the time.
-    fn patience(&self, request_bytes: usize, left: Duration, gateways: usize) -> Patience {
-        let (least, per_mebibyte) = (self.options.attempt, self.per_mebibyte);
-        let most = if gateways > 1 { least.max(left / 2).min(left) } else { left };
-        let usual = Patience { least, per_mebibyte, most };
-        Patience { least: usual.with(request_bytes), ..usual }
+    fn attempt_timeout(
+        &self,
+        request_bytes: usize,
+        remaining: Duration,
+        gateways: usize,
+    ) -> ExchangeTimeout {
+        let (min, per_mebibyte) = (self.options.attempt, self.per_mebibyte);
+        let max = if gateways > 1 { min.max(remaining / 2).min(remaining) } else { remaining };
+        let base = ExchangeTimeout { min, per_mebibyte, max };
+        ExchangeTimeout { min: base.for_bytes(request_bytes), ..base }
     }
 
     /// Asks once. The third value is the request that the proof is for, if that is not `sent`: a
@@ -267,10 +274,10 @@ impl Client {
         &self,
         endpoint: &Endpoint,
         sent: &SentRequest,
-        patience: Patience,
+        timeout: ExchangeTimeout,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
-        let mut response = self.transport.exchange(endpoint, sent, patience).await?;
-        if let Some(refused) = refusal(&response) {
+        let mut response = self.transport.exchange(endpoint, sent, timeout).await?;
+        if let Some(refused) = parse_refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
         }
         let verdict = match self.add_linked_proof(endpoint, &mut response).await {
@@ -298,9 +305,9 @@ impl Client {
         endpoint: &Endpoint,
         response: &mut ReceivedResponse,
     ) -> Result<(), Reason> {
-        let index = field(response, "quorate-index").and_then(|value| value.parse::<u64>().ok());
-        let linked = field(response, "link").is_some_and(|link| link.contains("describedby"));
-        let (Some(index), true, None) = (index, linked, field(response, "quorate-proof")) else {
+        let index = header(response, "quorate-index").and_then(|value| value.parse::<u64>().ok());
+        let linked = header(response, "link").is_some_and(|link| link.contains("describedby"));
+        let (Some(index), true, None) = (index, linked, header(response, "quorate-proof")) else {
             return Ok(());
         };
         let proof =
@@ -336,7 +343,7 @@ fn is_outside_window(answer: &Answer) -> bool {
 #[derive(Debug, Default)]
 struct Round {
     number: u32,
-    dead: u32,
+    failures: u32,
     reached: bool,
     refused_connection: bool,
     /// Whether a gateway lacks a quorum, and none was reached that has one.
@@ -345,7 +352,7 @@ struct Round {
 }
 
 impl Round {
-    fn note(&mut self, error: &SendError) {
+    fn record(&mut self, error: &SendError) {
         match error {
             SendError::Transport(TransportError::Connect(_) | TransportError::Handshake(_)) => {
                 self.refused_connection = true;
@@ -356,9 +363,9 @@ impl Round {
                 self.lacks_quorum =
                     refused.code == NO_QUORUM && (self.lacks_quorum || !self.reached);
                 self.reached = true;
-                let asked = refused.retry_after_s.unwrap_or(0);
+                let wait_s = refused.retry_after_s.unwrap_or(0);
                 self.retry_after_s =
-                    Some(self.retry_after_s.map_or(asked, |least| least.min(asked)));
+                    Some(self.retry_after_s.map_or(wait_s, |other| other.min(wait_s)));
             }
             _ => {}
         }
@@ -366,15 +373,15 @@ impl Round {
 
     /// How long to wait before the next round among `endpoints` gateways; `None`: there is none.
     fn pause(&mut self, endpoints: usize) -> Option<Duration> {
-        let Self { number, dead, reached, refused_connection, lacks_quorum, retry_after_s } =
+        let Self { number, failures, reached, refused_connection, lacks_quorum, retry_after_s } =
             std::mem::take(self);
-        let dead = if reached { 0 } else { dead + 1 };
+        let failures = if reached { 0 } else { failures + 1 };
         // A sole gateway that takes no connection is not there: waiting would only hide that.
-        let absent = endpoints == 1 && refused_connection;
-        if endpoints == 0 || dead >= DEAD_ROUNDS_MOST || absent || lacks_quorum {
+        let is_down = endpoints == 1 && refused_connection;
+        if endpoints == 0 || failures >= FAILED_ROUNDS_MAX || is_down || lacks_quorum {
             return None;
         }
-        *self = Self { number: number + 1, dead, ..Self::default() };
+        *self = Self { number: number + 1, failures, ..Self::default() };
         let backoff = Duration::from_millis(50 << number.min(5));
         Some(backoff.max(Duration::from_secs(retry_after_s.unwrap_or(0).into())))
     }
@@ -382,7 +389,7 @@ impl Round {
 
 /// The error to report of several: a lie rather than a refusal, a refusal rather than silence, the
 /// latest of equals.
-fn most_telling(passed_over: Vec<(Endpoint, SendError)>) -> SendError {
+fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> SendError {
     let weight = |error: &SendError| match error {
         SendError::NotVerified(_) => 2,
         SendError::Refused(_) => 1,
@@ -414,8 +421,9 @@ fn sign(
         ClientSignature { key: signer.key(), params, signature: Signature([0; Signature::SIZE]) };
     let base = signature_base(&request, authority, &unsigned)?;
     let signature = STANDARD.encode(signer.sign(base.as_bytes()).0);
-    let given = sent.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-digest"));
-    if !given {
+    let has_digest =
+        sent.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-digest"));
+    if !has_digest {
         sent.fields.push(("content-digest".to_owned(), content_digest(&sent.body)));
     }
     sent.fields.push(("signature-input".to_owned(), format!("quorate={}", unsigned.params)));
@@ -431,9 +439,9 @@ fn sign(
 pub async fn plain(
     endpoint: &Endpoint,
     call: Call,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<ReceivedResponse, TransportError> {
-    plain_with(&Authorities::of_system(), endpoint, call, within).await
+    plain_with(&Authorities::of_system(), endpoint, call, timeout).await
 }
 
 /// As [`plain`], trusting these certificate authorities instead of the system's.
@@ -444,12 +452,12 @@ pub async fn plain_with(
     authorities: &Authorities,
     endpoint: &Endpoint,
     call: Call,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<ReceivedResponse, TransportError> {
     let Call { method, path, query, fields, body } = call;
     let request = SentRequest { method, path, query, fields, body };
     let transport = Transport::new(authorities, false, Options::default().answer_bytes_max);
-    transport.exchange(endpoint, &request, within.into()).await
+    transport.exchange(endpoint, &request, timeout.into()).await
 }
 
 /// Reads a path of a gateway.
@@ -457,7 +465,7 @@ pub(crate) async fn fetch_from(
     transport: &Transport,
     endpoint: &Endpoint,
     path: &str,
-    patience: Patience,
+    timeout: ExchangeTimeout,
 ) -> Result<ReceivedResponse, TransportError> {
     let request = SentRequest {
         method: "GET".to_owned(),
@@ -466,7 +474,7 @@ pub(crate) async fn fetch_from(
         fields: Vec::new(),
         body: Bytes::new(),
     };
-    transport.exchange(endpoint, &request, patience).await
+    transport.exchange(endpoint, &request, timeout).await
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::{
     tls::Authorities,
-    transport::{TransportError, deepest},
+    transport::{TransportError, root_cause},
     url::Endpoint,
 };
 use http::{Uri, uri::Scheme};
@@ -54,17 +54,17 @@ impl Connector {
     }
 
     async fn connect(mut self, uri: Uri) -> Result<Stream, TransportError> {
-        let by_tls = uri.scheme() == Some(&Scheme::HTTPS);
+        let uses_tls = uri.scheme() == Some(&Scheme::HTTPS);
         let host = uri.host().unwrap_or_default().to_owned();
         let socket = self.tcp.call(uri).await;
-        let socket = socket.map_err(|error| TransportError::Connect(deepest(&error)))?;
+        let socket = socket.map_err(|error| TransportError::Connect(root_cause(&error)))?;
         let socket = socket.into_inner();
-        if !by_tls {
+        if !uses_tls {
             return Ok(Stream::Plain(socket));
         }
-        let secured = self.authorities.secure(&host, socket, self.http2);
-        let late = |_| Err(TransportError::Handshake("it takes too long".to_owned()));
-        let stream = timeout(CONNECT_TIMEOUT, secured).await.unwrap_or_else(late)?;
+        let handshake = self.authorities.handshake(&host, socket, self.http2);
+        let timed_out = |_| Err(TransportError::Handshake("it takes too long".to_owned()));
+        let stream = timeout(CONNECT_TIMEOUT, handshake).await.unwrap_or_else(timed_out)?;
         Ok(Stream::Tls(Box::new(stream)))
     }
 }

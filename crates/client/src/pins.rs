@@ -35,8 +35,8 @@ impl Drop for HeldPin {
     fn drop(&mut self) {
         // Another cluster may have pinned its own in the meantime.
         let is_ours = self.file.metadata().and_then(|ours| {
-            let named = fs::metadata(&self.path)?;
-            Ok((ours.dev(), ours.ino()) == (named.dev(), named.ino()))
+            let current = fs::metadata(&self.path)?;
+            Ok((ours.dev(), ours.ino()) == (current.dev(), current.ino()))
         });
         if is_ours.unwrap_or(false) {
             let _ = fs::remove_file(&self.path);
@@ -122,15 +122,15 @@ impl Pins {
     /// The file of an endpoint's pin, there or not.
     #[must_use]
     pub fn path(&self, endpoint: &Endpoint) -> PathBuf {
-        let held = self.held(endpoint);
-        if is_held(&held) { held } else { self.lasting(endpoint) }
+        let held = self.held_path(endpoint);
+        if is_held(&held) { held } else { self.permanent_path(endpoint) }
     }
 
-    fn lasting(&self, endpoint: &Endpoint) -> PathBuf {
+    fn permanent_path(&self, endpoint: &Endpoint) -> PathBuf {
         self.dir.join(format!("{}.policy", endpoint.authority()))
     }
 
-    fn held(&self, endpoint: &Endpoint) -> PathBuf {
+    fn held_path(&self, endpoint: &Endpoint) -> PathBuf {
         self.dir.join(format!("{}.held", endpoint.authority()))
     }
 
@@ -152,8 +152,8 @@ impl Pins {
     /// # Errors
     /// [`PinError::Changed`] when another is pinned already, else [`PinError::Io`].
     pub fn add(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
-        let path = self.lasting(endpoint);
-        let temporary = self.write_beside(&path, policy)?;
+        let path = self.permanent_path(endpoint);
+        let temporary = self.write_temporary(&path, policy)?;
         // A link, unlike a rename, never takes the place of a pin that another process just made.
         let linked = fs::hard_link(&temporary, &path);
         let _ = fs::remove_file(&temporary);
@@ -174,8 +174,8 @@ impl Pins {
     /// # Errors
     /// [`PinError::Io`].
     pub fn hold(&self, endpoint: &Endpoint, policy: &Policy) -> Result<HeldPin, PinError> {
-        let path = self.held(endpoint);
-        let temporary = self.write_beside(&path, policy)?;
+        let path = self.held_path(endpoint);
+        let temporary = self.write_temporary(&path, policy)?;
         let hold = || {
             let file = fs::File::open(&temporary)?;
             file.lock()?;
@@ -184,9 +184,9 @@ impl Pins {
         };
         let file = hold().map_err(|source| PinError::Io { path: path.clone(), source })?;
         // Earlier releases left such pins behind when the cluster ended.
-        let lasting = self.lasting(endpoint);
-        if read_policy(&lasting).is_ok_and(|policy| policy.is_development()) {
-            let _ = fs::remove_file(lasting);
+        let permanent = self.permanent_path(endpoint);
+        if read_policy(&permanent).is_ok_and(|policy| policy.is_development()) {
+            let _ = fs::remove_file(permanent);
         }
         Ok(HeldPin { path, file })
     }
@@ -196,9 +196,9 @@ impl Pins {
     /// # Errors
     /// [`PinError::Io`].
     pub fn replace(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
-        let _ = fs::remove_file(self.held(endpoint));
-        let path = self.lasting(endpoint);
-        let temporary = self.write_beside(&path, policy)?;
+        let _ = fs::remove_file(self.held_path(endpoint));
+        let path = self.permanent_path(endpoint);
+        let temporary = self.write_temporary(&path, policy)?;
         fs::rename(&temporary, &path).map_err(|source| PinError::Io { path, source })
     }
 
@@ -207,9 +207,9 @@ impl Pins {
     /// # Errors
     /// [`PinError::Io`].
     pub fn forget(&self, endpoint: &Endpoint) -> Result<bool, PinError> {
-        let held = self.held(endpoint);
+        let held = self.held_path(endpoint);
         let was_held = is_held(&held) && fs::remove_file(held).is_ok();
-        let path = self.lasting(endpoint);
+        let path = self.permanent_path(endpoint);
         match fs::remove_file(&path) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(was_held),
@@ -217,7 +217,7 @@ impl Pins {
         }
     }
 
-    fn write_beside(&self, path: &Path, policy: &Policy) -> Result<PathBuf, PinError> {
+    fn write_temporary(&self, path: &Path, policy: &Policy) -> Result<PathBuf, PinError> {
         let temporary = path.with_extension(format!("policy.{}", std::process::id()));
         let write = || {
             fs::create_dir_all(&self.dir)?;
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn who_made_a_cluster_replaces_its_pin_and_anybody_may_forget_one() {
+    fn a_pin_can_be_replaced_and_forgotten() {
         let dir = tempfile::tempdir().unwrap();
         let pins = Pins::at(dir.path());
         pins.add(&endpoint(), &Policy::parse(POLICY).unwrap()).unwrap();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pin_of_a_development_cluster_ends_with_who_holds_it() {
+    fn the_pin_of_a_development_cluster_expires_with_its_holder() {
         let dir = tempfile::tempdir().unwrap();
         let pins = Pins::at(dir.path());
         let text = |pins: &Pins| pins.find(&endpoint()).unwrap().map(|it| it.text().to_owned());
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pin_that_cannot_be_read_is_not_no_pin() {
+    fn an_unreadable_pin_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let pins = Pins::at(dir.path());
         fs::write(pins.path(&endpoint()), "quorum none\n").unwrap();

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Where systems keep the certificates of the authorities that they believe.
-const OF_SYSTEMS: [&str; 6] = [
+const SYSTEM_BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
@@ -33,7 +33,7 @@ const OF_SYSTEMS: [&str; 6] = [
 #[derive(Clone, Debug, Default)]
 pub struct Authorities {
     file: Option<PathBuf>,
-    read: Arc<OnceLock<Result<Arc<ClientConfig>, TransportError>>>,
+    cached: Arc<OnceLock<Result<Arc<ClientConfig>, TransportError>>>,
 }
 
 impl Authorities {
@@ -46,7 +46,7 @@ impl Authorities {
     /// Those in a PEM file, and no others.
     #[must_use]
     pub fn of_file(path: impl Into<PathBuf>) -> Self {
-        Self { file: Some(path.into()), read: Arc::default() }
+        Self { file: Some(path.into()), cached: Arc::default() }
     }
 
     /// Reads the file now, for who would rather know at once.
@@ -58,7 +58,7 @@ impl Authorities {
     }
 
     /// The client's side of a handshake with whom a URL names.
-    pub(crate) async fn secure(
+    pub(crate) async fn handshake(
         &self,
         host: &str,
         socket: TcpStream,
@@ -71,49 +71,52 @@ impl Authorities {
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(name)
             .map_err(|_| TransportError::Untrusted(format!("no certificate names {host}")))?;
-        TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(|e| told(&e))
+        TlsConnector::from(Arc::new(config))
+            .connect(name, socket)
+            .await
+            .map_err(|e| handshake_error(&e))
     }
 
     fn config(&self) -> Result<Arc<ClientConfig>, TransportError> {
-        self.read.get_or_init(|| self.load().map_err(TransportError::Authorities)).clone()
+        self.cached.get_or_init(|| self.load().map_err(TransportError::Authorities)).clone()
     }
 
     fn load(&self) -> Result<Arc<ClientConfig>, String> {
         let path = self.path().ok_or_else(|| {
             "this system keeps no certificates of authorities where others do".to_owned()
         })?;
-        let told = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
-        let bytes = fs::read(&path).map_err(|error| told(&error))?;
-        let pem = pem_text(&bytes).map_err(|error| told(&format_args!("it is {error}")))?;
+        let with_path = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
+        let bytes = fs::read(&path).map_err(|error| with_path(&error))?;
+        let pem = pem_text(&bytes).map_err(|error| with_path(&format_args!("it is {error}")))?;
         let certificates = CertificateDer::pem_slice_iter(&pem)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| told(&error))?;
+            .map_err(|error| with_path(&error))?;
         let mut roots = RootCertStore::empty();
         let (added, _) = roots.add_parsable_certificates(certificates);
         if added == 0 {
-            return Err(told(&"it holds no certificate of an authority"));
+            return Err(with_path(&"it holds no certificate of an authority"));
         }
         let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
-        let builder = builder.with_safe_default_protocol_versions().map_err(|e| told(&e))?;
+        let builder = builder.with_safe_default_protocol_versions().map_err(|e| with_path(&e))?;
         Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
     }
 
     fn path(&self) -> Option<PathBuf> {
-        let named = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
-        let of_system = || OF_SYSTEMS.iter().map(Path::new).find(|path| path.is_file());
+        let from_env = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
+        let system_bundle = || SYSTEM_BUNDLES.iter().map(Path::new).find(|path| path.is_file());
         self.file
             .clone()
-            .or_else(|| named.map(PathBuf::from))
-            .or_else(|| of_system().map(Path::to_owned))
+            .or_else(|| from_env.map(PathBuf::from))
+            .or_else(|| system_bundle().map(Path::to_owned))
     }
 }
 
 /// What went wrong in a handshake.
-fn told(error: &io::Error) -> TransportError {
+fn handshake_error(error: &io::Error) -> TransportError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidCertificate(reason)) => {
-            TransportError::Untrusted(certificate::reason(reason))
+            TransportError::Untrusted(certificate::describe(reason))
         }
         Some(rustls::Error::InvalidMessage(_)) => {
             TransportError::Handshake("what listens there does not speak TLS".to_owned())

@@ -26,24 +26,24 @@ pub(crate) struct Transport {
 
 /// How long an exchange may take.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
-    pub(crate) least: Duration,
+pub(crate) struct ExchangeTimeout {
+    pub(crate) min: Duration,
     /// How much longer for each whole MiB of the answer that has come.
     pub(crate) per_mebibyte: Duration,
-    pub(crate) most: Duration,
+    pub(crate) max: Duration,
 }
 
-impl From<Duration> for Patience {
-    fn from(within: Duration) -> Self {
-        Self { least: within, per_mebibyte: Duration::ZERO, most: within }
+impl From<Duration> for ExchangeTimeout {
+    fn from(limit: Duration) -> Self {
+        Self { min: limit, per_mebibyte: Duration::ZERO, max: limit }
     }
 }
 
-impl Patience {
+impl ExchangeTimeout {
     /// How long, with so many bytes.
-    pub(crate) fn with(self, bytes: usize) -> Duration {
+    pub(crate) fn for_bytes(self, bytes: usize) -> Duration {
         let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-        self.least.saturating_add(self.per_mebibyte.saturating_mul(mebibytes)).min(self.most)
+        self.min.saturating_add(self.per_mebibyte.saturating_mul(mebibytes)).min(self.max)
     }
 }
 
@@ -111,7 +111,7 @@ impl TransportError {
     }
 
     /// Whether it fares no better anywhere.
-    pub(crate) fn is_about_request(&self) -> bool {
+    pub(crate) fn is_request_error(&self) -> bool {
         matches!(self, Self::Unwritable(_))
     }
 }
@@ -132,16 +132,18 @@ impl Transport {
         &self,
         endpoint: &Endpoint,
         request: &SentRequest,
-        patience: Patience,
+        limit: ExchangeTimeout,
     ) -> Result<ReceivedResponse, TransportError> {
-        let (message, began) = (message(endpoint, request)?, Instant::now());
-        let left = |bytes| patience.with(bytes).saturating_sub(began.elapsed());
-        let late = |bytes| TransportError::TimedOut(patience.with(bytes));
-        let response = timeout(left(0), self.pool.request(message)).await.map_err(|_| late(0))?;
-        let (head, mut content) = response.map_err(|error| told(&error))?.into_parts();
+        let (message, started) = (build_request(endpoint, request)?, Instant::now());
+        let remaining = |bytes| limit.for_bytes(bytes).saturating_sub(started.elapsed());
+        let timed_out = |bytes| TransportError::TimedOut(limit.for_bytes(bytes));
+        let response =
+            timeout(remaining(0), self.pool.request(message)).await.map_err(|_| timed_out(0))?;
+        let (head, mut incoming) = response.map_err(|error| transport_error(&error))?.into_parts();
         let mut body = Vec::new();
-        while let Some(frame) =
-            timeout(left(body.len()), content.frame()).await.map_err(|_| late(body.len()))?
+        while let Some(frame) = timeout(remaining(body.len()), incoming.frame())
+            .await
+            .map_err(|_| timed_out(body.len()))?
         {
             let frame = frame.map_err(|error| TransportError::Broken(error.to_string()))?;
             let data = frame.into_data().unwrap_or_default();
@@ -153,13 +155,13 @@ impl Transport {
         let fields = head
             .headers
             .iter()
-            .map(|(name, value)| (name.as_str().to_owned(), latin(value.as_bytes())))
+            .map(|(name, value)| (name.as_str().to_owned(), decode_latin1(value.as_bytes())))
             .collect();
         Ok(ReceivedResponse { status: head.status.as_u16(), fields, body: body.into() })
     }
 }
 
-fn message(
+fn build_request(
     endpoint: &Endpoint,
     request: &SentRequest,
 ) -> Result<http::Request<Full<Bytes>>, TransportError> {
@@ -175,26 +177,26 @@ fn message(
 }
 
 /// Bytes outside ASCII as the characters of the same number, as `quorate_proof::saved` has them.
-fn latin(bytes: &[u8]) -> String {
+fn decode_latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
 /// What the connector says of itself, else what became of the connection.
-fn told(error: &hyper_util::client::legacy::Error) -> TransportError {
+fn transport_error(error: &hyper_util::client::legacy::Error) -> TransportError {
     let sources = std::iter::successors(error.source(), |&error| error.source());
     for source in sources {
-        if let Some(own) = source.downcast_ref::<TransportError>() {
-            return own.clone();
+        if let Some(inner) = source.downcast_ref::<TransportError>() {
+            return inner.clone();
         }
         if source.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
             return TransportError::NoHttp;
         }
     }
-    TransportError::Broken(deepest(error))
+    TransportError::Broken(root_cause(error))
 }
 
 /// The innermost reason: what a person can act on ("connection refused").
-pub(crate) fn deepest(error: &dyn Error) -> String {
+pub(crate) fn root_cause(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(inner) = innermost.source() {
         innermost = inner;

@@ -100,12 +100,12 @@ impl TrustError {
 /// # Errors
 /// [`TrustError`].
 pub async fn trusted_policy(
-    given: Option<&Path>,
+    file: Option<&Path>,
     pins: &Pins,
     endpoint: &Endpoint,
     authorities: &Authorities,
 ) -> Result<Trusted, TrustError> {
-    if let Some(path) = given {
+    if let Some(path) = file {
         let policy = read_policy(path)?;
         return Ok(Trusted { policy, ground: Ground::Given(path.to_owned()) });
     }

@@ -7,7 +7,7 @@ use thiserror::Error;
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Endpoint {
     authority: String,
-    by_tls: bool,
+    uses_tls: bool,
 }
 
 /// A gateway, and what is asked of it.
@@ -57,24 +57,24 @@ impl Endpoint {
         Self::read(authority, false)
     }
 
-    fn read(authority: &str, by_tls: bool) -> Result<Self, UrlError> {
-        let wrong = || UrlError::Authority(authority.to_owned());
-        let parsed: http::uri::Authority = authority.parse().map_err(|_| wrong())?;
+    fn read(authority: &str, uses_tls: bool) -> Result<Self, UrlError> {
+        let invalid = || UrlError::Authority(authority.to_owned());
+        let parsed: http::uri::Authority = authority.parse().map_err(|_| invalid())?;
         let (host, rest) = (parsed.host(), authority.strip_prefix(parsed.host()));
-        let port_is_sound = match rest {
+        let is_port_valid = match rest {
             Some("") => true,
             Some(port) => port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()),
             None => false,
         };
-        if host.is_empty() || !port_is_sound {
-            return Err(wrong());
+        if host.is_empty() || !is_port_valid {
+            return Err(invalid());
         }
         let host = host.to_ascii_lowercase();
         let authority = match parsed.port_u16() {
-            Some(port) if port != usual_port(by_tls) => format!("{host}:{port}"),
+            Some(port) if port != default_port(uses_tls) => format!("{host}:{port}"),
             None | Some(_) => host,
         };
-        Ok(Self { authority, by_tls })
+        Ok(Self { authority, uses_tls })
     }
 
     /// `HOST:PORT` as it stands in `Host`; the port is left out when it is 80, with TLS
@@ -90,26 +90,26 @@ impl Endpoint {
         let has_port = self.authority.rsplit_once(':').is_some_and(|(_, port)| {
             !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
         });
-        let usual = usual_port(self.by_tls);
-        if has_port { self.authority.clone() } else { format!("{}:{usual}", self.authority) }
+        let default = default_port(self.uses_tls);
+        if has_port { self.authority.clone() } else { format!("{}:{default}", self.authority) }
     }
 
     /// Whether it is reached by TLS.
     #[must_use]
     pub fn is_by_tls(&self) -> bool {
-        self.by_tls
+        self.uses_tls
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.by_tls { "https" } else { "http" };
+        let scheme = if self.uses_tls { "https" } else { "http" };
         write!(f, "{scheme}://{}", self.authority)
     }
 }
 
-fn usual_port(by_tls: bool) -> u16 {
-    if by_tls { 443 } else { 80 }
+fn default_port(uses_tls: bool) -> u16 {
+    if uses_tls { 443 } else { 80 }
 }
 
 impl Url {
@@ -119,7 +119,7 @@ impl Url {
     /// # Errors
     /// [`UrlError`].
     pub fn parse(text: &str) -> Result<Self, UrlError> {
-        let (by_tls, rest) = match text.split_once("://") {
+        let (uses_tls, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
             Some((scheme, _)) if scheme.bytes().all(|b| b.is_ascii_alphanumeric()) => {
@@ -132,7 +132,7 @@ impl Url {
             return Err(UrlError::Character(text.to_owned()));
         }
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let endpoint = Endpoint::read(authority, by_tls)?;
+        let endpoint = Endpoint::read(authority, uses_tls)?;
         let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
         let or = |text: &str, empty: &str| if text.is_empty() { empty } else { text }.to_owned();
         Ok(Self { endpoint, path: or(path, "/"), query: or(query, "?") })
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_its_default() {
+    fn omitted_parts_have_defaults() {
         let url = Url::parse("127.0.0.1:7400").unwrap();
         assert_eq!((url.path.as_str(), url.query.as_str()), ("/", "?"));
         assert_eq!(url.to_string(), "http://127.0.0.1:7400/");
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_with_tls_is_another_one() {
+    fn tls_is_part_of_an_endpoints_identity() {
         let url = Url::parse("HTTPS://Shop.Example:443/a").unwrap();
         assert_eq!(url.to_string(), "https://shop.example/a");
         assert_eq!(url.endpoint.address(), "shop.example:443");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_http_url_is_refused_with_the_reason() {
+    fn an_invalid_url_is_refused_with_the_reason() {
         let code = |text| Url::parse(text).unwrap_err().code();
         assert_eq!(code("ftp://h/"), "url-scheme");
         assert_eq!(code("http://"), "url-authority");

@@ -21,40 +21,40 @@ pub fn with_certificate(policy: &Policy, proof: &str) -> Option<String> {
     let mut proof = TlogProof::parse(proof).ok()?;
     let (mut lines, mut signatures, mut time) = (Vec::new(), Vec::new(), None);
     for line in std::mem::take(&mut proof.checkpoint.signatures) {
-        let Some(place) = policy.witnesses().iter().position(|key| line.is_by(key)) else {
+        let Some(index) = policy.witnesses().iter().position(|key| line.is_by(key)) else {
             lines.push(line);
             continue;
         };
-        let (at, signature) = line.bytes.split_first_chunk::<8>()?;
-        if time.get_or_insert(*at) != at {
+        let (line_time, signature) = line.bytes.split_first_chunk::<8>()?;
+        if time.get_or_insert(*line_time) != line_time {
             return None;
         }
-        signatures.push((ReplicaId(place.try_into().ok()?), Signature(signature.try_into().ok()?)));
+        signatures.push((ReplicaId(index.try_into().ok()?), Signature(signature.try_into().ok()?)));
     }
     let bytes = [&time?[..], &Multisignature::from_iter(signatures).to_wire()].concat();
-    lines.push(NoteSignature { name: NAME.to_owned(), id: id_of(policy), bytes });
+    lines.push(NoteSignature { name: NAME.to_owned(), id: certificate_id(policy), bytes });
     proof.checkpoint.signatures = lines;
     Some(proof.text())
 }
 
 /// Whether a line claims to be a certificate of this policy's witnesses.
 pub(crate) fn is_certificate(policy: &Policy, line: &NoteSignature) -> bool {
-    line.name == NAME && line.id == id_of(policy)
+    line.name == NAME && line.id == certificate_id(policy)
 }
 
 /// The cosignatures in a certificate, as lines of their own; `None` if it is malformed.
 pub(crate) fn cosignatures(policy: &Policy, line: &NoteSignature) -> Option<Vec<NoteSignature>> {
     let (time, rest) = line.bytes.split_first_chunk::<8>()?;
-    let all = Multisignature::from_wire(rest, rest.len()).ok()?;
+    let multisignature = Multisignature::from_wire(rest, rest.len()).ok()?;
     let line = |(replica, signature): (ReplicaId, Signature)| {
         let key = policy.witnesses().get(replica.position())?;
         let bytes = [&time[..], &signature.0].concat();
         Some(NoteSignature { name: key.name.clone(), id: key.id, bytes })
     };
-    all.iter().map(line).collect()
+    multisignature.iter().map(line).collect()
 }
 
-fn id_of(policy: &Policy) -> [u8; 4] {
+fn certificate_id(policy: &Policy) -> [u8; 4] {
     let keys: Vec<u8> = policy.witnesses().iter().flat_map(|key| key.key.0).collect();
     let [a, b, c, d, ..] = sha256(&keys).0;
     [a, b, c, d]

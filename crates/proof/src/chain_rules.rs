@@ -13,7 +13,7 @@
 use thiserror::Error;
 
 /// What a line about rules begins with, in whatever version.
-const MARK: &str = "# quorate-rules/";
+const LINE_PREFIX: &str = "# quorate-rules/";
 
 /// The rules by which a chain's requests are admitted, executed and written down.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -72,7 +72,7 @@ impl ChainRules {
     /// # Errors
     /// [`ChainRulesError`]. Rules that are not understood are never passed over.
     pub fn of_policy(text: &str) -> Result<Self, ChainRulesError> {
-        let mut named = text.lines().filter_map(|line| line.strip_prefix(MARK));
+        let mut named = text.lines().filter_map(|line| line.strip_prefix(LINE_PREFIX));
         let Some(first) = named.next() else { return Ok(Self::V1) };
         if named.next().is_some() {
             return Err(ChainRulesError::Twice);
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_that_were_written_into_a_policy_read_back() {
+    fn rules_round_trip_through_a_policy() {
         for rules in [ChainRules::V1, ChainRules::V2] {
             let text = format!("# a comment\n{}log x\n", rules.policy_line());
             assert_eq!(ChainRules::of_policy(&text), Ok(rules));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_are_not_understood_are_never_passed_over() {
+    fn unknown_rules_are_never_ignored() {
         for rules in ["3", "1", "2 ", "", "02"] {
             let named = ChainRules::of_policy(&format!("# quorate-rules/{rules}\n"));
             assert_eq!(named, Err(ChainRulesError::Unknown(rules.to_owned())));

@@ -21,12 +21,12 @@ pub const COMPONENTS: [&str; 6] =
     ["@method", "@authority", "@path", "@query", "content-digest", "idempotency-key"];
 
 /// How the parameters begin under which our clients sign: with [`COMPONENTS`] and nothing else.
-const OURS_BEFORE_CREATED: &str = concat!(
+const DEFAULT_BEFORE_CREATED: &str = concat!(
     "(\"@method\" \"@authority\" \"@path\" \"@query\" ",
     "\"content-digest\" \"idempotency-key\");created=",
 );
-const OURS_BEFORE_KEY: &str = ";keyid=\"";
-const OURS_AFTER_KEY: &str = "\";alg=\"ed25519\"";
+const DEFAULT_BEFORE_KEY: &str = ";keyid=\"";
+const DEFAULT_AFTER_KEY: &str = "\";alg=\"ed25519\"";
 
 /// The longest `@signature-params`, in bytes.
 pub const PARAMS_BYTES_MOST: usize = 4096;
@@ -90,8 +90,8 @@ pub fn parse_signature(
     signature: &str,
 ) -> Result<ClientSignature, ClientSignatureError> {
     let (label, params) = signature_input.split_once('=').ok_or(ClientSignatureError::Fields)?;
-    let (same, value) = signature.split_once('=').ok_or(ClientSignatureError::Fields)?;
-    if label != same || !is_label(label) {
+    let (signature_label, value) = signature.split_once('=').ok_or(ClientSignatureError::Fields)?;
+    if label != signature_label || !is_label(label) {
         return Err(ClientSignatureError::Fields);
     }
     let value = value.strip_prefix(':').and_then(|value| value.strip_suffix(':'));
@@ -102,9 +102,9 @@ pub fn parse_signature(
 
 /// An RFC 8941 dictionary key.
 fn is_label(label: &str) -> bool {
-    let right =
+    let is_allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_-.*".contains(&byte);
-    label.starts_with(|c: char| c.is_ascii_lowercase() || c == '*') && label.bytes().all(right)
+    label.starts_with(|c: char| c.is_ascii_lowercase() || c == '*') && label.bytes().all(is_allowed)
 }
 
 /// The bytes that the client signed, by the parameters that it sent.
@@ -133,9 +133,9 @@ pub fn signature_base(
                 digest = content_digest(&request.body);
                 &digest
             }
-            field => request
-                .field(field)
-                .ok_or_else(|| ClientSignatureError::Component(field.to_owned()))?,
+            header => request
+                .field(header)
+                .ok_or_else(|| ClientSignatureError::Component(header.to_owned()))?,
         };
         base.push('"');
         base.push_str(name);
@@ -164,7 +164,7 @@ pub fn expires_s(signature: &ClientSignature) -> Option<u64> {
 #[must_use]
 pub fn rules_of_signature(signature: &ClientSignature) -> ChainRules {
     match Params::read(&signature.params) {
-        Ok(Params { expires_s: None, names_algorithm: true, .. }) => ChainRules::V1,
+        Ok(Params { expires_s: None, has_algorithm: true, .. }) => ChainRules::V1,
         _ => ChainRules::V2,
     }
 }
@@ -173,11 +173,11 @@ pub fn rules_of_signature(signature: &ClientSignature) -> ChainRules {
 #[must_use]
 pub fn signature_params(created_s: u64, key: &PublicKey) -> String {
     let mut out = String::with_capacity(192);
-    out.push_str(OURS_BEFORE_CREATED);
+    out.push_str(DEFAULT_BEFORE_CREATED);
     push_number(&mut out, created_s);
-    out.push_str(OURS_BEFORE_KEY);
+    out.push_str(DEFAULT_BEFORE_KEY);
     push_base64(&mut out, &key.0);
-    out.push_str(OURS_AFTER_KEY);
+    out.push_str(DEFAULT_AFTER_KEY);
     out
 }
 
@@ -186,7 +186,7 @@ struct Params<'a> {
     components: Cow<'a, [&'a str]>,
     created_s: u64,
     expires_s: Option<u64>,
-    names_algorithm: bool,
+    has_algorithm: bool,
     key: PublicKey,
 }
 
@@ -195,29 +195,29 @@ impl<'a> Params<'a> {
         if text.len() > PARAMS_BYTES_MOST {
             return Err(ClientSignatureError::Parameters);
         }
-        if let Some(ours) = Self::read_ours(text) {
-            return Ok(ours);
+        if let Some(default) = Self::read_default(text) {
+            return Ok(default);
         }
         let (list, rest) = text
             .strip_prefix('(')
             .and_then(|text| text.split_once(')'))
             .ok_or(ClientSignatureError::Parameters)?;
-        let components = Cow::Owned(components(list)?);
-        Ok(Self { components, ..parameters(rest)? })
+        let components = Cow::Owned(parse_components(list)?);
+        Ok(Self { components, ..parse_parameters(rest)? })
     }
 
     /// What [`signature_params`] writes, which is compared instead of parsed; `None` for any other
     /// text, right or wrong. Every replica reads the parameters of every signed request.
-    fn read_ours(text: &str) -> Option<Self> {
-        let text = text.strip_prefix(OURS_BEFORE_CREATED)?.strip_suffix(OURS_AFTER_KEY)?;
+    fn read_default(text: &str) -> Option<Self> {
+        let text = text.strip_prefix(DEFAULT_BEFORE_CREATED)?.strip_suffix(DEFAULT_AFTER_KEY)?;
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (created_s, rest) = text.split_at_checked(digits)?;
-        let key = base64_array(rest.strip_prefix(OURS_BEFORE_KEY)?)?;
+        let key = base64_array(rest.strip_prefix(DEFAULT_BEFORE_KEY)?)?;
         Some(Self {
             components: Cow::Borrowed(&COMPONENTS[..]),
             created_s: number(created_s)?,
             expires_s: None,
-            names_algorithm: true,
+            has_algorithm: true,
             key: PublicKey(key),
         })
     }
@@ -225,7 +225,7 @@ impl<'a> Params<'a> {
 
 /// Quoted names with one blank between them, each once and without parameters, [`COMPONENTS`]
 /// among them.
-fn components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
+fn parse_components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
     let mut names: Vec<&str> = Vec::with_capacity(COMPONENTS.len() + 2);
     for item in list.split(' ') {
         let name = item.strip_prefix('"').and_then(|item| item.strip_suffix('"'));
@@ -237,15 +237,15 @@ fn components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
         }
         names.push(name);
     }
-    match COMPONENTS.into_iter().find(|needed| !names.contains(needed)) {
-        Some(needed) => Err(ClientSignatureError::Uncovered(needed)),
+    match COMPONENTS.into_iter().find(|required| !names.contains(required)) {
+        Some(required) => Err(ClientSignatureError::Uncovered(required)),
         None => Ok(names),
     }
 }
 
 /// `;created=N;keyid="..";alg="ed25519"` in any order, each once; `expires`, `nonce` and `tag` are
 /// allowed. The components are still to be read.
-fn parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
+fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
     let malformed = || ClientSignatureError::Parameters;
     let (mut created_s, mut expires_s, mut key, mut algorithm) = (None, None, None, None);
     let mut seen: Vec<&str> = Vec::with_capacity(6);
@@ -254,22 +254,22 @@ fn parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
             rest.strip_prefix(';').and_then(|r| r.split_once('=')).ok_or_else(malformed)?;
         let end = value_end(after).ok_or_else(malformed)?;
         let (value, after) = after.split_at_checked(end).ok_or_else(malformed)?;
-        let wrong = || ClientSignatureError::Parameter(name.to_owned());
+        let invalid = || ClientSignatureError::Parameter(name.to_owned());
         if seen.contains(&name) {
-            return Err(wrong());
+            return Err(invalid());
         }
         seen.push(name);
         match name {
-            "created" => created_s = Some(number(value).ok_or_else(wrong)?),
-            "expires" => expires_s = Some(number(value).ok_or_else(wrong)?),
+            "created" => created_s = Some(number(value).ok_or_else(invalid)?),
+            "expires" => expires_s = Some(number(value).ok_or_else(invalid)?),
             "keyid" => {
-                let text = quoted_string(value).ok_or_else(wrong)?;
+                let text = quoted_string(value).ok_or_else(invalid)?;
                 let bytes = base64_array(text).ok_or(ClientSignatureError::KeyId)?;
                 key = Some(PublicKey(bytes));
             }
-            "alg" => algorithm = Some(quoted_string(value).ok_or_else(wrong)?),
+            "alg" => algorithm = Some(quoted_string(value).ok_or_else(invalid)?),
             "nonce" | "tag" if quoted_string(value).is_some() => {}
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         }
         rest = after;
     }
@@ -280,7 +280,7 @@ fn parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
         components: Cow::Borrowed(&[]),
         created_s: created_s.ok_or(ClientSignatureError::Missing("created"))?,
         expires_s,
-        names_algorithm: algorithm.is_some(),
+        has_algorithm: algorithm.is_some(),
         key: key.ok_or(ClientSignatureError::Missing("keyid"))?,
     })
 }
@@ -291,12 +291,12 @@ fn value_end(text: &str) -> Option<usize> {
         return Some(text.find(';').unwrap_or(text.len()));
     };
     let mut bytes = inner.bytes().enumerate();
-    while let Some((at, byte)) = bytes.next() {
+    while let Some((index, byte)) = bytes.next() {
         match byte {
             b'\\' => {
                 bytes.next();
             }
-            b'"' => return Some(at + 2),
+            b'"' => return Some(index + 2),
             _ => {}
         }
     }
@@ -312,32 +312,33 @@ mod tests {
         let (list, rest) = text.strip_prefix('(')?.split_once(')')?;
         // Ours name the algorithm, and no end.
         let read =
-            parameters(rest).ok().filter(|it| it.names_algorithm && it.expires_s.is_none())?;
-        Some((components(list).ok()?, read.created_s, read.key))
+            parse_parameters(rest).ok().filter(|it| it.has_algorithm && it.expires_s.is_none())?;
+        Some((parse_components(list).ok()?, read.created_s, read.key))
     }
 
     #[test]
-    fn what_our_clients_sign_under_is_read_as_it_is_parsed() {
+    fn the_fast_path_reads_the_default_parameters_like_the_parser() {
         for (created_s, key) in [(0, [0; 32]), (1_700_000_000, [7; 32]), ((1 << 63) - 1, [255; 32])]
         {
             let text = signature_params(created_s, &PublicKey(key));
-            let ours = Params::read_ours(&text).unwrap();
-            let read = (ours.components.to_vec(), ours.created_s, ours.key);
+            let default = Params::read_default(&text).unwrap();
+            let read = (default.components.to_vec(), default.created_s, default.key);
             assert_eq!(read, (COMPONENTS.to_vec(), created_s, PublicKey(key)));
             assert_eq!(parsed(&text), Some(read));
         }
     }
 
     #[test]
-    fn what_differs_from_it_in_one_byte_is_never_read_otherwise_than_it_is_parsed() {
+    fn the_fast_path_agrees_with_the_parser_after_a_one_byte_change() {
         let text = signature_params(1_700_000_000, &PublicKey([7; 32]));
-        for at in 0..text.len() {
+        for index in 0..text.len() {
             for byte in [b'"', b';', b'=', b'0', b'A', b'/', b' '] {
                 let mut other = text.clone().into_bytes();
-                other[at] = byte;
+                other[index] = byte;
                 let other = String::from_utf8(other).unwrap();
-                let ours = Params::read_ours(&other);
-                let read = ours.map(|ours| (ours.components.to_vec(), ours.created_s, ours.key));
+                let default = Params::read_default(&other);
+                let read = default
+                    .map(|default| (default.components.to_vec(), default.created_s, default.key));
                 assert!(read.is_none() || read == parsed(&other), "{other}");
             }
         }

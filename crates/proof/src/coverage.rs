@@ -84,8 +84,8 @@ impl Coverage {
     /// [`CoverageError`] for a name that is not in lower case, is covered anyway on its side,
     /// belongs to Quorate, or stands twice on one side.
     pub fn check(&self) -> Result<(), CoverageError> {
-        check_side(&self.request, REQUEST_FIELDS)?;
-        check_side(&self.response, RESPONSE_FIELDS)
+        check_names(&self.request, REQUEST_FIELDS)?;
+        check_names(&self.response, RESPONSE_FIELDS)
     }
 
     /// The value of `Quorate-Covers`; `None` where nothing further is covered.
@@ -93,12 +93,12 @@ impl Coverage {
     pub fn header_value(&self) -> Option<String> {
         let mut out = String::new();
         let request = self.request.iter().map(|name| (name, ";req"));
-        for (name, side) in request.chain(self.response.iter().map(|name| (name, ""))) {
+        for (name, suffix) in request.chain(self.response.iter().map(|name| (name, ""))) {
             if !out.is_empty() {
                 out.push_str(", ");
             }
             out.push_str(name);
-            out.push_str(side);
+            out.push_str(suffix);
         }
         (!out.is_empty()).then_some(out)
     }
@@ -114,13 +114,13 @@ impl Coverage {
     }
 }
 
-fn check_side(names: &[String], always: &[&str]) -> Result<(), CoverageError> {
+fn check_names(names: &[String], always_covered: &[&str]) -> Result<(), CoverageError> {
     for (position, name) in names.iter().enumerate() {
         if !is_lower_token(name) {
             return Err(CoverageError::Name(name.clone()));
         }
-        let own = name.starts_with("quorate-") || name == "content-digest";
-        if own || always.contains(&name.as_str()) {
+        let is_reserved = name.starts_with("quorate-") || name == "content-digest";
+        if is_reserved || always_covered.contains(&name.as_str()) {
             return Err(CoverageError::Reserved(name.clone()));
         }
         if names.iter().take(position).any(|earlier| earlier == name) {
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announcement_reads_back() {
+    fn a_covers_header_round_trips() {
         for text in ["x-api-key;req, x-total", "x-total", "x-a;req", "x-a;req, x-b;req, x-a, x-b"] {
             let coverage = Coverage::parse(text).unwrap();
             assert_eq!(coverage.header_value().as_deref(), Some(text));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_in_any_other_form_is_refused() {
+    fn a_non_canonical_covers_header_is_refused() {
         for (text, code) in [
             ("", "covers-name"),
             ("x-a,x-b", "covers-name"),

@@ -1,7 +1,7 @@
 //! The entry: the short public text that stands in the log.
 
 use crate::{
-    text::{digest_of_value, number, push_digest, push_number},
+    text::{number, parse_digest, push_digest, push_number},
     tree::leaf_hash,
 };
 use quorate_types::{Digest, Epoch, Index, ReplicaId, UnixMillis};
@@ -99,12 +99,12 @@ impl Entry {
         let index = Index(number(lines.next()?.strip_prefix("index ")?)?);
         let epoch = Epoch(number(lines.next()?.strip_prefix("epoch ")?)?);
         let time = UnixMillis(number(lines.next()?.strip_prefix("time ")?)?);
-        let state = digest_of_value(lines.next()?.strip_prefix("state ")?)?;
+        let state = parse_digest(lines.next()?.strip_prefix("state ")?)?;
         let kind = match word {
             "exchange" => {
-                EntryKind::Exchange(digest_of_value(lines.next()?.strip_prefix("exchange ")?)?)
+                EntryKind::Exchange(parse_digest(lines.next()?.strip_prefix("exchange ")?)?)
             }
-            "policy" => EntryKind::Policy(digest_of_value(lines.next()?.strip_prefix("policy ")?)?),
+            "policy" => EntryKind::Policy(parse_digest(lines.next()?.strip_prefix("policy ")?)?),
             "rejoin" => {
                 let replica = number(lines.next()?.strip_prefix("replica r")?)?;
                 EntryKind::Rejoin(ReplicaId(u16::try_from(replica).ok()?))

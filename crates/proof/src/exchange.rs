@@ -67,11 +67,11 @@ pub fn exchange_digest(salt: &Salt, base: &str) -> Digest {
 /// The content that goes over the wire: none for HEAD, 204 and 304, whatever the service gave.
 #[must_use]
 pub fn response_content<'a>(method: &str, response: &'a Response) -> &'a [u8] {
-    if has_content(method, response.status) { &response.body } else { &[] }
+    if has_body(method, response.status) { &response.body } else { &[] }
 }
 
 /// Whether a response to this method with this status can have content (RFC 9110 section 6.4.1).
-pub(crate) fn has_content(method: &str, status: u16) -> bool {
+pub(crate) fn has_body(method: &str, status: u16) -> bool {
     method != "HEAD" && status != 204 && status != 304
 }
 
@@ -91,13 +91,13 @@ pub fn with_defaults(response: Response, coverage: &Coverage) -> Response {
             continue;
         }
         let before = fields.len();
-        let same = given.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
-        fields.extend(same.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
+        let matching = given.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
+        fields.extend(matching.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
         if name == "cache-control" && fields.len() == before {
             fields.push((name.to_owned(), "no-store, no-transform".to_owned()));
         }
     }
-    let body = if has_content("", status) { body } else { Vec::new().into() };
+    let body = if has_body("", status) { body } else { Vec::new().into() };
     Response { status, fields, body }
 }
 
@@ -120,9 +120,9 @@ pub fn exchange_base(
     if response.field("quorate-covers") != coverage.header_value().as_deref() {
         return Err(ExchangeError::Announcement);
     }
-    let mut base = Base::with_capacity(capacity(authority, request, response));
-    base.request_lines(authority, request, coverage)?;
-    base.response_lines(request, response, coverage)?;
+    let mut base = BaseBuilder::with_capacity(capacity(authority, request, response));
+    base.push_request(authority, request, coverage)?;
+    base.push_response(request, response, coverage)?;
     let text = base.finish();
     if text.len() > EXCHANGE_BYTES_MOST {
         return Err(ExchangeError::TooLong(text.len()));
@@ -138,20 +138,20 @@ fn capacity(authority: &str, request: &Request, response: &Response) -> usize {
 }
 
 /// The lines so far, each newline-ended, and what the last line will list of them.
-struct Base {
+struct BaseBuilder {
     lines: String,
     /// The component identifier of each line, a blank before each but the first.
     identifiers: String,
 }
 
-impl Base {
+impl BaseBuilder {
     fn with_capacity(capacity: usize) -> Self {
         let identifiers = String::with_capacity(IDENTIFIERS_BYTES);
         Self { lines: String::with_capacity(capacity), identifiers }
     }
 
     /// Starts the line of a component, `parameters` being `;req`, `;bs` or nothing.
-    fn component(&mut self, name: &str, parameters: &str) {
+    fn start_line(&mut self, name: &str, parameters: &str) {
         let start = self.lines.len();
         self.lines.push('"');
         self.lines.push_str(name);
@@ -164,68 +164,68 @@ impl Base {
         self.lines.push_str(": ");
     }
 
-    fn line(&mut self, name: &str, parameters: &str, value: &str) {
-        self.component(name, parameters);
+    fn push_line(&mut self, name: &str, parameters: &str, value: &str) {
+        self.start_line(name, parameters);
         self.lines.push_str(value);
         self.lines.push('\n');
     }
 
-    fn digest_line(&mut self, parameters: &str, content: &[u8]) {
-        self.component("content-digest", parameters);
-        push_digest(&mut self.lines, &sha256(content));
+    fn push_digest_line(&mut self, parameters: &str, body: &[u8]) {
+        self.start_line("content-digest", parameters);
+        push_digest(&mut self.lines, &sha256(body));
         self.lines.push('\n');
     }
 
-    fn request_lines(
+    fn push_request(
         &mut self,
         authority: &str,
         request: &Request,
         coverage: &Coverage,
     ) -> Result<(), ExchangeError> {
-        self.line("@method", ";req", &request.method);
-        self.line("@authority", ";req", authority);
-        self.line("@path", ";req", &request.path);
-        self.line("@query", ";req", &request.query);
+        self.push_line("@method", ";req", &request.method);
+        self.push_line("@authority", ";req", authority);
+        self.push_line("@path", ";req", &request.path);
+        self.push_line("@query", ";req", &request.query);
         for name in coverage.request_fields() {
-            if let Some(value) = single(&request.fields, name)? {
-                self.line(name, ";req", value);
+            if let Some(value) = single_header(&request.fields, name)? {
+                self.push_line(name, ";req", value);
             }
         }
-        self.digest_line(";req", &request.body);
+        self.push_digest_line(";req", &request.body);
         Ok(())
     }
 
-    fn response_lines(
+    fn push_response(
         &mut self,
         request: &Request,
         response: &Response,
         coverage: &Coverage,
     ) -> Result<(), ExchangeError> {
-        self.component("@status", "");
+        self.start_line("@status", "");
         push_number(&mut self.lines, response.status.into());
         self.lines.push('\n');
         for name in coverage.response_fields() {
             if name == "set-cookie" {
-                self.cookies(&response.fields)?;
-            } else if let Some(value) = single(&response.fields, name)? {
-                self.line(name, "", value);
+                self.push_cookies(&response.fields)?;
+            } else if let Some(value) = single_header(&response.fields, name)? {
+                self.push_line(name, "", value);
             }
         }
-        self.digest_line("", response_content(&request.method, response));
+        self.push_digest_line("", response_content(&request.method, response));
         Ok(())
     }
 
     /// RFC 9421 section 2.1.3: each field line as a byte sequence, joined in one line.
-    fn cookies(&mut self, fields: &[(String, String)]) -> Result<(), ExchangeError> {
+    fn push_cookies(&mut self, fields: &[(String, String)]) -> Result<(), ExchangeError> {
         let mut first = true;
         for (name, value) in fields.iter().filter(|(name, _)| name == "set-cookie") {
             if first {
-                self.component(name, ";bs");
+                self.start_line(name, ";bs");
             } else {
                 self.lines.push_str(", ");
             }
             first = false;
-            push_byte_sequence(&mut self.lines, checked(name, value)?.as_bytes());
+            push_byte_sequence(&mut self.lines, check_value(name, value)?.as_bytes());
         }
         if !first {
             self.lines.push('\n');
@@ -245,18 +245,18 @@ impl Base {
 }
 
 /// The value of a field that may stand at most once.
-fn single<'a>(
+fn single_header<'a>(
     fields: &'a [(String, String)],
     name: &str,
 ) -> Result<Option<&'a str>, ExchangeError> {
-    let mut same = fields.iter().filter(|(field, _)| field == name);
-    let Some((_, value)) = same.next() else { return Ok(None) };
-    if same.next().is_some() {
+    let mut matching = fields.iter().filter(|(field, _)| field == name);
+    let Some((_, value)) = matching.next() else { return Ok(None) };
+    if matching.next().is_some() {
         return Err(ExchangeError::Repeated(name.to_owned()));
     }
-    checked(name, value).map(Some)
+    check_value(name, value).map(Some)
 }
 
-fn checked<'a>(name: &str, value: &'a str) -> Result<&'a str, ExchangeError> {
+fn check_value<'a>(name: &str, value: &'a str) -> Result<&'a str, ExchangeError> {
     if is_covered_value(value) { Ok(value) } else { Err(ExchangeError::Value(name.to_owned())) }
 }

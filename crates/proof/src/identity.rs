@@ -34,26 +34,26 @@ pub fn client_of(request: &Request) -> Client {
 /// and covered fields. Neither salt nor signature: a retry draws and signs anew.
 #[must_use]
 pub fn fingerprint(request: &Request) -> Digest {
-    fingerprint_of(request, |_| true)
+    fingerprint_with(request, |_| true)
 }
 
 /// The same over those fields that count.
-pub(crate) fn fingerprint_of(request: &Request, counts: impl Fn(&str) -> bool) -> Digest {
+pub(crate) fn fingerprint_with(request: &Request, is_included: impl Fn(&str) -> bool) -> Digest {
     let mut hash = Sha256::new().chain_update(b"quorate-fingerprint/1");
-    let mut part = |bytes: &[u8]| {
+    let mut add_part = |bytes: &[u8]| {
         // The length ahead of each part keeps parts from flowing into one another.
         hash.update((bytes.len() as u64).to_be_bytes());
         hash.update(bytes);
     };
-    part(request.method.as_bytes());
-    part(request.path.as_bytes());
-    part(request.query.as_bytes());
-    part(&sha256(&request.body).0);
-    for (name, value) in request.fields.iter().filter(|(name, _)| counts(name)) {
-        part(name.as_bytes());
+    add_part(request.method.as_bytes());
+    add_part(request.path.as_bytes());
+    add_part(request.query.as_bytes());
+    add_part(&sha256(&request.body).0);
+    for (name, value) in request.fields.iter().filter(|(name, _)| is_included(name)) {
+        add_part(name.as_bytes());
         match name.as_str() {
-            idempotency::HEADER => part(idempotency::quoted_form(value).as_bytes()),
-            _ => part(value.as_bytes()),
+            idempotency::HEADER => add_part(idempotency::quoted_form(value).as_bytes()),
+            _ => add_part(value.as_bytes()),
         }
     }
     Digest(hash.finalize().into())
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn another_request_has_another_fingerprint() {
+    fn a_different_request_has_a_different_fingerprint() {
         let changes: [fn(&mut Request); 6] = [
             |r| r.method = "POST".to_owned(),
             |r| r.path = "/kv/a?".to_owned(),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_its_key_before_its_credentials_before_nobody() {
+    fn a_client_is_identified_by_its_key_or_else_by_its_credentials() {
         let mut request = request();
         assert_eq!(client_of(&request), Client::Anonymous);
         request.fields.push(("authorization".to_owned(), "Bearer x".to_owned()));

@@ -62,8 +62,9 @@ impl Origin {
 
 /// RFC 9421 section 2.2.3 has authorities in lower case; C2SP key names have no `+`.
 fn is_name(name: &str) -> bool {
-    let right = |byte: u8| byte.is_ascii_graphic() && byte != b'+' && !byte.is_ascii_uppercase();
-    !name.is_empty() && name.bytes().all(right)
+    let is_allowed =
+        |byte: u8| byte.is_ascii_graphic() && byte != b'+' && !byte.is_ascii_uppercase();
+    !name.is_empty() && name.bytes().all(is_allowed)
 }
 
 impl fmt::Display for Origin {

@@ -15,8 +15,8 @@
 use crate::{
     chain_rules::ChainRules,
     coverage::{Coverage, RESPONSE_FIELDS},
-    exchange::{ExchangeError, exchange_base, has_content, with_defaults},
-    identity::fingerprint_of,
+    exchange::{ExchangeError, exchange_base, has_body, with_defaults},
+    identity::fingerprint_with,
     public_url::{FORWARDED, PublicUrl},
     request_check::{RequestFault, check_request_quoted, check_request_under},
     text::{is_covered_value, is_lower_token, push_byte_sequence, trimmed},
@@ -36,10 +36,10 @@ pub const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 
 /// How many bytes of a digest stand for a request field. Nobody can find another value for a field
 /// that was sent, which is all that is asked of them.
-const BOUND_BYTES: usize = 16;
+const BINDING_DIGEST_BYTES: usize = 16;
 
 /// What [`BOUND`] takes for a field beside its name.
-pub(crate) const BOUND_COST: usize = 32;
+pub(crate) const BINDING_OVERHEAD_BYTES: usize = 32;
 
 /// Which fields pass on a chain with this service, and what exchanges hold of them.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ impl FieldRules<'_> {
     /// Whether a request field, in lower case, reaches the service beside the covered ones.
     #[must_use]
     pub fn is_further(self, name: &str) -> bool {
-        self.chain >= ChainRules::V2 && !self.is_covered(name) && request_field_passes(name)
+        self.chain >= ChainRules::V2 && !self.is_covered(name) && request_header_passes(name)
     }
 
     /// Whether this is the gateway's word for the URL that its client used.
@@ -93,51 +93,52 @@ impl FieldRules<'_> {
     pub fn response(self, request: &Request, response: Response) -> Response {
         match self.chain {
             ChainRules::V1 => with_defaults(response, self.coverage),
-            ChainRules::V2 => self.whole(request, response),
+            ChainRules::V2 => self.response_v2(request, response),
         }
     }
 
-    fn whole(self, request: &Request, response: Response) -> Response {
+    fn response_v2(self, request: &Request, response: Response) -> Response {
         let Response { status, fields: given, mut body } = response;
-        let mut usual: Vec<(String, String)> = Vec::with_capacity(given.len() + 2);
-        let mut further: BTreeMap<String, String> = BTreeMap::new();
-        let is_head = request.method == "HEAD" && has_content("", status);
+        let mut standard: Vec<(String, String)> = Vec::with_capacity(given.len() + 2);
+        let mut extra: BTreeMap<String, String> = BTreeMap::new();
+        let is_head = request.method == "HEAD" && has_body("", status);
         for (name, value) in given {
             let (name, value) = (name.to_ascii_lowercase(), trimmed(&value));
             if RESPONSE_FIELDS.contains(&name.as_str()) {
-                let first = usual.iter_mut().find(|(known, _)| *known == name);
+                let first = standard.iter_mut().find(|(known, _)| *known == name);
                 match first.filter(|_| name == "cache-control") {
                     Some((_, first)) => push_joined(first, value),
-                    None => usual.push((name, value.to_owned())),
+                    None => standard.push((name, value.to_owned())),
                 }
-            } else if self.response_field_passes(&name, is_head) && is_covered_value(value) {
-                let joined = further.get_mut(&name);
+            } else if self.response_header_passes(&name, is_head) && is_covered_value(value) {
+                let joined = extra.get_mut(&name);
                 match joined {
                     Some(joined) => push_joined(joined, value),
-                    None => _ = further.insert(name, value.to_owned()),
+                    None => _ = extra.insert(name, value.to_owned()),
                 }
             }
         }
         if is_head && !body.is_empty() {
             // What a GET would have been answered with.
-            further.entry("content-length".to_owned()).or_insert_with(|| body.len().to_string());
+            extra.entry("content-length".to_owned()).or_insert_with(|| body.len().to_string());
         }
         if request.method == "HEAD" {
             body.clear();
         }
-        further.extend(self.bound(request).map(|bound| (BOUND.to_owned(), bound)));
+        extra.extend(self.binding_value(request).map(|bound| (BOUND.to_owned(), bound)));
         let request = self.coverage.request.clone();
-        let coverage = Coverage { request, response: further.keys().cloned().collect() };
-        usual.extend(further);
-        with_defaults(Response { status, fields: usual, body }, &coverage)
+        let coverage = Coverage { request, response: extra.keys().cloned().collect() };
+        standard.extend(extra);
+        with_defaults(Response { status, fields: standard, body }, &coverage)
     }
 
-    fn response_field_passes(self, name: &str, is_head: bool) -> bool {
+    fn response_header_passes(self, name: &str, is_head: bool) -> bool {
         match name {
             BOUND => false,
             "content-length" => is_head,
             _ => {
-                self.coverage.response.iter().any(|own| own == name) || response_field_passes(name)
+                self.coverage.response.iter().any(|covered| covered == name)
+                    || response_field_passes(name)
             }
         }
     }
@@ -166,20 +167,20 @@ impl FieldRules<'_> {
     /// browsers change them between two tries. Neither do credentials, which are refreshed.
     #[must_use]
     pub fn fingerprint(self, request: &Request) -> Digest {
-        let counts = |name: &str| {
+        let is_included = |name: &str| {
             self.chain == ChainRules::V1 || self.is_covered(name) && !CREDENTIALS.contains(&name)
         };
-        fingerprint_of(request, counts)
+        fingerprint_with(request, is_included)
     }
 
     /// The same with credentials: what the first answer's proof has in common with this request.
     #[must_use]
     pub fn whole_fingerprint(self, request: &Request) -> Digest {
-        fingerprint_of(request, |name| self.chain == ChainRules::V1 || self.is_covered(name))
+        fingerprint_with(request, |name| self.chain == ChainRules::V1 || self.is_covered(name))
     }
 
     /// The value of [`BOUND`]; `None` where the request has no further fields.
-    fn bound(self, request: &Request) -> Option<String> {
+    fn binding_value(self, request: &Request) -> Option<String> {
         let mut out = String::new();
         for (name, value) in request.fields.iter().filter(|(name, _)| !self.is_covered(name)) {
             if !out.is_empty() {
@@ -187,38 +188,41 @@ impl FieldRules<'_> {
             }
             out.push_str(name);
             out.push('=');
-            push_byte_sequence(&mut out, &field_digest(&request.salt, name, value));
+            push_byte_sequence(&mut out, &header_digest(&request.salt, name, value));
         }
         (!out.is_empty()).then_some(out)
     }
 }
 
 /// The first 16 bytes of SHA-256(salt || "NAME: VALUE"), which stand for a request field.
-fn field_digest(salt: &Salt, name: &str, value: &str) -> [u8; BOUND_BYTES] {
+fn header_digest(salt: &Salt, name: &str, value: &str) -> [u8; BINDING_DIGEST_BYTES] {
     let hash = Sha256::new().chain_update(salt.0).chain_update(name);
     let hash: [u8; 32] = hash.chain_update(": ").chain_update(value).finalize().into();
-    std::array::from_fn(|at| hash[at])
+    std::array::from_fn(|index| hash[index])
 }
 
 /// The first field that a client sent and that did not reach the service as it was sent, by what
 /// the response says of it. Fields that never pass do not count.
-pub(crate) fn unbound(
+pub(crate) fn find_unbound_header(
     rules: FieldRules<'_>,
     sent: &[(String, String)],
-    (salt, bound): (&Salt, Option<&str>),
+    salt: &Salt,
+    bound: Option<&str>,
 ) -> Option<String> {
     let given = joined_fields(sent.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let connection = given.get("connection").cloned().unwrap_or_default();
-    let ends = |name: &str| connection.split(',').any(|it| it.trim().eq_ignore_ascii_case(name));
-    let further = given.into_iter().filter(|(name, _)| rules.is_further(name) && !ends(name));
+    let is_connection_option =
+        |name: &str| connection.split(',').any(|it| it.trim().eq_ignore_ascii_case(name));
+    let extra =
+        given.into_iter().filter(|(name, _)| rules.is_further(name) && !is_connection_option(name));
     // A proxy on the way adds its own preferences.
-    let mut further = further.filter(|(name, value)| name != "prefer" && is_covered_value(value));
-    let holds = |name: &str, value: &str| {
+    let mut extra = extra.filter(|(name, value)| name != "prefer" && is_covered_value(value));
+    let is_bound = |name: &str, value: &str| {
         let mut expected = format!("{name}=");
-        push_byte_sequence(&mut expected, &field_digest(salt, name, value));
+        push_byte_sequence(&mut expected, &header_digest(salt, name, value));
         bound.is_some_and(|bound| bound.split(", ").any(|bound| bound == expected))
     };
-    further.find(|(name, value)| !holds(name, value)).map(|(name, _)| name)
+    extra.find(|(name, value)| !is_bound(name, value)).map(|(name, _)| name)
 }
 
 /// Fields by their names in lower case, the values of several lines joined (RFC 9110 section 5.3).
@@ -247,7 +251,7 @@ fn push_joined(first: &mut String, next: &str) {
 
 /// Fields that speak of a connection and not of a message (RFC 9110 section 7.6.1), and `Proxy`,
 /// which programs behind CGI take for the name of a proxy.
-fn is_of_connection(name: &str) -> bool {
+fn is_hop_by_hop(name: &str) -> bool {
     name.starts_with("proxy-")
         || matches!(
             name,
@@ -269,9 +273,9 @@ fn is_tracing(name: &str) -> bool {
 
 /// Whether a request field passes. Names of other characters than letters, digits and hyphens do
 /// not: behind CGI, WSGI and the like `X_Forwarded_For` is `X-Forwarded-For`.
-fn request_field_passes(name: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let ends_here = matches!(
+fn request_header_passes(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_stripped = matches!(
         name,
         // The gateway's part of the conversation.
         "accept-encoding"
@@ -301,20 +305,20 @@ fn request_field_passes(name: &str) -> bool {
             | "x-scheme"
             | "x-url-scheme"
     );
-    let own = ["quorate-", "x-forwarded-", "access-control-request-"];
+    let reserved_prefixes = ["quorate-", "x-forwarded-", "access-control-request-"];
     name.starts_with(|first: char| first.is_ascii_lowercase())
-        && name.bytes().all(plain)
-        && !ends_here
-        && !is_of_connection(name)
+        && name.bytes().all(is_allowed)
+        && !is_stripped
+        && !is_hop_by_hop(name)
         && !is_tracing(name)
-        && !own.iter().any(|prefix| name.starts_with(prefix))
+        && !reserved_prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Whether a response field, in lower case, passes on chains of the second rules, beside those of
 /// every exchange.
 #[must_use]
 pub fn response_field_passes(name: &str) -> bool {
-    let ends_here = matches!(
+    let is_stripped = matches!(
         name,
         // The gateway's part of the conversation.
         "alt-svc"
@@ -334,8 +338,8 @@ pub fn response_field_passes(name: &str) -> bool {
             | "x-trace-id"
     );
     is_lower_token(name)
-        && !ends_here
-        && !is_of_connection(name)
+        && !is_stripped
+        && !is_hop_by_hop(name)
         && !is_tracing(name)
         && !name.starts_with("quorate-")
         && !name.starts_with("access-control-")

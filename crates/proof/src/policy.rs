@@ -30,7 +30,7 @@ pub struct Policy {
     witnesses: Vec<VerifierKey>,
     groups: Vec<Group>,
     quorum: Member,
-    below_quorum: Vec<bool>,
+    in_quorum: Vec<bool>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -142,11 +142,11 @@ impl Policy {
         if text.contains(control) {
             return Err(PolicyError::Text);
         }
-        let mut reader = Reader::default();
+        let mut parser = Parser::default();
         for (position, line) in lines.split('\n').enumerate() {
-            reader.line(position + 1, line)?;
+            parser.line(position + 1, line)?;
         }
-        reader.finish(text)
+        parser.finish(text)
     }
 
     /// The text, as it was read.
@@ -193,38 +193,42 @@ impl Policy {
 
     /// The witnesses that the quorum asks, by their places.
     pub fn quorum_witnesses(&self) -> impl Iterator<Item = usize> + '_ {
-        let asked = self.below_quorum.iter().enumerate();
-        asked.filter_map(|(place, &below)| below.then_some(place))
+        let witnesses = self.in_quorum.iter().enumerate();
+        witnesses.filter_map(|(index, &counts)| counts.then_some(index))
     }
 
     /// Whether the witnesses that signed, by their places, satisfy the quorum.
     #[must_use]
     pub fn is_satisfied(&self, signed: &[bool]) -> bool {
-        let mut met: Vec<bool> = Vec::with_capacity(self.groups.len());
+        let mut satisfied: Vec<bool> = Vec::with_capacity(self.groups.len());
         // A group refers to earlier groups only, so one pass decides all.
         for group in &self.groups {
-            let count = group.members.iter().filter(|&&member| holds(member, signed, &met)).count();
-            met.push(count >= group.threshold);
+            let count = group
+                .members
+                .iter()
+                .filter(|&&member| is_member_satisfied(member, signed, &satisfied))
+                .count();
+            satisfied.push(count >= group.threshold);
         }
-        holds(self.quorum, signed, &met)
+        is_member_satisfied(self.quorum, signed, &satisfied)
     }
 }
 
-fn holds(member: Member, signed: &[bool], met: &[bool]) -> bool {
+fn is_member_satisfied(member: Member, signed: &[bool], satisfied: &[bool]) -> bool {
     match member {
-        Member::Witness(place) => signed.get(place).copied().unwrap_or(false),
-        Member::Group(place) => met.get(place).copied().unwrap_or(false),
+        Member::Witness(index) => signed.get(index).copied().unwrap_or(false),
+        Member::Group(index) => satisfied.get(index).copied().unwrap_or(false),
     }
 }
 
 /// What was read so far.
 #[derive(Default)]
-struct Reader {
+struct Parser {
     origin: Option<Origin>,
     logs: Vec<VerifierKey>,
     witnesses: Vec<VerifierKey>,
     groups: Vec<Group>,
-    names: BTreeMap<String, Named>,
+    names: BTreeMap<String, Definition>,
     cosigners: BTreeSet<String>,
     keys: BTreeSet<PublicKey>,
     key_ids: BTreeSet<(String, [u8; 4])>,
@@ -232,77 +236,84 @@ struct Reader {
 }
 
 #[derive(Clone, Copy)]
-struct Named {
+struct Definition {
     member: Member,
     in_group: bool,
 }
 
-impl Reader {
-    fn line(&mut self, at: usize, line: &str) -> Result<(), PolicyError> {
+impl Parser {
+    fn line(&mut self, line_number: usize, line: &str) -> Result<(), PolicyError> {
         let items: Vec<&str> = line.split([' ', '\t']).filter(|item| !item.is_empty()).collect();
         match items[..] {
             [] => Ok(()),
             [first, ..] if first.starts_with('#') => Ok(()),
-            ["log", key] | ["log", key, _] => self.log(at, key),
-            ["witness", name, key] | ["witness", name, key, _] => self.witness(at, name, key),
-            ["group", name, threshold, ref members @ ..] if !members.is_empty() => {
-                self.group(at, name, threshold, members)
+            ["log", key] | ["log", key, _] => self.log(line_number, key),
+            ["witness", name, key] | ["witness", name, key, _] => {
+                self.witness(line_number, name, key)
             }
-            ["quorum", name] => self.quorum(at, name),
-            _ => Err(PolicyError::Line(at)),
+            ["group", name, threshold, ref members @ ..] if !members.is_empty() => {
+                self.group(line_number, name, threshold, members)
+            }
+            ["quorum", name] => self.quorum(line_number, name),
+            _ => Err(PolicyError::Line(line_number)),
         }
     }
 
-    fn log(&mut self, at: usize, key: &str) -> Result<(), PolicyError> {
-        let key = self.key(at, key, KeyKind::Log)?;
-        let origin = Origin::parse(&key.name).map_err(|_| PolicyError::Origin(at))?;
+    fn log(&mut self, line_number: usize, key: &str) -> Result<(), PolicyError> {
+        let key = self.key(line_number, key, KeyKind::Log)?;
+        let origin = Origin::parse(&key.name).map_err(|_| PolicyError::Origin(line_number))?;
         if *self.origin.get_or_insert_with(|| origin.clone()) != origin {
-            return Err(PolicyError::Origin(at));
+            return Err(PolicyError::Origin(line_number));
         }
-        bounded(at, self.logs.len())?;
+        check_count(line_number, self.logs.len())?;
         self.logs.push(key);
         Ok(())
     }
 
-    fn witness(&mut self, at: usize, name: &str, key: &str) -> Result<(), PolicyError> {
-        let key = self.key(at, key, KeyKind::Cosigner)?;
+    fn witness(&mut self, line_number: usize, name: &str, key: &str) -> Result<(), PolicyError> {
+        let key = self.key(line_number, key, KeyKind::Cosigner)?;
         if !self.cosigners.insert(key.name.clone()) {
-            return Err(PolicyError::Name(at));
+            return Err(PolicyError::Name(line_number));
         }
-        bounded(at, self.witnesses.len())?;
-        self.name(at, name, Member::Witness(self.witnesses.len()))?;
+        check_count(line_number, self.witnesses.len())?;
+        self.name(line_number, name, Member::Witness(self.witnesses.len()))?;
         self.witnesses.push(key);
         Ok(())
     }
 
     /// A sound key of the kind that the line asks for, and that stood nowhere before.
-    fn key(&mut self, at: usize, text: &str, kind: KeyKind) -> Result<VerifierKey, PolicyError> {
-        let key = VerifierKey::parse(text).map_err(|error| PolicyError::Key(at, error))?;
+    fn key(
+        &mut self,
+        line_number: usize,
+        text: &str,
+        kind: KeyKind,
+    ) -> Result<VerifierKey, PolicyError> {
+        let key = VerifierKey::parse(text).map_err(|error| PolicyError::Key(line_number, error))?;
         if key.kind != kind {
-            return Err(PolicyError::KeyKind(at));
+            return Err(PolicyError::KeyKind(line_number));
         }
         if !is_sound_key(&key.key) {
-            return Err(PolicyError::WeakKey(at));
+            return Err(PolicyError::WeakKey(line_number));
         }
         // A signature line names a key by name and id, which therefore must be one key's.
-        let fresh_id = self.key_ids.insert((key.name.clone(), key.id));
-        if !self.keys.insert(key.key) || !fresh_id {
-            return Err(PolicyError::SameKey(at));
+        let is_new_id = self.key_ids.insert((key.name.clone(), key.id));
+        if !self.keys.insert(key.key) || !is_new_id {
+            return Err(PolicyError::SameKey(line_number));
         }
         Ok(key)
     }
 
-    fn name(&mut self, at: usize, name: &str, member: Member) -> Result<(), PolicyError> {
-        let named = Named { member, in_group: false };
-        if name == "none" || self.names.insert(name.to_owned(), named).is_some() {
-            return Err(PolicyError::Name(at));
+    fn name(&mut self, line_number: usize, name: &str, member: Member) -> Result<(), PolicyError> {
+        let definition = Definition { member, in_group: false };
+        if name == "none" || self.names.insert(name.to_owned(), definition).is_some() {
+            return Err(PolicyError::Name(line_number));
         }
         Ok(())
     }
 
     fn group(
         &mut self,
-        at: usize,
+        line_number: usize,
         name: &str,
         threshold: &str,
         members: &[&str],
@@ -313,24 +324,25 @@ impl Reader {
             text => number(text)
                 .and_then(|number| usize::try_from(number).ok())
                 .filter(|number| (1..=members.len()).contains(number))
-                .ok_or(PolicyError::Threshold(at))?,
+                .ok_or(PolicyError::Threshold(line_number))?,
         };
         let members = members
             .iter()
             .map(|member| {
-                let named = self.names.get_mut(*member).ok_or(PolicyError::Unknown(at))?;
-                if std::mem::replace(&mut named.in_group, true) {
-                    return Err(PolicyError::MemberTwice(at));
+                let definition =
+                    self.names.get_mut(*member).ok_or(PolicyError::Unknown(line_number))?;
+                if std::mem::replace(&mut definition.in_group, true) {
+                    return Err(PolicyError::MemberTwice(line_number));
                 }
-                Ok(named.member)
+                Ok(definition.member)
             })
             .collect::<Result<Vec<_>, _>>()?;
         let depth = 1 + members.iter().map(|&member| self.depth(member)).max().unwrap_or(0);
         if depth > NESTING_MOST {
-            return Err(PolicyError::Nesting(at));
+            return Err(PolicyError::Nesting(line_number));
         }
-        bounded(at, self.groups.len())?;
-        self.name(at, name, Member::Group(self.groups.len()))?;
+        check_count(line_number, self.groups.len())?;
+        self.name(line_number, name, Member::Group(self.groups.len()))?;
         self.groups.push(Group { threshold, members, depth });
         Ok(())
     }
@@ -338,33 +350,33 @@ impl Reader {
     fn depth(&self, member: Member) -> usize {
         match member {
             Member::Witness(_) => 0,
-            Member::Group(place) => self.groups.get(place).map_or(0, |group| group.depth),
+            Member::Group(index) => self.groups.get(index).map_or(0, |group| group.depth),
         }
     }
 
-    fn quorum(&mut self, at: usize, name: &str) -> Result<(), PolicyError> {
-        let member = self.names.get(name).ok_or(PolicyError::Unknown(at))?.member;
+    fn quorum(&mut self, line_number: usize, name: &str) -> Result<(), PolicyError> {
+        let member = self.names.get(name).ok_or(PolicyError::Unknown(line_number))?.member;
         match self.quorum.replace(member) {
             None => Ok(()),
-            Some(_) => Err(PolicyError::SecondQuorum(at)),
+            Some(_) => Err(PolicyError::SecondQuorum(line_number)),
         }
     }
 
     fn finish(self, text: &str) -> Result<Policy, PolicyError> {
         let origin = self.origin.ok_or(PolicyError::NoLog)?;
         let quorum = self.quorum.ok_or(PolicyError::NoQuorum)?;
-        let mut below_quorum = vec![false; self.witnesses.len()];
+        let mut in_quorum = vec![false; self.witnesses.len()];
         let mut members = vec![quorum];
         // Ends, because each name belongs to at most one group.
         while let Some(member) = members.pop() {
             match member {
-                Member::Witness(place) => {
-                    if let Some(below) = below_quorum.get_mut(place) {
-                        *below = true;
+                Member::Witness(index) => {
+                    if let Some(counts) = in_quorum.get_mut(index) {
+                        *counts = true;
                     }
                 }
-                Member::Group(place) => {
-                    let group = self.groups.get(place);
+                Member::Group(index) => {
+                    let group = self.groups.get(index);
                     members.extend(group.into_iter().flat_map(|group| group.members.iter()));
                 }
             }
@@ -377,13 +389,17 @@ impl Reader {
             witnesses: self.witnesses,
             groups: self.groups,
             quorum,
-            below_quorum,
+            in_quorum,
         })
     }
 }
 
-fn bounded(at: usize, lines: usize) -> Result<(), PolicyError> {
-    if lines < usize::from(Committee::MOST) { Ok(()) } else { Err(PolicyError::TooMany(at)) }
+fn check_count(line_number: usize, lines: usize) -> Result<(), PolicyError> {
+    if lines < usize::from(Committee::MOST) {
+        Ok(())
+    } else {
+        Err(PolicyError::TooMany(line_number))
+    }
 }
 
 /// The text of a policy in which any `threshold` of the replicas make a quorum.

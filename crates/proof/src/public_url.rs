@@ -22,12 +22,12 @@ impl PublicUrl {
     /// The URL of a scheme and an authority; `None` for what is no authority.
     #[must_use]
     pub fn new(is_by_tls: bool, authority: &str) -> Option<Self> {
-        let usual = if is_by_tls { ":443" } else { ":80" };
+        let default_port = if is_by_tls { ":443" } else { ":80" };
         let authority = authority.to_ascii_lowercase();
-        let authority = authority.strip_suffix(usual).unwrap_or(&authority);
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_~".contains(&byte);
-        let right = !authority.is_empty() && authority.bytes().all(plain);
-        right.then(|| Self { is_by_tls, authority: authority.to_owned() })
+        let authority = authority.strip_suffix(default_port).unwrap_or(&authority);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_~".contains(&byte);
+        let is_valid = !authority.is_empty() && authority.bytes().all(is_allowed);
+        is_valid.then(|| Self { is_by_tls, authority: authority.to_owned() })
     }
 
     /// Reads `http://HOST` or `https://HOST:PORT`.
@@ -62,8 +62,8 @@ impl PublicUrl {
     #[must_use]
     pub fn port(&self) -> &str {
         let named = self.authority.rsplit_once(':').map(|(_, port)| port);
-        let usual = if self.is_by_tls { "443" } else { "80" };
-        named.filter(|port| port.bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(usual)
+        let default_port = if self.is_by_tls { "443" } else { "80" };
+        named.filter(|port| port.bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(default_port)
     }
 
     /// Whether a `Host` names this authority.
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_recorded_reads_back_and_nothing_else_does() {
+    fn only_the_canonical_forwarded_value_parses() {
         for (url, port) in [
             ("https://shop.example", "443"),
             ("https://shop.example:8443", "8443"),
@@ -89,7 +89,7 @@ mod tests {
             assert_eq!(PublicUrl::of_forwarded(&url.forwarded()), Some(url.clone()));
             assert_eq!(url.port(), port);
         }
-        for wrong in [
+        for invalid in [
             "host=\"a\";proto=ftp",
             "host=\"a:443\";proto=https",
             "host=\"A\";proto=http",
@@ -99,12 +99,12 @@ mod tests {
             "host=\"\";proto=http",
             "",
         ] {
-            assert_eq!(PublicUrl::of_forwarded(wrong), None, "{wrong}");
+            assert_eq!(PublicUrl::of_forwarded(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn the_port_of_the_scheme_may_be_named_or_not() {
+    fn the_default_port_is_optional() {
         let url = PublicUrl::parse("https://shop.example:443/").unwrap();
         assert_eq!(url.authority, "shop.example");
         assert!(url.is_host("Shop.example:443") && url.is_host("shop.example"));

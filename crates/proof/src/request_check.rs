@@ -6,7 +6,7 @@ use crate::{
     exchange::EXCHANGE_BYTES_MOST,
     idempotency::{has_bare_key, key_text},
     identity::{Client, client_of},
-    passing::{BOUND_COST, FieldRules},
+    passing::{BINDING_OVERHEAD_BYTES, FieldRules},
     text::{is_covered_value, is_token},
 };
 use quorate_types::Request;
@@ -104,8 +104,8 @@ impl RequestFault {
 /// graphic ASCII. Nothing is decoded or normalised.
 #[must_use]
 pub fn split_target(target: &str) -> Option<(&str, &str)> {
-    let at = target.find('?');
-    let (path, query) = at.map_or((target, "?"), |at| target.split_at(at));
+    let index = target.find('?');
+    let (path, query) = index.map_or((target, "?"), |index| target.split_at(index));
     (is_path(path) && is_query(query)).then_some((path, query))
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn check_request_under(
     rules: FieldRules<'_>,
 ) -> Result<(), RequestFault> {
     check_target(&request.method, &request.path, &request.query)?;
-    check_fields(request, rules)?;
+    check_headers(request, rules)?;
     check_key(request)?;
     check_length(request, rules)
 }
@@ -168,17 +168,17 @@ fn is_target_byte(byte: u8) -> bool {
 
 /// Names of the coverage in its order, then those of further fields that pass in theirs, each once,
 /// with values as an exchange holds them.
-fn check_fields(request: &Request, rules: FieldRules<'_>) -> Result<(), RequestFault> {
+fn check_headers(request: &Request, rules: FieldRules<'_>) -> Result<(), RequestFault> {
     let coverage = rules.coverage;
     let mut order = coverage.request_fields();
-    let mut before = "";
+    let mut previous = "";
     for (name, value) in &request.fields {
         let is_next = order.any(|covered| covered == name);
-        let is_further = !is_next && (rules.is_further(name) || rules.is_forwarded(name, value));
-        if is_further && name.as_str() > before {
-            before = name;
+        let is_extra = !is_next && (rules.is_further(name) || rules.is_forwarded(name, value));
+        if is_extra && name.as_str() > previous {
+            previous = name;
         } else if !is_next {
-            let known = is_further || coverage.request_fields().any(|covered| covered == name);
+            let known = is_extra || coverage.request_fields().any(|covered| covered == name);
             let fault = if known { RequestFault::Order } else { RequestFault::Uncovered };
             return Err(fault(name.clone()));
         }
@@ -206,12 +206,12 @@ pub(crate) fn quoted_string(value: &str) -> Option<&str> {
     let inner = value.strip_prefix('"')?.strip_suffix('"')?;
     let mut bytes = inner.bytes();
     while let Some(byte) = bytes.next() {
-        let right = match byte {
+        let is_valid = match byte {
             b'\\' => matches!(bytes.next(), Some(b'"' | b'\\')),
             b'"' => false,
             _ => (b' '..=b'~').contains(&byte),
         };
-        if !right {
+        if !is_valid {
             return None;
         }
     }
@@ -222,12 +222,13 @@ pub(crate) fn quoted_string(value: &str) -> Option<&str> {
 fn check_length(request: &Request, rules: FieldRules<'_>) -> Result<(), RequestFault> {
     let target = request.method.len() + request.path.len() + request.query.len();
     // What binds a further field may be longer than the field.
-    let more = |name: &str| if rules.is_covered(name) { 0 } else { BOUND_COST };
-    let each = |(name, value): &(String, String)| 2 * name.len() + value.len() + 16 + more(name);
+    let overhead = |name: &str| if rules.is_covered(name) { 0 } else { BINDING_OVERHEAD_BYTES };
+    let header_bytes =
+        |(name, value): &(String, String)| 2 * name.len() + value.len() + 16 + overhead(name);
     let announced = rules.coverage.header_value().map_or(0, |value| value.len());
-    let fields: usize = request.fields.iter().map(each).sum::<usize>() + announced;
+    let fields: usize = request.fields.iter().map(header_bytes).sum::<usize>() + announced;
     match EXCHANGE_BYTES_MOST - RESPONSE_RESERVE {
-        most if target + fields <= most => Ok(()),
+        limit if target + fields <= limit => Ok(()),
         _ if target > fields => Err(RequestFault::TargetTooLong),
         _ => Err(RequestFault::FieldsTooLong),
     }

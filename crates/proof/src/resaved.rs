@@ -32,21 +32,21 @@ impl fmt::Display for Edit {
 /// editor left a trace.
 #[must_use]
 pub fn restored(file: &[u8]) -> Option<(Vec<u8>, Edit)> {
-    let (bytes, edit) = decoded(file);
-    let Some((lines, content)) = split(&bytes) else {
+    let (bytes, edit) = decode(file);
+    let Some((lines, body)) = split_head(&bytes) else {
         return edit.map(|edit| (bytes.to_vec(), edit));
     };
-    let mut whole = lines.join(&b"\r\n"[..]);
-    whole.extend_from_slice(b"\r\n\r\n");
-    whole.extend_from_slice(&fitting(content, content_length(&lines)));
-    if whole == file {
+    let mut original = lines.join(&b"\r\n"[..]);
+    original.extend_from_slice(b"\r\n\r\n");
+    original.extend_from_slice(&restore_body(body, content_length(&lines)));
+    if original == file {
         return None;
     }
-    Some((whole, edit.unwrap_or(Edit::LineEnds)))
+    Some((original, edit.unwrap_or(Edit::LineEnds)))
 }
 
 /// The file in UTF-8 without a mark.
-fn decoded(file: &[u8]) -> (Cow<'_, [u8]>, Option<Edit>) {
+fn decode(file: &[u8]) -> (Cow<'_, [u8]>, Option<Edit>) {
     let text = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().map(|pair| unit(*pair)).collect();
         (Cow::Owned(String::from_utf16_lossy(&units).into_bytes()), Some(Edit::Utf16))
@@ -60,20 +60,20 @@ fn decoded(file: &[u8]) -> (Cow<'_, [u8]>, Option<Edit>) {
 }
 
 /// The lines of the head without their ends, and what follows the empty line after them.
-fn split(bytes: &[u8]) -> Option<(Vec<&[u8]>, &[u8])> {
+fn split_head(bytes: &[u8]) -> Option<(Vec<&[u8]>, &[u8])> {
     let (mut lines, mut rest) = (Vec::new(), bytes);
     loop {
         let end = rest.iter().position(|&byte| byte == b'\n')?;
         let (line, after) = rest.split_at_checked(end)?;
         rest = after.get(1..).unwrap_or_default();
-        match without_returns(line) {
+        match trim_returns(line) {
             [] => return Some((lines, rest)),
             line => lines.push(line),
         }
     }
 }
 
-fn without_returns(mut line: &[u8]) -> &[u8] {
+fn trim_returns(mut line: &[u8]) -> &[u8] {
     while let Some(rest) = line.strip_suffix(b"\r") {
         line = rest;
     }
@@ -88,26 +88,26 @@ fn content_length(lines: &[&[u8]]) -> Option<u64> {
 }
 
 /// The content with the line ends that give it the length it had; as it is where none do.
-fn fitting(content: &[u8], length: Option<u64>) -> Cow<'_, [u8]> {
-    let fits = |content: &[u8]| u64::try_from(content.len()).ok() == length.or(Some(0));
-    if fits(content) {
-        return Cow::Borrowed(content);
+fn restore_body(body: &[u8], length: Option<u64>) -> Cow<'_, [u8]> {
+    let fits = |body: &[u8]| u64::try_from(body.len()).ok() == length.or(Some(0));
+    if fits(body) {
+        return Cow::Borrowed(body);
     }
-    let lines: Vec<&[u8]> = content.split(|&byte| byte == b'\n').map(without_returns).collect();
+    let lines: Vec<&[u8]> = body.split(|&byte| byte == b'\n').map(trim_returns).collect();
     let ends: [&[u8]; 2] = [b"\n", b"\r\n"];
     let joined = ends.map(|end| (lines.join(end), end));
     // All line ends are there, or else the last one was dropped or added.
-    let whole = joined.iter().map(|(content, _)| content.clone());
-    let dropped = joined.iter().map(|(content, end)| [&content[..], *end].concat());
-    let added = joined.iter().filter_map(|(content, end)| Some(content.strip_suffix(*end)?.into()));
-    if let Some(found) = whole.chain(dropped).chain(added).find(|content| fits(content)) {
+    let original = joined.iter().map(|(body, _)| body.clone());
+    let dropped = joined.iter().map(|(body, end)| [&body[..], *end].concat());
+    let added = joined.iter().filter_map(|(body, end)| Some(body.strip_suffix(*end)?.into()));
+    if let Some(found) = original.chain(dropped).chain(added).find(|body| fits(body)) {
         return Cow::Owned(found);
     }
     // Empty lines were added at the end.
     let length = usize::try_from(length.unwrap_or(0)).unwrap_or(usize::MAX);
-    match content.split_at_checked(length) {
-        Some((kept, more)) if more.iter().all(u8::is_ascii_whitespace) => Cow::Borrowed(kept),
-        _ => Cow::Borrowed(content),
+    match body.split_at_checked(length) {
+        Some((kept, extra)) if extra.iter().all(u8::is_ascii_whitespace) => Cow::Borrowed(kept),
+        _ => Cow::Borrowed(body),
     }
 }
 
@@ -124,13 +124,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_an_editor_did_to_an_exchange_is_undone(
+        fn an_editors_changes_to_an_exchange_are_undone(
             lines in proptest::collection::vec("[a-z {}é]{1,8}", 1..4),
             end in prop_oneof![Just("\n"), Just("\r\n")],
             ends in any::<bool>(),
         ) {
-            let content = lines.join(end) + if ends { end } else { "" };
-            let file = format!("{HEAD}{}\r\n\r\n{content}", content.len());
+            let body = lines.join(end) + if ends { end } else { "" };
+            let file = format!("{HEAD}{}\r\n\r\n{body}", body.len());
             prop_assert_eq!(restored(file.as_bytes()), None);
             let lf = file.replace("\r\n", "\n");
             let crlf = lf.replace('\n', "\r\n");
@@ -149,7 +149,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_the_bytes_are_they_are_restored_or_left(
+        fn arbitrary_bytes_cause_no_panic(
             bytes in proptest::collection::vec(any::<u8>(), 0..64),
         ) {
             let _ = restored(&bytes);

@@ -1,7 +1,7 @@
 //! `request.http` and `response.http`: a saved exchange in HTTP/1.1 text form.
 
 use crate::{
-    exchange::has_content,
+    exchange::has_body,
     request_check::split_target,
     text::{is_token, trimmed},
     verify::{ReceivedResponse, SentRequest},
@@ -66,7 +66,7 @@ pub fn parse_request(file: &[u8]) -> Result<SentRequest, SavedError> {
     if !is_token(method) {
         return Err(SavedError::StartLine);
     }
-    if named(&fields, "host").count() != 1 {
+    if header_values(&fields, "host").count() != 1 {
         return Err(SavedError::Host);
     }
     check_length(&fields, body)?;
@@ -91,9 +91,9 @@ pub fn parse_response(file: &[u8], method: &str) -> Result<ReceivedResponse, Sav
         200..=599 => {}
         _ => return Err(SavedError::StartLine),
     }
-    if has_content(method, status) {
+    if has_body(method, status) {
         check_length(&fields, body)?;
-    } else if !body.is_empty() || named(&fields, "content-length").count() > 1 {
+    } else if !body.is_empty() || header_values(&fields, "content-length").count() > 1 {
         // What Content-Length says of content that is not there does not matter.
         return Err(SavedError::ContentLength);
     }
@@ -106,23 +106,23 @@ pub fn write_request(request: &SentRequest, host: &str) -> Vec<u8> {
     let query = if request.query == "?" { "" } else { &request.query };
     let start = format!("{} {}{query} HTTP/1.1\r\nHost: {host}\r\n", request.method, request.path);
     let length = (!request.body.is_empty()).then_some(request.body.len());
-    write(start.into_bytes(), &request.fields, length, &request.body)
+    write_message(start.into_bytes(), &request.fields, length, &request.body)
 }
 
 /// Writes the response to a request with this method as a file. Give it the proof as
 /// `Quorate-Proof`, where it came by a link.
 #[must_use]
 pub fn write_response(response: &ReceivedResponse, method: &str) -> Vec<u8> {
-    let start = format!("HTTP/1.1 {} {}\r\n", response.status, reason(response.status));
-    let length = has_content(method, response.status).then_some(response.body.len());
-    write(start.into_bytes(), &response.fields, length, &response.body)
+    let start = format!("HTTP/1.1 {} {}\r\n", response.status, reason_phrase(response.status));
+    let length = has_body(method, response.status).then_some(response.body.len());
+    write_message(start.into_bytes(), &response.fields, length, &response.body)
 }
 
 /// Fields that the writer sets itself, or that speak of a connection and not of the message.
 const REPLACED: [&str; 6] =
     ["host", "content-length", "transfer-encoding", "connection", "keep-alive", "te"];
 
-fn write(
+fn write_message(
     mut out: Vec<u8>,
     fields: &[(String, String)],
     length: Option<usize>,
@@ -144,7 +144,7 @@ fn write(
 }
 
 /// The phrases of RFC 9110 for what Quorate's own answers have; no reader may depend on them.
-fn reason(status: u16) -> &'static str {
+fn reason_phrase(status: u16) -> &'static str {
     match status {
         200 => "OK",
         201 => "Created",
@@ -180,14 +180,14 @@ impl<'a> Parts<'a> {
         let mut lines = Vec::new();
         let mut rest = head;
         while let Some(at) = rest.windows(2).position(|two| two == b"\r\n") {
-            lines.push(text_line(rest.get(..at).unwrap_or_default())?);
+            lines.push(decode_line(rest.get(..at).unwrap_or_default())?);
             rest = rest.get(at + 2..).unwrap_or_default();
         }
-        lines.push(text_line(rest)?);
+        lines.push(decode_line(rest)?);
         let mut lines = lines.into_iter();
         let start = lines.next().ok_or(SavedError::StartLine)?;
-        let fields = lines.map(|line| header(&line)).collect::<Result<Vec<_>, _>>()?;
-        if named(&fields, "transfer-encoding").next().is_some() {
+        let fields = lines.map(|line| parse_header(&line)).collect::<Result<Vec<_>, _>>()?;
+        if header_values(&fields, "transfer-encoding").next().is_some() {
             return Err(SavedError::TransferEncoding);
         }
         Ok(Self { start, fields, body })
@@ -195,14 +195,14 @@ impl<'a> Parts<'a> {
 }
 
 /// A line without controls (a bare CR or LF included), as ISO 8859-1.
-fn text_line(line: &[u8]) -> Result<String, SavedError> {
+fn decode_line(line: &[u8]) -> Result<String, SavedError> {
     if line.iter().any(|&byte| byte.is_ascii_control() && byte != b'\t') {
         return Err(SavedError::HeaderLine);
     }
     Ok(line.iter().map(|&byte| char::from(byte)).collect())
 }
 
-fn header(line: &str) -> Result<(String, String), SavedError> {
+fn parse_header(line: &str) -> Result<(String, String), SavedError> {
     let (name, value) = line.split_once(':').ok_or(SavedError::HeaderLine)?;
     // A folded line starts with a blank, which no token does.
     if !is_token(name) {
@@ -211,19 +211,19 @@ fn header(line: &str) -> Result<(String, String), SavedError> {
     Ok((name.to_owned(), trimmed(value).to_owned()))
 }
 
-fn named<'a>(fields: &'a [(String, String)], name: &str) -> impl Iterator<Item = &'a str> {
-    let same = fields.iter().filter(move |(field, _)| field.eq_ignore_ascii_case(name));
-    same.map(|(_, value)| value.as_str())
+fn header_values<'a>(fields: &'a [(String, String)], name: &str) -> impl Iterator<Item = &'a str> {
+    let matching = fields.iter().filter(move |(field, _)| field.eq_ignore_ascii_case(name));
+    matching.map(|(_, value)| value.as_str())
 }
 
 /// The content has exactly the bytes that `Content-Length` says; without one there is none.
 fn check_length(fields: &[(String, String)], body: &[u8]) -> Result<(), SavedError> {
-    let mut values = named(fields, "content-length");
+    let mut values = header_values(fields, "content-length");
     let (first, second) = (values.next(), values.next());
-    let right = match (first, second) {
+    let matches = match (first, second) {
         (None, _) => body.is_empty(),
         (Some(value), None) => crate::text::number(value) == u64::try_from(body.len()).ok(),
         (Some(_), Some(_)) => false,
     };
-    if right { Ok(()) } else { Err(SavedError::ContentLength) }
+    if matches { Ok(()) } else { Err(SavedError::ContentLength) }
 }

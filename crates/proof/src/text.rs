@@ -14,15 +14,15 @@ pub(crate) fn base64_bytes(text: &str) -> Option<Vec<u8>> {
 }
 
 /// The longest array that is read from base64: signatures have 64 bytes.
-const ARRAY_BYTES_MOST: usize = 96;
+const ARRAY_BYTES_MAX: usize = 96;
 
 /// Base64 of exactly `N` bytes.
 pub(crate) fn base64_array<const N: usize>(text: &str) -> Option<[u8; N]> {
-    const { assert!(N <= ARRAY_BYTES_MOST) };
+    const { assert!(N <= ARRAY_BYTES_MAX) };
     if text.len() != N.div_ceil(3) * 4 {
         return None;
     }
-    let mut bytes = [0; ARRAY_BYTES_MOST];
+    let mut bytes = [0; ARRAY_BYTES_MAX];
     let length = STANDARD.decode_slice(text, &mut bytes).ok()?;
     bytes.get(..length)?.try_into().ok()
 }
@@ -63,32 +63,32 @@ pub(crate) fn byte_sequence(text: &str) -> Option<&str> {
 }
 
 /// Reads `sha-256=:..:`.
-pub(crate) fn digest_of_value(text: &str) -> Option<Digest> {
+pub(crate) fn parse_digest(text: &str) -> Option<Digest> {
     base64_array(byte_sequence(text.strip_prefix("sha-256=")?)?).map(Digest)
 }
 
 /// Appends a number in decimal, without allocating.
 pub(crate) fn push_number(out: &mut String, mut number: u64) {
     let mut digits = [b'0'; 20];
-    let mut at = digits.len();
+    let mut start = digits.len();
     loop {
-        at -= 1;
-        digits[at] = b'0' + u8::try_from(number % 10).unwrap_or(0);
+        start -= 1;
+        digits[start] = b'0' + u8::try_from(number % 10).unwrap_or(0);
         number /= 10;
         if number == 0 {
             break;
         }
     }
-    out.push_str(std::str::from_utf8(&digits[at..]).unwrap_or_default());
+    out.push_str(std::str::from_utf8(&digits[start..]).unwrap_or_default());
 }
 
 /// A decimal below 2^63 without leading zeros, signs or blanks.
 pub(crate) fn number(text: &str) -> Option<u64> {
     let bytes = text.as_bytes();
-    let plain =
+    let is_canonical =
         bytes.iter().all(u8::is_ascii_digit) && (bytes.first() != Some(&b'0') || bytes == b"0");
     // 2^63 - 1 has nineteen digits, so that a u64 holds whatever passes here.
-    if !plain || bytes.is_empty() || bytes.len() > 19 {
+    if !is_canonical || bytes.is_empty() || bytes.len() > 19 {
         return None;
     }
     text.parse().ok().filter(|&number: &u64| number < 1 << 63)
@@ -132,27 +132,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_has_one_spelling_and_stays_below_two_to_the_63() {
-        for right in [0, 1, 9, 10, 617, (1 << 63) - 1] {
+    fn a_number_is_canonical_and_below_two_to_the_63() {
+        for valid in [0, 1, 9, 10, 617, (1 << 63) - 1] {
             let mut text = String::new();
-            push_number(&mut text, right);
-            assert_eq!(text, right.to_string());
-            assert_eq!(number(&text), Some(right));
+            push_number(&mut text, valid);
+            assert_eq!(text, valid.to_string());
+            assert_eq!(number(&text), Some(valid));
         }
-        for wrong in ["", "00", "01", "+1", "-1", " 1", "1 ", "1_0", "0x1", "9223372036854775808"] {
-            assert_eq!(number(wrong), None, "{wrong:?}");
+        for invalid in ["", "00", "01", "+1", "-1", " 1", "1 ", "1_0", "0x1", "9223372036854775808"]
+        {
+            assert_eq!(number(invalid), None, "{invalid:?}");
         }
         assert_eq!(number("18446744073709551616"), None);
-        let mut most = String::new();
-        push_number(&mut most, u64::MAX);
-        assert_eq!(most, u64::MAX.to_string());
+        let mut largest = String::new();
+        push_number(&mut largest, u64::MAX);
+        assert_eq!(largest, u64::MAX.to_string());
     }
 
     #[test]
-    fn base64_has_one_spelling() {
+    fn base64_must_be_canonical() {
         assert_eq!(base64_bytes("AAE="), Some(vec![0, 1]));
-        for wrong in ["AAE", "AAF=", "AAE==", "AA E=", "AAE=\n", "AAE=AAE=", "A", "__8="] {
-            assert_eq!(base64_bytes(wrong), None, "{wrong:?}");
+        for invalid in ["AAE", "AAF=", "AAE==", "AA E=", "AAE=\n", "AAE=AAE=", "A", "__8="] {
+            assert_eq!(base64_bytes(invalid), None, "{invalid:?}");
         }
         assert_eq!(base64_array::<2>("AAECAwQF"), None);
     }

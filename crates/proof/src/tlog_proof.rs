@@ -83,7 +83,7 @@ impl TlogProof {
             return Err(TlogProofError::TooLong);
         }
         let (front, checkpoint) = text.split_once("\n\n").ok_or(TlogProofError::Malformed)?;
-        let (index, path) = read_front(front).ok_or(TlogProofError::Malformed)?;
+        let (index, path) = parse_index_and_path(front).ok_or(TlogProofError::Malformed)?;
         let checkpoint = Checkpoint::parse(checkpoint)?;
         if index >= checkpoint.head.size {
             return Err(TlogProofError::Beyond);
@@ -98,7 +98,7 @@ impl TlogProof {
     }
 }
 
-fn read_front(front: &str) -> Option<(u64, Vec<Digest>)> {
+fn parse_index_and_path(front: &str) -> Option<(u64, Vec<Digest>)> {
     let mut lines = front.split('\n');
     if lines.next() != Some(FIRST_LINE) {
         return None;

@@ -42,22 +42,22 @@ pub fn root_from_path(leaf: &Digest, index: u64, size: u64, path: &[Digest]) -> 
     if index >= size {
         return None;
     }
-    let (mut place, mut last) = (index, size - 1);
+    let (mut position, mut last) = (index, size - 1);
     let mut root = *leaf;
     for sibling in path {
         if last == 0 {
             return None;
         }
-        if place & 1 == 1 || place == last {
+        if position & 1 == 1 || position == last {
             root = node_hash(sibling, &root);
             // A last node without a right sibling is its own parent: climb until it is a right one.
-            let climb = if place & 1 == 1 { 0 } else { place.trailing_zeros().min(63) };
-            place >>= climb;
+            let climb = if position & 1 == 1 { 0 } else { position.trailing_zeros().min(63) };
+            position >>= climb;
             last >>= climb;
         } else {
             root = node_hash(&root, sibling);
         }
-        place >>= 1;
+        position >>= 1;
         last >>= 1;
     }
     (last == 0).then_some(root)
@@ -144,8 +144,8 @@ struct Level {
 }
 
 impl Level {
-    fn node(&self, place: u64) -> Option<&Digest> {
-        self.nodes.get(usize::try_from(place.checked_sub(self.first)?).ok()?)
+    fn node(&self, position: u64) -> Option<&Digest> {
+        self.nodes.get(usize::try_from(position.checked_sub(self.first)?).ok()?)
     }
 }
 
@@ -188,16 +188,16 @@ impl Levels {
     /// The inclusion path of a leaf that was appended.
     fn path(&self, index: u64) -> Vec<Digest> {
         let mut path = Vec::with_capacity(self.levels.len());
-        let mut place = index;
+        let mut position = index;
         for (height, level) in self.levels.iter().enumerate() {
             let complete = self.size >> height;
-            let sibling = place ^ 1;
+            let sibling = position ^ 1;
             if sibling < complete {
                 path.extend(level.node(sibling));
             } else if sibling == complete {
                 path.extend(level.edge);
             }
-            place >>= 1;
+            position >>= 1;
         }
         path
     }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_empty_tree_has_the_hash_of_nothing() {
+    fn the_empty_tree_has_the_hash_of_the_empty_string() {
         assert_eq!(
             Frontier::new().root().to_string(),
             "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
@@ -278,19 +278,19 @@ mod tests {
     }
 
     #[test]
-    fn a_path_leads_to_the_root_at_its_own_place_and_length_only() {
+    fn a_path_leads_to_the_root_only_with_its_own_index_and_length() {
         for size in 1..40 {
             let all = leaves(size);
             for index in 0..usize::from(size) {
-                let right = path(index, &all);
+                let correct = path(index, &all);
                 for claimed in 0..u64::from(size) + 2 {
-                    let found = root_from_path(&all[index], claimed, u64::from(size), &right);
+                    let found = root_from_path(&all[index], claimed, u64::from(size), &correct);
                     assert_eq!(found == Some(root(&all)), claimed == index as u64);
                 }
-                let mut longer = right.clone();
+                let mut longer = correct.clone();
                 longer.push(Digest::ZERO);
                 assert_eq!(root_from_path(&all[index], index as u64, size.into(), &longer), None);
-                if let Some((_, shorter)) = right.split_last() {
+                if let Some((_, shorter)) = correct.split_last() {
                     assert_eq!(
                         root_from_path(&all[index], index as u64, size.into(), shorter),
                         None

@@ -7,14 +7,14 @@ use crate::{
     cosignature::cosignature_message,
     coverage::{Coverage, CoverageError},
     entry::{Entry, EntryError, EntryKind},
-    exchange::{ExchangeError, content_digest, exchange_base, exchange_digest, has_content},
+    exchange::{ExchangeError, content_digest, exchange_base, exchange_digest, has_body},
     head::head_text,
     idempotency::key_text,
     passing::{self, FieldRules},
     policy::Policy,
     request_check::{RequestFault, check_target},
     strict::SignatureCheck,
-    text::{base64_array, base64_bytes, byte_sequence, digest_of_value, number, trimmed},
+    text::{base64_array, base64_bytes, byte_sequence, number, parse_digest, trimmed},
     tlog_proof::{TlogProof, TlogProofError},
     tree::{root_from_path, sha256},
 };
@@ -201,14 +201,14 @@ pub fn verify(
     request: &SentRequest,
     response: &ReceivedResponse,
 ) -> Result<Verdict, VerifyError> {
-    let coverage = match field(&response.fields, "quorate-covers")? {
+    let coverage = match single_header(&response.fields, "quorate-covers")? {
         Some(value) => Coverage::parse(value)?,
         None => Coverage::default(),
     };
-    let asked = covered_request(request, &coverage)?;
-    let answered = covered_response(&request.method, response, &coverage)?;
-    let facts = facts(&response.fields)?;
-    let base = exchange_base(&policy.origin().name, &asked, &answered, &coverage)?;
+    let covered = covered_request(request, &coverage)?;
+    let covered_reply = covered_response(&request.method, response, &coverage)?;
+    let facts = parse_facts(&response.fields)?;
+    let base = exchange_base(&policy.origin().name, &covered, &covered_reply, &coverage)?;
     let entry = Entry {
         index: facts.index,
         epoch: facts.epoch,
@@ -216,30 +216,31 @@ pub fn verify(
         state: facts.state,
         kind: EntryKind::Exchange(exchange_digest(&facts.salt, &base)),
     };
-    let proof = required(&response.fields, "quorate-proof")?;
+    let proof = required_header(&response.fields, "quorate-proof")?;
     let proof = byte_sequence(proof).and_then(base64_bytes);
     let proof = proof.and_then(|bytes| String::from_utf8(bytes).ok());
     let proof = proof.ok_or(VerifyError::Malformed("quorate-proof"))?;
     let Witnessed { head, signers, replicas, names } =
         verify_proof_text(policy, check, &entry, &proof)?;
-    check_bound(policy, &coverage, request, (&facts.salt, &answered))?;
-    let fresh = asked.field("idempotency-key").and_then(key_text).is_some();
+    check_bound_headers(policy, &coverage, request, &facts.salt, &covered_reply)?;
+    let fresh = covered.field("idempotency-key").and_then(key_text).is_some();
     let development = policy.is_development();
     Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
 }
 
 /// Checks that the service got the sent fields of which the exchange holds no values.
-pub(crate) fn check_bound(
+pub(crate) fn check_bound_headers(
     policy: &Policy,
     coverage: &Coverage,
     sent: &SentRequest,
-    (salt, answered): (&Salt, &Response),
+    salt: &Salt,
+    covered_reply: &Response,
 ) -> Result<(), VerifyError> {
     // Rules of a later build bind them in a way that only that build knows.
     let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
     let rules = FieldRules { chain, coverage };
-    let bound = answered.field(passing::BOUND);
-    match passing::unbound(rules, &sent.fields, (salt, bound)) {
+    let bound = covered_reply.field(passing::BOUND);
+    match passing::find_unbound_header(rules, &sent.fields, salt, bound) {
         Some(name) => Err(VerifyError::Unbound(name)),
         None => Ok(()),
     }
@@ -283,51 +284,51 @@ pub fn verify_checkpoint(
         return Err(VerifyError::Origin);
     }
     let text = checkpoint.head_text();
-    let mut logged = false;
+    let mut has_log_signature = false;
     let mut signed = vec![false; policy.witnesses().len()];
     let mut unpacked = Vec::new();
     for line in checkpoint.signatures.iter().filter(|line| is_certificate(policy, line)) {
-        let wrong = || VerifyError::Signature(line.name.clone());
-        unpacked.extend(cosignatures(policy, line).ok_or_else(wrong)?);
+        let invalid = || VerifyError::Signature(line.name.clone());
+        unpacked.extend(cosignatures(policy, line).ok_or_else(invalid)?);
     }
     for line in checkpoint.signatures.iter().chain(&unpacked) {
-        let wrong = || VerifyError::Signature(line.name.clone());
+        let invalid = || VerifyError::Signature(line.name.clone());
         if let Some(key) = policy.logs().iter().find(|key| line.is_by(key)) {
-            let signature = line.bytes[..].try_into().map(Signature).map_err(|_| wrong())?;
+            let signature = line.bytes[..].try_into().map(Signature).map_err(|_| invalid())?;
             if !check.check(&key.key, text.as_bytes(), &signature) {
-                return Err(wrong());
+                return Err(invalid());
             }
-            logged = true;
+            has_log_signature = true;
         }
         let witnesses = policy.witnesses().iter().zip(&mut signed);
         for (key, signed) in witnesses.filter(|(key, _)| line.is_by(key)) {
-            let (time_s, signature) = timestamped(line).ok_or_else(wrong)?;
+            let (time_s, signature) = parse_timestamped(line).ok_or_else(invalid)?;
             if !check.check(&key.key, &cosignature_message(&text, time_s), &signature) {
-                return Err(wrong());
+                return Err(invalid());
             }
             *signed = true;
         }
     }
-    if !logged {
+    if !has_log_signature {
         return Err(VerifyError::NoLog);
     }
-    witnessed(policy, checkpoint.head, &signed)
+    check_quorum(policy, checkpoint.head, &signed)
 }
 
 /// A C2SP `timestamped_signature`: eight bytes of seconds below 2^63, then Ed25519.
-fn timestamped(line: &NoteSignature) -> Option<(u64, Signature)> {
+fn parse_timestamped(line: &NoteSignature) -> Option<(u64, Signature)> {
     let (time_s, signature) = line.bytes.split_first_chunk::<8>()?;
     let time_s = u64::from_be_bytes(*time_s);
     let signature = Signature(signature.try_into().ok()?);
     (time_s < 1 << 63).then_some((time_s, signature))
 }
 
-fn witnessed(policy: &Policy, head: Head, signed: &[bool]) -> Result<Witnessed, VerifyError> {
+fn check_quorum(policy: &Policy, head: Head, signed: &[bool]) -> Result<Witnessed, VerifyError> {
     let replicas = policy.quorum_witnesses().count();
     let names: Vec<String> = policy
         .quorum_witnesses()
-        .filter(|&place| signed.get(place) == Some(&true))
-        .filter_map(|place| policy.witnesses().get(place).map(|key| key.name.clone()))
+        .filter(|&index| signed.get(index) == Some(&true))
+        .filter_map(|index| policy.witnesses().get(index).map(|key| key.name.clone()))
         .collect();
     let signers = names.len();
     if !policy.is_satisfied(signed) {
@@ -358,11 +359,11 @@ pub fn verify_stable(
     if entry.state != state_digest(record) {
         return Err(VerifyError::Certificate("state"));
     }
-    let fits = record.next_index.0 == head.size
+    let is_consistent = record.next_index.0 == head.size
         && record.epoch == entry.epoch
         && record.time == entry.time
         && record.engine == engine_digest(&policy.digest(), engine);
-    if !fits {
+    if !is_consistent {
         return Err(VerifyError::Certificate("record"));
     }
     if !cosignatures.is_sorted_by(|a, b| a.replica < b.replica) {
@@ -371,8 +372,8 @@ pub fn verify_stable(
     let message = cosignature_message(&head_text(policy.origin_text(), head), entry.time.seconds());
     let mut signed = vec![false; policy.witnesses().len()];
     for cosignature in cosignatures {
-        let place = cosignature.replica.position();
-        let (Some(key), Some(signed)) = (policy.witnesses().get(place), signed.get_mut(place))
+        let index = cosignature.replica.position();
+        let (Some(key), Some(signed)) = (policy.witnesses().get(index), signed.get_mut(index))
         else {
             return Err(VerifyError::Certificate("signer"));
         };
@@ -381,7 +382,7 @@ pub fn verify_stable(
         }
         *signed = true;
     }
-    witnessed(policy, *head, &signed).map(|_| ())
+    check_quorum(policy, *head, &signed).map(|_| ())
 }
 
 /// The state root: SHA-256 over the record's wire form.
@@ -406,16 +407,16 @@ pub(crate) fn covered_request(
     coverage: &Coverage,
 ) -> Result<Request, VerifyError> {
     check_target(&sent.method, &sent.path, &sent.query).map_err(VerifyError::Target)?;
-    if field(&sent.fields, "content-encoding")?.is_some() {
+    if single_header(&sent.fields, "content-encoding")?.is_some() {
         return Err(VerifyError::Coded);
     }
-    if field(&sent.fields, "content-range")?.is_some() {
+    if single_header(&sent.fields, "content-range")?.is_some() {
         return Err(VerifyError::Partial);
     }
     check_request_digest(sent)?;
     let mut fields = Vec::new();
     for name in coverage.request_fields() {
-        let value = field(&sent.fields, name)?;
+        let value = single_header(&sent.fields, name)?;
         fields.extend(value.map(|value| (name.to_owned(), value.to_owned())));
     }
     Ok(Request {
@@ -438,8 +439,8 @@ fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
     let members = lines.flat_map(|(_, value)| value.split(',')).map(trimmed);
     let mut stated = members.filter(|member| member.starts_with("sha-256=")).peekable();
     let digest = content_digest(&sent.body);
-    let is_right = stated.peek().is_some() && stated.all(|member| member == digest);
-    if is_right { Ok(()) } else { Err(VerifyError::RequestDigest) }
+    let is_valid = stated.peek().is_some() && stated.all(|member| member == digest);
+    if is_valid { Ok(()) } else { Err(VerifyError::RequestDigest) }
 }
 
 /// The response as the exchange holds it.
@@ -448,37 +449,38 @@ pub(crate) fn covered_response(
     received: &ReceivedResponse,
     coverage: &Coverage,
 ) -> Result<Response, VerifyError> {
-    if field(&received.fields, "content-encoding")?.is_some() {
+    if single_header(&received.fields, "content-encoding")?.is_some() {
         return Err(VerifyError::Coded);
     }
     let range_is_covered = coverage.response_fields().any(|name| name == "content-range");
     if !range_is_covered && received.fields.iter().any(|(name, _)| is(name, "content-range")) {
         return Err(VerifyError::Partial);
     }
-    if !has_content(method, received.status) && !received.body.is_empty() {
+    if !has_body(method, received.status) && !received.body.is_empty() {
         return Err(VerifyError::Content);
     }
-    if required(&received.fields, "content-digest")? != content_digest(&received.body) {
+    if required_header(&received.fields, "content-digest")? != content_digest(&received.body) {
         return Err(VerifyError::ResponseDigest);
     }
     let mut fields = Vec::new();
     for name in coverage.response_fields() {
         // A field that may stand once is refused as repeated where the exchange is formed.
-        let same = received.fields.iter().filter(|(field, _)| is(field, name));
-        fields.extend(same.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
+        let matching = received.fields.iter().filter(|(field, _)| is(field, name));
+        fields.extend(matching.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
     }
     Ok(Response { status: received.status, fields, body: received.body.clone() })
 }
 
 /// The entry's facts from Quorate's own fields, each once and in its one form.
-pub(crate) fn facts(fields: &[(String, String)]) -> Result<EntryFacts, VerifyError> {
-    let counted = |name| number(required(fields, name)?).ok_or(VerifyError::Malformed(name));
-    let index = Index(counted("quorate-index")?);
-    let epoch = Epoch(counted("quorate-epoch")?);
-    let time = UnixMillis(counted("quorate-time")?);
-    let state = digest_of_value(required(fields, "quorate-state")?);
+pub(crate) fn parse_facts(fields: &[(String, String)]) -> Result<EntryFacts, VerifyError> {
+    let number_header =
+        |name| number(required_header(fields, name)?).ok_or(VerifyError::Malformed(name));
+    let index = Index(number_header("quorate-index")?);
+    let epoch = Epoch(number_header("quorate-epoch")?);
+    let time = UnixMillis(number_header("quorate-time")?);
+    let state = parse_digest(required_header(fields, "quorate-state")?);
     let state = state.ok_or(VerifyError::Malformed("quorate-state"))?;
-    let salt = byte_sequence(required(fields, "quorate-salt")?).and_then(base64_array);
+    let salt = byte_sequence(required_header(fields, "quorate-salt")?).and_then(base64_array);
     let salt = Salt(salt.ok_or(VerifyError::Malformed("quorate-salt"))?);
     Ok(EntryFacts { index, epoch, time, state, salt })
 }
@@ -488,21 +490,21 @@ fn is(field: &str, name: &str) -> bool {
 }
 
 /// The trimmed value of a field that stands at most once.
-pub(crate) fn field<'a>(
+pub(crate) fn single_header<'a>(
     fields: &'a [(String, String)],
     name: &str,
 ) -> Result<Option<&'a str>, VerifyError> {
-    let mut same = fields.iter().filter(|(field, _)| is(field, name));
-    let value = same.next().map(|(_, value)| trimmed(value));
-    match same.next() {
+    let mut matching = fields.iter().filter(|(field, _)| is(field, name));
+    let value = matching.next().map(|(_, value)| trimmed(value));
+    match matching.next() {
         None => Ok(value),
         Some(_) => Err(VerifyError::Repeated(name.to_owned())),
     }
 }
 
-pub(crate) fn required<'a>(
+pub(crate) fn required_header<'a>(
     fields: &'a [(String, String)],
     name: &'static str,
 ) -> Result<&'a str, VerifyError> {
-    field(fields, name)?.ok_or(VerifyError::Missing(name))
+    single_header(fields, name)?.ok_or(VerifyError::Missing(name))
 }

@@ -220,18 +220,18 @@ mod switch {
     /// Has this thread make a mistake, or none, until what this gives is dropped.
     #[must_use = "the mistake is made as long as this lives"]
     pub fn seed(bug: Option<Bug>) -> Seeded {
-        Seeded { before: SEEDED.replace(bug) }
+        Seeded { previous: SEEDED.replace(bug) }
     }
 
     /// While it lives, its thread makes a mistake; then what it made before.
     #[derive(Debug)]
     pub struct Seeded {
-        before: Option<Bug>,
+        previous: Option<Bug>,
     }
 
     impl Drop for Seeded {
         fn drop(&mut self) {
-            SEEDED.set(self.before);
+            SEEDED.set(self.previous);
         }
     }
 }
@@ -242,7 +242,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_bug_has_a_name_of_its_own_and_says_what_is_wrong() {
+    fn every_bug_has_a_unique_name_and_a_description() {
         let names: BTreeSet<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         assert_eq!(names.len(), Bug::ALL.len());
         for bug in Bug::ALL {
@@ -254,21 +254,21 @@ mod tests {
 
     #[cfg(not(feature = "seeded-bugs"))]
     #[test]
-    fn nothing_is_seeded_in_what_is_shipped() {
+    fn no_bug_is_seeded_without_the_feature() {
         assert!(Bug::ALL.iter().all(|bug| !seeded(*bug)));
     }
 
     #[cfg(feature = "seeded-bugs")]
     #[test]
-    fn a_bug_is_made_on_one_thread_while_its_guard_lives() {
-        let made = || Bug::ALL.iter().copied().filter(|bug| seeded(*bug)).collect::<Vec<_>>();
+    fn a_bug_is_active_on_one_thread_until_its_guard_is_dropped() {
+        let active = || Bug::ALL.iter().copied().filter(|bug| seeded(*bug)).collect::<Vec<_>>();
         let guard = seed(Some(Bug::QuorumMinusOne));
-        assert_eq!(made(), [Bug::QuorumMinusOne]);
+        assert_eq!(active(), [Bug::QuorumMinusOne]);
         assert_eq!(
             std::thread::spawn(move || Bug::ALL.iter().any(|b| seeded(*b))).join().ok(),
             Some(false)
         );
         drop(guard);
-        assert!(made().is_empty());
+        assert!(active().is_empty());
     }
 }

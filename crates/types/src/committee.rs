@@ -32,7 +32,7 @@ pub struct Committee {
     model: FaultModel,
     /// Who leads view 0. Not in the wire form: it follows from what the views are of.
     #[borsh(skip)]
-    first: ReplicaId,
+    first_primary: ReplicaId,
 }
 
 /// Why a committee cannot be formed.
@@ -87,7 +87,7 @@ impl Committee {
         match n {
             _ if n < least => Err(CommitteeError::TooFew { n, least }),
             _ if n > Self::MOST => Err(CommitteeError::TooMany(n)),
-            _ => Ok(Self { n, model, first: ReplicaId(0) }),
+            _ => Ok(Self { n, model, first_primary: ReplicaId(0) }),
         }
     }
 
@@ -142,14 +142,14 @@ impl Committee {
     /// The same replicas, of whom this one leads view 0.
     #[must_use]
     pub fn led_first_by(self, first: ReplicaId) -> Self {
-        Self { first, ..self }
+        Self { first_primary: first, ..self }
     }
 
     /// Who leads a view: replica `view mod n`, counted from the one that leads view 0.
     #[must_use]
     pub fn primary(&self, view: View) -> ReplicaId {
-        let turn = (view.0 % u64::from(self.n)).saturating_add(self.first.0.into());
-        ReplicaId(u16::try_from(turn % u64::from(self.n)).unwrap_or(0))
+        let position = (view.0 % u64::from(self.n)).saturating_add(self.first_primary.0.into());
+        ReplicaId(u16::try_from(position % u64::from(self.n)).unwrap_or(0))
     }
 }
 
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_committee_that_survives_no_fault_is_refused() {
+    fn a_committee_that_tolerates_no_fault_is_refused() {
         assert_eq!(
             Committee::new(3, FaultModel::Bft),
             Err(CommitteeError::TooFew { n: 3, least: 4 })

@@ -35,8 +35,8 @@ impl Acceptance {
     /// What a request to [`DEPLOY_PATH`] holds, if it is one.
     #[must_use]
     pub fn in_request(request: &Request) -> Option<Self> {
-        let is_one = request.path == DEPLOY_PATH && request.method == "POST";
-        is_one.then(|| Self::from_wire(&request.body, BYTES_MAX).ok()).flatten()
+        let is_deploy = request.path == DEPLOY_PATH && request.method == "POST";
+        is_deploy.then(|| Self::from_wire(&request.body, BYTES_MAX).ok()).flatten()
     }
 
     /// The request that holds it.

@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 
-macro_rules! octets {
+macro_rules! byte_array {
     ($(#[$doc:meta])* $name:ident, $size:literal) => {
         $(#[$doc])*
         #[derive(
@@ -37,16 +37,16 @@ macro_rules! octets {
     };
 }
 
-octets!(
+byte_array!(
     /// A SHA-256 hash.
     Digest, 32);
-octets!(
+byte_array!(
     /// Sixteen random bytes that keep an exchange from being guessed from its entry.
     Salt, 16);
-octets!(
+byte_array!(
     /// An Ed25519 public key.
     PublicKey, 32);
-octets!(
+byte_array!(
     /// An Ed25519 signature, or a MAC of the same size in simulation.
     Signature, 64);
 

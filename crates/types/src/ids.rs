@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{fmt, io};
 
-macro_rules! number {
+macro_rules! numeric_id {
     ($(#[$doc:meta])* $name:ident, $inner:ty, $prefix:literal) => {
         $(#[$doc])*
         #[derive(
@@ -28,19 +28,19 @@ macro_rules! number {
     };
 }
 
-number!(
+numeric_id!(
     /// A replica of a committee, by its position; shown as `r0`, `r1`, ...
     ReplicaId, u16, "r");
-number!(
+numeric_id!(
     /// A term of one primary. View `v` is led by replica `v mod n`.
     View, u64, "");
-number!(
+numeric_id!(
     /// A position in the order of batches. Slot 0 is genesis; the first batch fills slot 1.
     Slot, u64, "");
-number!(
+numeric_id!(
     /// A place in the log of entries, from 0 (genesis). Below 2^63.
     Index, u64, "");
-number!(
+numeric_id!(
     /// A term of one policy. Always 0 while membership is fixed.
     Epoch, u64, "");
 
@@ -72,7 +72,7 @@ impl BorshDeserialize for Chain {
     /// Sixteen bytes that are what [`Chain::parse`] takes.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let digits = <[u8; 16]>::deserialize_reader(reader)?;
-        Self::of_digits(digits).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        Self::from_digits(digits).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
 
@@ -94,10 +94,10 @@ impl Chain {
     /// # Errors
     /// [`ChainError`] for any other text.
     pub fn parse(text: &str) -> Result<Self, ChainError> {
-        Self::of_digits(text.as_bytes().try_into().map_err(|_| ChainError)?)
+        Self::from_digits(text.as_bytes().try_into().map_err(|_| ChainError)?)
     }
 
-    fn of_digits(digits: [u8; 16]) -> Result<Self, ChainError> {
+    fn from_digits(digits: [u8; 16]) -> Result<Self, ChainError> {
         let hex = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if digits.iter().all(hex) { Ok(Self(digits)) } else { Err(ChainError) }
     }
@@ -137,15 +137,15 @@ mod tests {
             Chain::parse("5f2c9a17d0e84b63").map(|c| c.to_string()).as_deref(),
             Ok("5f2c9a17d0e84b63")
         );
-        for wrong in
+        for invalid in
             ["", "5f2c9a17d0e84b6", "5F2c9a17d0e84b63", "5f2c9a17d0e84b63 ", "gggggggggggggggg"]
         {
-            assert_eq!(Chain::parse(wrong), Err(ChainError), "{wrong}");
+            assert_eq!(Chain::parse(invalid), Err(ChainError), "{invalid}");
         }
     }
 
     #[test]
-    fn a_chain_named_by_a_digest_parses_back() {
+    fn a_chain_id_derived_from_a_digest_round_trips() {
         let chain = Chain::of(&crate::Digest([0xa5; 32]));
         assert_eq!(Chain::parse(chain.as_str()), Ok(chain));
     }

@@ -51,17 +51,18 @@ impl Probation {
     const STRIKES_MAX: u8 = 7;
 
     /// 64 places after the first strike, and twice as many after each further one.
-    fn places(strikes: u8) -> u64 {
+    fn length(strikes: u8) -> u64 {
         32 << strikes.min(Self::STRIKES_MAX)
     }
 
     /// The log learns of a fault at this place. A strike is forgiven each time that the lane has
     /// worked for as many places again.
     fn strike(&mut self, number: Slot) {
-        let clean = number.0.saturating_sub(self.through.next().0);
-        let forgiven = u8::try_from(clean / Self::places(self.strikes)).unwrap_or(u8::MAX);
+        let clean_positions = number.0.saturating_sub(self.through.next().0);
+        let forgiven =
+            u8::try_from(clean_positions / Self::length(self.strikes)).unwrap_or(u8::MAX);
         let strikes = self.strikes.saturating_sub(forgiven).min(Self::STRIKES_MAX - 1) + 1;
-        let through = Slot(number.0.saturating_add(Self::places(strikes) - 1));
+        let through = Slot(number.0.saturating_add(Self::length(strikes) - 1));
         (self.strikes, self.through) = (strikes, through);
     }
 }
@@ -97,9 +98,9 @@ impl Lanes {
         *position = reference.number;
         if view > self.probation_of(owner).view {
             // All views up to the owner's next one are the price of one fault.
-            let term = |view: View| view.0.div_ceil(self.positions.len() as u64);
+            let round = |view: View| view.0.div_ceil(self.positions.len() as u64);
             let probation = self.probation.entry(owner).or_default();
-            if term(view) > term(std::mem::replace(&mut probation.view, view)) {
+            if round(view) > round(std::mem::replace(&mut probation.view, view)) {
                 probation.strike(reference.number);
             }
         }
@@ -117,35 +118,35 @@ impl Lanes {
         self.generation = self.generation.saturating_add(1);
         self.positions.fill(Slot(0));
         self.probation.clear();
-        self.rejoined.insert(replica, start_of(nonce));
+        self.rejoined.insert(replica, nonce_prefix(nonce));
     }
 
     /// A replica that lost its disk is to vote again, in lanes that go on: something else keeps it
     /// from voting twice.
     pub fn let_in(&mut self, replica: ReplicaId, nonce: &Digest) {
-        self.rejoined.insert(replica, start_of(nonce));
+        self.rejoined.insert(replica, nonce_prefix(nonce));
     }
 
     /// Whether the lanes began anew for this start of a replica.
     #[must_use]
     pub fn knows(&self, replica: ReplicaId, nonce: &Digest) -> bool {
-        self.rejoined.get(&replica) == Some(&start_of(nonce))
+        self.rejoined.get(&replica) == Some(&nonce_prefix(nonce))
     }
 
     /// The name of a replica's lane, which is signed with every vote in it.
     #[must_use]
     pub fn instance(&self, owner: ReplicaId) -> u32 {
-        let most = u32::from(Committee::MOST);
-        self.generation.saturating_mul(most).saturating_add(u32::from(owner.0)).saturating_add(1)
+        let stride = u32::from(Committee::MOST);
+        self.generation.saturating_mul(stride).saturating_add(u32::from(owner.0)).saturating_add(1)
     }
 
     /// Whose lane has this name, if it is one of this generation.
     #[must_use]
     pub fn owner(&self, instance: u32) -> Option<ReplicaId> {
-        let most = u32::from(Committee::MOST);
+        let stride = u32::from(Committee::MOST);
         let lane = instance.checked_sub(1)?;
-        let owner = ReplicaId(u16::try_from(lane % most).ok()?);
-        let known = lane / most == self.generation && owner.position() < self.positions.len();
+        let owner = ReplicaId(u16::try_from(lane % stride).ok()?);
+        let known = lane / stride == self.generation && owner.position() < self.positions.len();
         known.then_some(owner)
     }
 
@@ -156,8 +157,8 @@ impl Lanes {
     }
 }
 
-fn start_of(nonce: &Digest) -> u64 {
-    nonce.0.iter().take(8).fold(0, |start, byte| start << 8 | u64::from(*byte))
+fn nonce_prefix(nonce: &Digest) -> u64 {
+    nonce.0.iter().take(8).fold(0, |prefix, byte| prefix << 8 | u64::from(*byte))
 }
 
 /// Of which generation the lane with this name is.
@@ -179,7 +180,7 @@ impl fmt::Display for Lanes {
         self.positions.iter().try_for_each(|position| write!(f, " {position}"))?;
         self.rejoined
             .iter()
-            .try_for_each(|(replica, start)| write!(f, " {replica}={start:016x}"))?;
+            .try_for_each(|(replica, prefix)| write!(f, " {replica}={prefix:016x}"))?;
         self.probation.iter().try_for_each(|(owner, Probation { view, strikes, through })| {
             write!(f, " p{}={view},{strikes},{through}", owner.0)
         })
@@ -196,13 +197,14 @@ impl FromStr for Lanes {
         let (mut positions, mut rejoined) = (Vec::new(), BTreeMap::new());
         let mut probation = BTreeMap::new();
         for word in words {
-            if let Some((replica, start)) = word.strip_prefix('r').and_then(|it| it.split_once('='))
+            if let Some((replica, prefix)) =
+                word.strip_prefix('r').and_then(|it| it.split_once('='))
             {
                 let replica = replica.parse().map_err(|_| LanesError)?;
-                let start = u64::from_str_radix(start, 16).map_err(|_| LanesError)?;
-                rejoined.insert(ReplicaId(replica), start);
+                let prefix = u64::from_str_radix(prefix, 16).map_err(|_| LanesError)?;
+                rejoined.insert(ReplicaId(replica), prefix);
             } else if let Some(word) = word.strip_prefix('p') {
-                probation.extend(probation_in(word));
+                probation.extend(parse_probation(word));
             } else {
                 positions.push(Slot(word.parse().map_err(|_| LanesError)?));
             }
@@ -212,7 +214,7 @@ impl FromStr for Lanes {
     }
 }
 
-fn probation_in(word: &str) -> Option<(ReplicaId, Probation)> {
+fn parse_probation(word: &str) -> Option<(ReplicaId, Probation)> {
     let mut parts = word.split(['=', ',']);
     let (owner, view) = (parts.next()?.parse().ok()?, View(parts.next()?.parse().ok()?));
     let (strikes, through) = (parts.next()?.parse().ok()?, Slot(parts.next()?.parse().ok()?));
@@ -225,7 +227,7 @@ mod tests {
     use crate::committee::FaultModel;
 
     #[test]
-    fn positions_are_read_as_they_were_written_and_in_no_other_form() {
+    fn lanes_parse_only_in_canonical_form() {
         let positions = vec![Slot(17), Slot(0), Slot(u64::MAX)];
         let rejoined = BTreeMap::from([(ReplicaId(2), 0x1f)]);
         let lanes = Lanes { generation: 2, positions, rejoined, probation: BTreeMap::new() };
@@ -253,7 +255,7 @@ mod tests {
     #[test]
     fn probation_doubles_up_to_a_bound_and_is_forgiven() {
         let mut lanes = Lanes::new(Committee::new(4, FaultModel::Bft).unwrap());
-        let mut lasts = |number: u64, view| {
+        let mut remaining = |number: u64, view| {
             lanes.positions[0] = Slot(number - 1);
             let reference = Reference { instance: 1, number: Slot(number), digest: Digest::ZERO };
             let owner = lanes.pass(&reference, View(view)).unwrap();
@@ -261,14 +263,14 @@ mod tests {
             lanes.probation_of(owner).through.0 + 1 - number
         };
         let doubled = [64, 128, 256, 512, 1_024, 2_048, 4_096, 4_096];
-        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|it| lasts(it, 4 * it - 3)), doubled);
-        assert_eq!(lasts(9, 32), 4_095, "the owner's return is no strike");
-        assert_eq!(lasts(8 + 3 * 4_096, 33), 2_048);
-        assert_eq!(lasts(1 << 40, 37), 64);
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|it| remaining(it, 4 * it - 3)), doubled);
+        assert_eq!(remaining(9, 32), 4_095, "the owner's return is no strike");
+        assert_eq!(remaining(8 + 3 * 4_096, 33), 2_048);
+        assert_eq!(remaining(1 << 40, 37), 64);
     }
 
     #[test]
-    fn a_lane_has_another_name_in_each_generation() {
+    fn a_lane_has_a_different_instance_number_in_each_generation() {
         let committee = Committee::new(4, FaultModel::Bft).unwrap();
         let first = Lanes::new(committee);
         let mut second = first.clone();

@@ -25,17 +25,17 @@ impl Multisignature {
 
 impl FromIterator<(ReplicaId, Signature)> for Multisignature {
     /// Leaves out replicas that no committee has.
-    fn from_iter<I: IntoIterator<Item = (ReplicaId, Signature)>>(all: I) -> Self {
-        Self(all.into_iter().filter(|(replica, _)| replica.0 < Committee::MOST).collect())
+    fn from_iter<I: IntoIterator<Item = (ReplicaId, Signature)>>(signatures: I) -> Self {
+        Self(signatures.into_iter().filter(|(replica, _)| replica.0 < Committee::MOST).collect())
     }
 }
 
 impl BorshSerialize for Multisignature {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let mut bitmap = Vec::<u8>::new();
-        for place in self.signers().map(ReplicaId::position) {
-            bitmap.resize(place / 8 + 1, 0);
-            bitmap[place / 8] |= 1 << (place % 8);
+        for index in self.signers().map(ReplicaId::position) {
+            bitmap.resize(index / 8 + 1, 0);
+            bitmap[index / 8] |= 1 << (index % 8);
         }
         u8::try_from(bitmap.len()).map_err(io::Error::other)?.serialize(writer)?;
         writer.write_all(&bitmap)?;
@@ -62,21 +62,21 @@ mod tests {
     use super::*;
     use crate::wire::Wire as _;
 
-    fn of(signers: &[u16]) -> Multisignature {
+    fn signed_by(signers: &[u16]) -> Multisignature {
         signers.iter().map(|it| (ReplicaId(*it), Signature([it.to_le_bytes()[0]; 64]))).collect()
     }
 
     #[test]
-    fn it_is_a_bitmap_and_the_signatures_in_its_order() {
+    fn the_encoding_is_a_bitmap_followed_by_the_signatures_in_order() {
         let wire = [&[2, 0b101, 0b10][..], &[0; 64], &[2; 64], &[9; 64]].concat();
-        assert_eq!(of(&[9, 0, 2, 2]).to_wire(), wire);
-        let widest = of(&[Committee::MOST - 1, Committee::MOST]);
+        assert_eq!(signed_by(&[9, 0, 2, 2]).to_wire(), wire);
+        let widest = signed_by(&[Committee::MOST - 1, Committee::MOST]);
         assert_eq!(widest.signers().len(), 1);
         assert_eq!(Multisignature::from_wire(&widest.to_wire(), 1000), Ok(widest));
     }
 
     #[test]
-    fn of_all_bitmaps_of_two_bytes_those_are_read_that_are_written_so() {
+    fn only_canonical_two_byte_bitmaps_are_decoded() {
         for bits in 0..=u16::MAX {
             let wire = [&[2][..], &bits.to_le_bytes(), &[7; 128]].concat();
             let read = Multisignature::from_wire(&wire, 1000).ok().map(|it| it.to_wire());

@@ -43,8 +43,8 @@ impl Response {
     pub fn problem(status: u16, code: &str, detail: &str) -> Self {
         let body = format!(
             "{{\"type\":\"about:blank\",\"status\":{status},\"code\":\"{}\",\"detail\":\"{}\"}}",
-            escaped(code),
-            escaped(detail)
+            escape_json(code),
+            escape_json(detail)
         );
         Self::new(status).with_body("application/problem+json", body)
     }
@@ -57,7 +57,7 @@ impl Response {
 }
 
 /// JSON string content.
-fn escaped(text: &str) -> String {
+fn escape_json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

@@ -98,7 +98,7 @@ mod tests {
     use crate::FaultModel;
 
     #[test]
-    fn a_replica_counts_once_and_a_stranger_never() {
+    fn a_member_counts_once_and_a_non_member_never() {
         let mut tally = Tally::new(Committee::new(4, FaultModel::Bft).unwrap());
         assert!(tally.add(ReplicaId(2)));
         assert!(!tally.add(ReplicaId(2)));

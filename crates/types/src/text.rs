@@ -50,7 +50,7 @@ impl std::error::Error for TextError {}
 /// # Errors
 /// [`TextError`].
 pub fn plain_text(bytes: &[u8]) -> Result<String, TextError> {
-    let mut lines = Lines::new(bytes.len() + bytes.len() / 2 + 1);
+    let mut lines = LineNormalizer::new(bytes.len() + bytes.len() / 2 + 1);
     match bytes {
         [0xff, 0xfe, rest @ ..] => lines.push_utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => lines.push_utf16(rest, u16::from_be_bytes)?,
@@ -80,16 +80,16 @@ pub fn pem_text(bytes: &[u8]) -> Result<Vec<u8>, TextError> {
 }
 
 /// A text whose line ends become `\n`.
-struct Lines {
+struct LineNormalizer {
     text: String,
     /// Carriage returns that were read and may belong to a line feed. A file that was converted
     /// twice has two before it.
-    returns: usize,
+    pending_returns: usize,
 }
 
-impl Lines {
+impl LineNormalizer {
     fn new(capacity: usize) -> Self {
-        Self { text: String::with_capacity(capacity), returns: 0 }
+        Self { text: String::with_capacity(capacity), pending_returns: 0 }
     }
 
     fn push_utf16(&mut self, bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<(), TextError> {
@@ -105,19 +105,19 @@ impl Lines {
 
     fn push(&mut self, character: char) {
         if character == '\r' {
-            self.returns += 1;
+            self.pending_returns += 1;
             return;
         }
         if character != '\n' {
-            self.end_lines();
+            self.flush_returns();
         }
-        self.returns = 0;
+        self.pending_returns = 0;
         self.text.push(character);
     }
 
     /// Carriage returns without a line feed ended lines once, on machines long gone.
-    fn end_lines(&mut self) {
-        (0..self.returns).for_each(|_| self.text.push('\n'));
+    fn flush_returns(&mut self) {
+        (0..self.pending_returns).for_each(|_| self.text.push('\n'));
     }
 
     fn finish(mut self) -> Result<String, TextError> {
@@ -167,7 +167,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_the_bytes_are_they_give_lines_or_an_error(
+        fn arbitrary_bytes_give_normalized_text_or_an_error(
             bytes in proptest::collection::vec(any::<u8>(), 0..64),
         ) {
             if let Ok(text) = plain_text(&bytes) {
@@ -180,11 +180,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_says_what_to_do() {
-        let said = |bytes: &[u8]| plain_text(bytes).unwrap_err().to_string();
-        assert!(said(b"caf\xe9").contains("from byte 3 on"));
-        assert!(said(b"\xff\xfea").contains("UTF-16"));
-        assert!(said(b"a\0b\0").contains("UTF-16"));
-        assert!(said(b"\x30\x82\x01\x00").contains("PEM"));
+    fn an_encoding_error_names_its_cause() {
+        let message = |bytes: &[u8]| plain_text(bytes).unwrap_err().to_string();
+        assert!(message(b"caf\xe9").contains("from byte 3 on"));
+        assert!(message(b"\xff\xfea").contains("UTF-16"));
+        assert!(message(b"a\0b\0").contains("UTF-16"));
+        assert!(message(b"\x30\x82\x01\x00").contains("PEM"));
     }
 }

@@ -33,14 +33,14 @@ impl fmt::Display for WireError {
 impl std::error::Error for WireError {}
 
 /// What most values take at most.
-const WIRE_BYTES_USUAL: usize = 256;
+const INITIAL_CAPACITY_BYTES: usize = 256;
 
 /// A value with a frozen binary form.
 pub trait Wire: BorshSerialize + BorshDeserialize {
     /// The value's bytes.
     fn to_wire(&self) -> Vec<u8> {
         // Most messages and records fit; growing from nothing would allocate half a dozen times.
-        let mut bytes = Vec::with_capacity(WIRE_BYTES_USUAL);
+        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
         // Writing into a Vec fails only for a collection of 2^32 elements, which no bound here
         // allows to exist; the bytes would then be refused by every decoder.
         let _ = self.serialize(&mut bytes);
@@ -51,9 +51,9 @@ pub trait Wire: BorshSerialize + BorshDeserialize {
     ///
     /// # Errors
     /// [`WireError`] when the bytes are truncated, trailing, not canonical, or more than `most`.
-    fn from_wire(bytes: &[u8], most: usize) -> Result<Self, WireError> {
-        if bytes.len() > most {
-            return Err(WireError::TooLong { bytes: bytes.len(), most });
+    fn from_wire(bytes: &[u8], bytes_max: usize) -> Result<Self, WireError> {
+        if bytes.len() > bytes_max {
+            return Err(WireError::TooLong { bytes: bytes.len(), most: bytes_max });
         }
         Self::try_from_slice(bytes).map_err(|error| WireError::Malformed(error.to_string()))
     }
@@ -67,7 +67,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_map_is_read_in_order_alone_and_each_key_once() {
+    fn a_map_is_decoded_only_with_sorted_unique_keys() {
         let read = |bytes: &[u8]| BTreeMap::<u8, u8>::from_wire(bytes, 100);
         assert_eq!(read(&[2, 0, 0, 0, 1, 10, 2, 20]), Ok(BTreeMap::from([(1, 10), (2, 20)])));
         assert!(read(&[2, 0, 0, 0, 2, 20, 1, 10]).is_err(), "out of order");

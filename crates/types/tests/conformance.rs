@@ -88,15 +88,15 @@ fn each_sample(mut check: impl FnMut(&str, fn(&[u8]) -> bool, Vec<u8>)) {
 }
 
 #[test]
-fn a_value_cut_short_anywhere_or_with_a_byte_more_is_refused() {
+fn a_truncated_value_or_a_trailing_byte_is_refused() {
     each_sample(|name, decode, mut bytes| {
         assert!(decode(&bytes), "{name}");
         for end in 0..bytes.len() {
             assert!(!decode(&bytes[..end]), "{name} cut to {end} bytes");
         }
-        for more in [0, 1, 0xff] {
-            bytes.push(more);
-            assert!(!decode(&bytes), "{name} with a trailing {more}");
+        for extra in [0, 1, 0xff] {
+            bytes.push(extra);
+            assert!(!decode(&bytes), "{name} with a trailing {extra}");
             bytes.pop();
         }
     });
@@ -106,29 +106,29 @@ fn a_value_cut_short_anywhere_or_with_a_byte_more_is_refused() {
 fn a_changed_byte_is_refused_or_is_another_value() {
     // The oracle inside fails when two byte strings are one value.
     each_sample(|_, decode, mut bytes| {
-        for place in 0..bytes.len() {
+        for index in 0..bytes.len() {
             for flip in [1, 2, 0x10, 0x80, 0xff] {
-                bytes[place] ^= flip;
+                bytes[index] ^= flip;
                 decode(&bytes);
-                bytes[place] ^= flip;
+                bytes[index] ^= flip;
             }
         }
     });
 }
 
 #[test]
-fn more_bytes_than_allowed_are_refused_unread() {
+fn input_above_the_limit_is_refused_before_decoding() {
     let bytes = request().to_wire();
-    let most = bytes.len() - 1;
+    let limit = bytes.len() - 1;
     assert_eq!(
-        Request::from_wire(&bytes, most),
-        Err(WireError::TooLong { bytes: bytes.len(), most })
+        Request::from_wire(&bytes, limit),
+        Err(WireError::TooLong { bytes: bytes.len(), most: limit })
     );
     assert!(Request::from_wire(&bytes, bytes.len()).is_ok());
 }
 
 #[test]
-fn a_length_that_the_bytes_do_not_hold_allocates_nothing() {
+fn a_length_prefix_beyond_the_input_allocates_nothing() {
     // Were the four billion elements allocated first, this test would not end well.
     for decode in DECODERS.iter().map(|(_, decode)| decode) {
         for prefix in 0..24 {
@@ -155,7 +155,7 @@ fn text_that_is_not_utf8_and_unknown_variants_are_refused() {
 }
 
 #[test]
-fn a_committee_or_chain_that_could_not_be_made_is_not_decoded_either() {
+fn an_invalid_committee_or_chain_is_not_decoded() {
     for (n, model) in [(0_u16, 0_u8), (3, 0), (1025, 0), (0, 1), (2, 1), (u16::MAX, 1), (4, 2)] {
         let mut bytes = n.to_wire();
         bytes.push(model);
@@ -173,7 +173,7 @@ fn pairs() -> impl Strategy<Value = Vec<(String, String)>> {
     prop::collection::vec((text(), text()), 0..4)
 }
 
-fn octets() -> impl Strategy<Value = Bytes> {
+fn body_bytes() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from)
 }
 
@@ -196,7 +196,7 @@ prop_compose! {
 
 prop_compose! {
     fn any_request()
-        (method in text(), path in text(), query in text(), fields in pairs(), body in octets(),
+        (method in text(), path in text(), query in text(), fields in pairs(), body in body_bytes(),
          salt in any::<[u8; 16]>(), signature in prop::option::of(any_client_signature()))
         -> Request
     {
@@ -205,13 +205,13 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn any_response()(status in any::<u16>(), fields in pairs(), body in octets()) -> Response {
+    fn any_response()(status in any::<u16>(), fields in pairs(), body in body_bytes()) -> Response {
         Response { status, fields, body }
     }
 }
 
 prop_compose! {
-    fn any_report()
+    fn any_rejoin_report()
         (reporter in any::<u16>(), executed in any::<u64>(), view in any::<u64>(),
          stable in prop::option::of(any_certificate().prop_map(Arc::new)),
          signature in any_signature())
@@ -225,7 +225,7 @@ prop_compose! {
 prop_compose! {
     fn any_rejoin()
         (replica in any::<u16>(), nonce in digest(),
-         reports in prop::collection::vec(any_report(), 0..4))
+         reports in prop::collection::vec(any_rejoin_report(), 0..4))
         -> Rejoin
     {
         Rejoin { replica: ReplicaId(replica), nonce, reports }
@@ -247,7 +247,7 @@ fn any_item() -> impl Strategy<Value = Item> {
 }
 
 prop_compose! {
-    fn any_instances_report()
+    fn any_outcome_report()
         (reporter in any::<u16>(), slot in any::<u64>(),
          answers in prop::collection::vec(prop::option::of(digest()), 0..4),
          signature in any::<[u8; 32]>())
@@ -260,7 +260,7 @@ prop_compose! {
 
 prop_compose! {
     fn any_outcome()
-        (slot in any::<u64>(), reports in prop::collection::vec(any_instances_report(), 0..4))
+        (slot in any::<u64>(), reports in prop::collection::vec(any_outcome_report(), 0..4))
         -> Outcome
     {
         Outcome { slot: Slot(slot), reports }
@@ -348,15 +348,20 @@ prop_compose! {
 }
 
 /// Whole, cut, followed by more, and with one byte changed.
-fn hold<T: Wire + Debug + PartialEq>(value: &T, place: prop::sample::Index, flip: u8, more: &[u8]) {
+fn check_codec<T: Wire + Debug + PartialEq>(
+    value: &T,
+    index: prop::sample::Index,
+    flip: u8,
+    extra: &[u8],
+) {
     let mut bytes = value.to_wire();
     assert_eq!(wire::<T>(&bytes).as_ref(), Some(value));
-    assert_eq!(wire::<T>(&bytes[..place.index(bytes.len())]), None, "cut");
-    bytes.extend(more);
-    assert_eq!(wire::<T>(&bytes), None, "with {} bytes more", more.len());
-    bytes.truncate(bytes.len() - more.len());
-    let place = place.index(bytes.len());
-    bytes[place] ^= flip;
+    assert_eq!(wire::<T>(&bytes[..index.index(bytes.len())]), None, "cut");
+    bytes.extend(extra);
+    assert_eq!(wire::<T>(&bytes), None, "with {} bytes more", extra.len());
+    bytes.truncate(bytes.len() - extra.len());
+    let index = index.index(bytes.len());
+    bytes[index] ^= flip;
     assert_ne!(wire::<T>(&bytes).as_ref(), Some(value), "another encoding");
 }
 
@@ -369,20 +374,20 @@ proptest! {
         certificate in any_certificate(),
         log_item in any_log_item(),
         proven in any_proven(),
-        place in any::<prop::sample::Index>(),
+        index in any::<prop::sample::Index>(),
         flip in 1..=255_u8,
-        more in prop::collection::vec(any::<u8>(), 1..9),
+        extra in prop::collection::vec(any::<u8>(), 1..9),
     ) {
-        hold(&batch, place, flip, &more);
-        hold(&certificate, place, flip, &more);
-        hold(&log_item, place, flip, &more);
-        hold(&proven, place, flip, &more);
+        check_codec(&batch, index, flip, &extra);
+        check_codec(&certificate, index, flip, &extra);
+        check_codec(&log_item, index, flip, &extra);
+        check_codec(&proven, index, flip, &extra);
         for item in &batch.items {
             match item {
-                Item::Request(asked) => hold(asked, place, flip, &more),
-                Item::Rejoin(rejoin) => hold(rejoin, place, flip, &more),
-                Item::Outcome(outcome) => hold(outcome, place, flip, &more),
-                Item::Reference(it) | Item::Strike(it, _) => hold(it, place, flip, &more),
+                Item::Request(asked) => check_codec(asked, index, flip, &extra),
+                Item::Rejoin(rejoin) => check_codec(rejoin, index, flip, &extra),
+                Item::Outcome(outcome) => check_codec(outcome, index, flip, &extra),
+                Item::Reference(it) | Item::Strike(it, _) => check_codec(it, index, flip, &extra),
             }
         }
     }
@@ -404,13 +409,13 @@ proptest! {
     ) {
         let samples = samples();
         let (name, mut bytes) = samples[choice.index(samples.len())].clone();
-        for (place, value, edit) in edits {
-            let place = place.index(bytes.len());
+        for (index, value, edit) in edits {
+            let index = index.index(bytes.len());
             match edit {
-                0 => bytes[place] = value,
-                1 => bytes.insert(place, value),
-                2 if bytes.len() > 1 => { bytes.remove(place); }
-                _ => bytes.extend_from_within(..place),
+                0 => bytes[index] = value,
+                1 => bytes.insert(index, value),
+                2 if bytes.len() > 1 => { bytes.remove(index); }
+                _ => bytes.extend_from_within(..index),
             }
         }
         let (_, decode) = DECODERS.iter().find(|(decoder, _)| *decoder == name).unwrap();

@@ -14,19 +14,26 @@ fn client(attempt: Duration) -> Client {
 #[test]
 fn a_large_request_has_more_time_but_not_past_the_deadline() {
     let seconds = Duration::from_secs;
-    let (usual, left) = (client(seconds(15)), seconds(200));
-    let patient = usual.clone().allowing_per_mebibyte(seconds(2));
-    assert_eq!(usual.patience(32 * MEBIBYTE, left, 1).with(32 * MEBIBYTE), seconds(15));
-    assert_eq!(patient.patience(MEBIBYTE - 1, left, 1).with(0), seconds(15));
-    assert_eq!(patient.patience(32 * MEBIBYTE, left, 1).with(0), seconds(79));
-    assert_eq!(patient.patience(32 * MEBIBYTE, seconds(20), 1).with(MEBIBYTE), seconds(20));
-    assert_eq!(patient.patience(32 * MEBIBYTE, seconds(40), 2).with(0), seconds(20));
-    let dripping = |gateways| patient.patience(0, seconds(60), gateways).with(32 * MEBIBYTE);
-    assert_eq!((dripping(1), dripping(2)), (seconds(60), seconds(30)));
+    let (default, remaining) = (client(seconds(15)), seconds(200));
+    let extended = default.clone().allowing_per_mebibyte(seconds(2));
+    assert_eq!(
+        default.attempt_timeout(32 * MEBIBYTE, remaining, 1).for_bytes(32 * MEBIBYTE),
+        seconds(15)
+    );
+    assert_eq!(extended.attempt_timeout(MEBIBYTE - 1, remaining, 1).for_bytes(0), seconds(15));
+    assert_eq!(extended.attempt_timeout(32 * MEBIBYTE, remaining, 1).for_bytes(0), seconds(79));
+    assert_eq!(
+        extended.attempt_timeout(32 * MEBIBYTE, seconds(20), 1).for_bytes(MEBIBYTE),
+        seconds(20)
+    );
+    assert_eq!(extended.attempt_timeout(32 * MEBIBYTE, seconds(40), 2).for_bytes(0), seconds(20));
+    let slow_response =
+        |gateways| extended.attempt_timeout(0, seconds(60), gateways).for_bytes(32 * MEBIBYTE);
+    assert_eq!((slow_response(1), slow_response(2)), (seconds(60), seconds(30)));
 }
 
 /// Reads from a server that sends a MiB, and one more byte after the client's usual time.
-async fn fetched(per_mebibyte: Duration) -> Result<usize, TransportError> {
+async fn fetch_slow_response(per_mebibyte: Duration) -> Result<usize, TransportError> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
     std::thread::spawn(move || {
@@ -42,8 +49,11 @@ async fn fetched(per_mebibyte: Duration) -> Result<usize, TransportError> {
 }
 
 #[tokio::test]
-async fn what_has_come_of_an_answer_earns_time_for_the_rest() {
-    let (usual, patient) = tokio::join!(fetched(Duration::ZERO), fetched(Duration::from_secs(60)));
-    assert_eq!(usual, Err(TransportError::TimedOut(Duration::from_secs(3))));
-    assert_eq!(patient, Ok(MEBIBYTE + 1));
+async fn received_bytes_extend_the_timeout() {
+    let (default, extended) = tokio::join!(
+        fetch_slow_response(Duration::ZERO),
+        fetch_slow_response(Duration::from_secs(60))
+    );
+    assert_eq!(default, Err(TransportError::TimedOut(Duration::from_secs(3))));
+    assert_eq!(extended, Ok(MEBIBYTE + 1));
 }

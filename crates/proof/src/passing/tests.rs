@@ -18,55 +18,56 @@ fn request(method: &str, fields: Vec<(String, String)>) -> Request {
     }
 }
 
-fn second(coverage: &Coverage) -> FieldRules<'_> {
+fn rules_v2(coverage: &Coverage) -> FieldRules<'_> {
     FieldRules { chain: ChainRules::V2, coverage }
 }
 
 #[test]
-fn the_first_rules_pass_what_is_covered_and_nothing_else() {
+fn version_1_passes_only_covered_headers() {
     let coverage = Coverage::parse("x-api-key;req, x-total").unwrap();
     let rules = FieldRules { chain: ChainRules::V1, coverage: &coverage };
     let response = Response::new(200).with_field("x-total", "1").with_field("vary", "a");
-    let asked = request("GET", vec![pair("accept", "a"), pair("x-api-key", "b")]);
-    assert_eq!(rules.response(&asked, response.clone()), with_defaults(response, &coverage));
-    assert_eq!(rules.check_request(&asked), Ok(()));
-    assert_eq!(rules.fingerprint(&asked), crate::fingerprint(&asked));
-    let further = request("GET", vec![pair("origin", "a")]);
-    assert_eq!(rules.check_request(&further), Err(RequestFault::Uncovered("origin".to_owned())));
+    let sent = request("GET", vec![pair("accept", "a"), pair("x-api-key", "b")]);
+    assert_eq!(rules.response(&sent, response.clone()), with_defaults(response, &coverage));
+    assert_eq!(rules.check_request(&sent), Ok(()));
+    assert_eq!(rules.fingerprint(&sent), crate::fingerprint(&sent));
+    let extra = request("GET", vec![pair("origin", "a")]);
+    assert_eq!(rules.check_request(&extra), Err(RequestFault::Uncovered("origin".to_owned())));
 }
 
 #[test]
-fn further_request_fields_follow_the_covered_ones_in_the_order_of_their_names() {
+fn extra_request_headers_follow_the_covered_ones_sorted_by_name() {
     let coverage = Coverage::parse("x-api-key;req").unwrap();
     let check = |names: &[&str]| {
         let fields = names.iter().map(|name| pair(name, "1")).collect();
-        second(&coverage).check_request(&request("GET", fields)).map_err(|fault| fault.code())
+        rules_v2(&coverage).check_request(&request("GET", fields)).map_err(|fault| fault.code())
     };
     assert_eq!(check(&["accept", "x-api-key", "depth", "origin", "x-a"]), Ok(()));
     assert_eq!(check(&["origin", "depth"]), Err("field-repeated"));
     assert_eq!(check(&["origin", "origin"]), Err("field-repeated"));
     assert_eq!(check(&["origin", "accept"]), Err("field-repeated"));
-    for ended in ["host", "x-forwarded-host", "x_a", "quorate-time", "te", "date", "1a", "X-A", ""]
+    for stripped in
+        ["host", "x-forwarded-host", "x_a", "quorate-time", "te", "date", "1a", "X-A", ""]
     {
-        assert_eq!(check(&[ended]), Err("field-uncovered"), "{ended}");
+        assert_eq!(check(&[stripped]), Err("field-uncovered"), "{stripped}");
     }
 }
 
 #[test]
-fn a_retry_may_have_other_further_fields() {
+fn a_retry_may_have_different_extra_headers() {
     let coverage = Coverage::default();
-    let of = |fields| second(&coverage).fingerprint(&request("GET", fields));
-    let first = of(vec![pair("accept", "a"), pair("referer", "b")]);
-    assert_eq!(first, of(vec![pair("accept", "a"), pair("x-try", "2")]));
-    assert_ne!(first, of(vec![pair("accept", "b"), pair("referer", "b")]));
+    let fingerprint = |fields| rules_v2(&coverage).fingerprint(&request("GET", fields));
+    let first = fingerprint(vec![pair("accept", "a"), pair("referer", "b")]);
+    assert_eq!(first, fingerprint(vec![pair("accept", "a"), pair("x-try", "2")]));
+    assert_ne!(first, fingerprint(vec![pair("accept", "b"), pair("referer", "b")]));
 }
 
 #[test]
-fn an_answer_to_head_tells_the_length_of_what_a_get_would_get() {
+fn a_head_response_has_the_content_length_of_a_get() {
     let coverage = Coverage::default();
     let answer = |status: u16| {
         let response = Response { status, ..Response::new(200).with_body("text/plain", "hello") };
-        second(&coverage).response(&request("HEAD", Vec::new()), response)
+        rules_v2(&coverage).response(&request("HEAD", Vec::new()), response)
     };
     assert_eq!(answer(200).field("content-length"), Some("5"));
     assert_eq!(answer(200).field("quorate-covers"), Some("content-length"));
@@ -90,21 +91,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn whatever_a_service_answers_is_covered_whole_and_stays_as_it_is(
-        given in fields(),
-        asked in fields(),
+    fn normalizing_a_response_is_idempotent_and_covers_all_its_headers(
+        returned in fields(),
+        sent in fields(),
         head in any::<bool>(),
         status in prop::sample::select(vec![200_u16, 204, 206, 304, 500]),
     ) {
         let coverage = Coverage::parse("x-api-key;req, x-total").unwrap();
-        let rules = second(&coverage);
-        let further = joined_fields(asked.iter().map(|(n, v)| (n.as_str(), v.as_str())));
-        let further = further.into_iter().filter(|(name, value)| {
+        let rules = rules_v2(&coverage);
+        let extra = joined_fields(sent.iter().map(|(n, v)| (n.as_str(), v.as_str())));
+        let extra = extra.into_iter().filter(|(name, value)| {
             rules.is_further(name) && is_covered_value(value)
         });
-        let request = request(if head { "HEAD" } else { "GET" }, further.collect());
+        let request = request(if head { "HEAD" } else { "GET" }, extra.collect());
         prop_assert_eq!(rules.check_request(&request), Ok(()));
-        let response = Response { status, fields: given, body: Vec::from("body").into() };
+        let response = Response { status, fields: returned, body: Vec::from("body").into() };
         let passed = rules.response(&request, response);
         prop_assert_eq!(&rules.response(&request, passed.clone()), &passed);
         let base = rules.base("shop.example", &request, &passed);
@@ -114,7 +115,8 @@ proptest! {
                 prop_assert!(name == "set-cookie" || base.contains(&line), "{} in {}", line, base);
             }
             let bound = passed.field(BOUND);
-            prop_assert_eq!(unbound(rules, &request.fields, (&request.salt, bound)), None);
+            let unbound = find_unbound_header(rules, &request.fields, &request.salt, bound);
+            prop_assert_eq!(unbound, None);
         }
     }
 }

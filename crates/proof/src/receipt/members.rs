@@ -17,7 +17,7 @@ use quorate_types::PublicKey;
 use thiserror::Error;
 
 /// What a line about layer 2 begins with, in whatever version.
-const MARK: &str = "# quorate-layer2/";
+const LINE_PREFIX: &str = "# quorate-layer2/";
 
 /// The most members: a pair, and others who may take over from it.
 pub const MEMBERS_MAX: usize = 8;
@@ -60,8 +60,8 @@ impl MembersError {
 pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
     let mut members: Vec<LayerMember> = Vec::new();
     for (number, line) in (1..).zip(policy.lines()) {
-        let Some(rest) = line.strip_prefix(MARK) else { continue };
-        let member = member(rest).ok_or(MembersError::Line(number))?;
+        let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
+        let member = parse_member(rest).ok_or(MembersError::Line(number))?;
         if members.iter().any(|other| other.name == member.name || other.key == member.key) {
             return Err(MembersError::Twice(member.name));
         }
@@ -81,7 +81,7 @@ pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
 pub fn layer_lines(members: &[LayerMember]) -> String {
     let mut lines = String::new();
     for LayerMember { name, key } in members {
-        lines.push_str(MARK);
+        lines.push_str(LINE_PREFIX);
         lines.push_str("1 ");
         lines.push_str(name);
         lines.push(' ');
@@ -91,7 +91,7 @@ pub fn layer_lines(members: &[LayerMember]) -> String {
     lines
 }
 
-fn member(rest: &str) -> Option<LayerMember> {
+fn parse_member(rest: &str) -> Option<LayerMember> {
     let (name, key) = rest.strip_prefix("1 ")?.split_once(' ')?;
     let key = PublicKey(base64_array(key)?);
     (is_name(name) && is_sound_key(&key)).then(|| LayerMember { name: name.to_owned(), key })
@@ -100,8 +100,8 @@ fn member(rest: &str) -> Option<LayerMember> {
 /// Whether a text can name a member.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     text.len() <= 32
         && text.bytes().next().is_some_and(|first| first.is_ascii_lowercase())
-        && text.bytes().all(fits)
+        && text.bytes().all(is_allowed)
 }

@@ -8,7 +8,8 @@ use crate::{
     text::push_base64,
     tree::leaf_hash,
     verify::{
-        ReceivedResponse, SentRequest, check_bound, covered_request, covered_response, field,
+        ReceivedResponse, SentRequest, check_bound_headers, covered_request, covered_response,
+        single_header,
     },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -58,16 +59,16 @@ pub fn outcome_of(
     (sent, received): (&SentRequest, &ReceivedResponse),
     (place, time, salt): (u64, UnixMillis, Salt),
 ) -> Result<(Outcome, bool), ReceiptError> {
-    let coverage = match field(&received.fields, "quorate-covers")? {
+    let coverage = match single_header(&received.fields, "quorate-covers")? {
         Some(value) => Coverage::parse(value).map_err(crate::VerifyError::from)?,
         None => Coverage::default(),
     };
-    let asked = covered_request(sent, &coverage)?;
-    let answered = covered_response(&sent.method, received, &coverage)?;
-    let base = exchange_base(&policy.origin().name, &asked, &answered, &coverage);
+    let request = covered_request(sent, &coverage)?;
+    let response = covered_response(&sent.method, received, &coverage)?;
+    let base = exchange_base(&policy.origin().name, &request, &response, &coverage);
     let base = base.map_err(crate::VerifyError::from)?;
-    check_bound(policy, &coverage, sent, (&salt, &answered))?;
-    let key = asked.field("idempotency-key");
+    check_bound_headers(policy, &coverage, sent, &salt, &response)?;
+    let key = request.field("idempotency-key");
     let fresh = key.and_then(crate::idempotency::key_text).is_some();
     Ok((Outcome { place, time, exchange: exchange_digest(&salt, &base) }, fresh))
 }

@@ -24,7 +24,7 @@ use crate::{
     tree::root_from_path,
     verify::{
         ReceivedResponse, SentRequest, Verdict, VerifyError, Witnessed, covered_request,
-        covered_response, facts, required, verify_proof_text,
+        covered_response, parse_facts, required_header, verify_proof_text,
     },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -111,19 +111,19 @@ impl BatchProof {
         sent: &SentRequest,
         received: &ReceivedResponse,
     ) -> Result<Self, VerifyError> {
-        let coverage = match crate::verify::field(&received.fields, "quorate-covers")? {
+        let coverage = match crate::verify::single_header(&received.fields, "quorate-covers")? {
             Some(value) => crate::Coverage::parse(value)?,
             None => crate::Coverage::default(),
         };
-        let asked = covered_request(sent, &coverage)?;
-        let answered = covered_response(&sent.method, received, &coverage)?;
-        let exchange = exchange_base(&policy.origin().name, &asked, &answered, &coverage)?;
-        let proof = byte_sequence(required(&received.fields, "quorate-proof")?);
+        let request = covered_request(sent, &coverage)?;
+        let response = covered_response(&sent.method, received, &coverage)?;
+        let exchange = exchange_base(&policy.origin().name, &request, &response, &coverage)?;
+        let proof = byte_sequence(required_header(&received.fields, "quorate-proof")?);
         let proof = proof.and_then(base64_bytes).and_then(|it| String::from_utf8(it).ok());
         let proof = proof.ok_or(VerifyError::Malformed("quorate-proof"))?;
         let answer = String::from_utf8(received.body.to_vec());
         let answer = answer.map_err(|_| VerifyError::Malformed("answer to a batch"))?;
-        Ok(Self { facts: facts(&received.fields)?, exchange, answer, proof })
+        Ok(Self { facts: parse_facts(&received.fields)?, exchange, answer, proof })
     }
 
     /// Checks that a quorum executed the batch.
@@ -142,13 +142,16 @@ impl BatchProof {
         let kind = EntryKind::Exchange(exchange_digest(&salt, &self.exchange));
         let entry = Entry { index, epoch, time, state, kind };
         let witnessed = verify_proof_text(policy, check, &entry, &self.proof)?;
-        let head = format!(
+        let request_lines = format!(
             "\"@method\";req: POST\n\"@authority\";req: {}\n\"@path\";req: {BATCH_PATH}\n",
             policy.origin().name
         );
-        let content = format!("\"content-digest\": {}", content_digest(self.answer.as_bytes()));
+        let digest_line = format!("\"content-digest\": {}", content_digest(self.answer.as_bytes()));
         let has = |line: &str| self.exchange.lines().any(|it| it == line);
-        if !self.exchange.starts_with(&head) || !has("\"@status\": 200") || !has(&content) {
+        if !self.exchange.starts_with(&request_lines)
+            || !has("\"@status\": 200")
+            || !has(&digest_line)
+        {
             return Err(ReceiptError::NotExecuted);
         }
         let answer = BatchAnswer::parse(&self.answer).ok_or(ReceiptError::NotExecuted)?;
@@ -200,8 +203,8 @@ impl FinalReceipt {
         let place = count("place", line("place ")?)?;
         let time = UnixMillis(count("time", line("time ")?)?);
         let salt = Salt(base64_array(line("salt ")?).ok_or(ReceiptError::Malformed("salt"))?);
-        let path = path(line("path")?).ok_or(ReceiptError::Malformed("path"))?;
-        let facts = entry(line("entry ")?).ok_or(ReceiptError::Malformed("entry"))?;
+        let path = parse_path(line("path")?).ok_or(ReceiptError::Malformed("path"))?;
+        let facts = parse_entry(line("entry ")?).ok_or(ReceiptError::Malformed("entry"))?;
         let lines = count("exchange", line("exchange ")?)?;
         let exchange = take_lines(&mut rest, lines).ok_or(ReceiptError::Malformed("exchange"))?;
         let (answers, after) = rest.split_once('\n').ok_or(ReceiptError::Malformed("answer"))?;
@@ -225,14 +228,14 @@ fn take_lines(rest: &mut &str, count: u64) -> Option<String> {
     Some(taken)
 }
 
-fn path(text: &str) -> Option<Vec<Digest>> {
+fn parse_path(text: &str) -> Option<Vec<Digest>> {
     let digests = text.split(' ').skip(1).take(PATH_MAX + 1);
     let digests: Vec<_> =
         digests.map(|digest| base64_array(digest).map(Digest)).collect::<Option<_>>()?;
     (digests.len() <= PATH_MAX).then_some(digests)
 }
 
-fn entry(text: &str) -> Option<EntryFacts> {
+fn parse_entry(text: &str) -> Option<EntryFacts> {
     let mut parts = text.split(' ');
     Some(EntryFacts {
         index: Index(number(parts.next()?)?),
@@ -261,10 +264,11 @@ pub fn verify_final(
     if root != Some(answer.outcomes) {
         return Err(ReceiptError::Other);
     }
-    let Witnessed { head, signers, replicas, names } = witnessed;
+    let Witnessed { head: request_lines, signers, replicas, names } = witnessed;
     let development = policy.is_development();
     let facts = receipt.batch.facts;
-    let verdict = Verdict { signers, replicas, names, facts, head, fresh, development };
+    let verdict =
+        Verdict { signers, replicas, names, facts, head: request_lines, fresh, development };
     Ok(FinalVerdict { verdict, place: receipt.place, time: receipt.time })
 }
 
@@ -273,7 +277,7 @@ pub fn verify_final(
 /// # Errors
 /// [`ReceiptError`] for a field that is none.
 pub fn final_receipt(received: &ReceivedResponse) -> Result<Option<FinalReceipt>, ReceiptError> {
-    let Some(value) = crate::verify::field(&received.fields, "quorate-final")? else {
+    let Some(value) = crate::verify::single_header(&received.fields, "quorate-final")? else {
         return Ok(None);
     };
     let text =

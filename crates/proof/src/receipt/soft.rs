@@ -11,7 +11,7 @@ use crate::{
     strict::SignatureCheck,
     text::{base64_array, byte_sequence, number, push_byte_sequence, salt_value},
     tree::root_from_path,
-    verify::{ReceivedResponse, SentRequest, required},
+    verify::{ReceivedResponse, SentRequest, required_header},
 };
 use quorate_types::{Digest, Salt, Signature, UnixMillis};
 
@@ -98,13 +98,13 @@ impl SoftReceipt {
         let id = id.ok_or(ReceiptError::Malformed("id"))?.to_owned();
         let place = count("place", next("place")?)?;
         let time = UnixMillis(count("time", next("time")?)?);
-        let salt = Salt(array("salt", next("salt")?)?);
-        let path = path(next("path")?).ok_or(ReceiptError::Malformed("path"))?;
+        let salt = Salt(parse_array("salt", next("salt")?)?);
+        let path = parse_path(next("path")?).ok_or(ReceiptError::Malformed("path"))?;
         let seal = Seal {
             epoch: count("epoch", next("epoch")?)?,
             first: count("first", next("first")?)?,
             next: count("next", next("next")?)?,
-            chain: Digest(array("chain", next("chain")?)?),
+            chain: Digest(parse_array("chain", next("chain")?)?),
             outcomes: Digest::ZERO,
             clock: count("clock", next("clock")?)?,
             end: count("end", next("end")?)?,
@@ -115,12 +115,12 @@ impl SoftReceipt {
                 _ => return Err(ReceiptError::Malformed("stored")),
             },
         };
-        let by = signer("by", next("by")?)?;
-        let promise = (by, Signature(array("promise", next("promise")?)?));
+        let by = parse_signer("by", next("by")?)?;
+        let promise = (by, Signature(parse_array("promise", next("promise")?)?));
         let second = match next("with") {
             Ok(name) => {
-                let name = signer("with", name)?;
-                Some((name, Signature(array("seal", next("seal")?)?)))
+                let name = parse_signer("with", name)?;
+                Some((name, Signature(parse_array("seal", next("seal")?)?)))
             }
             Err(_) if value.contains(", with=") => return Err(ReceiptError::Malformed("with")),
             Err(_) => None,
@@ -140,15 +140,15 @@ pub fn is_id(text: &str) -> bool {
     text.len() == 32 && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn signer(what: &'static str, name: &str) -> Result<String, ReceiptError> {
-    is_name(name).then(|| name.to_owned()).ok_or(ReceiptError::Malformed(what))
+fn parse_signer(member: &'static str, name: &str) -> Result<String, ReceiptError> {
+    is_name(name).then(|| name.to_owned()).ok_or(ReceiptError::Malformed(member))
 }
 
-fn array<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ReceiptError> {
-    byte_sequence(text).and_then(base64_array).ok_or(ReceiptError::Malformed(what))
+fn parse_array<const N: usize>(member: &'static str, text: &str) -> Result<[u8; N], ReceiptError> {
+    byte_sequence(text).and_then(base64_array).ok_or(ReceiptError::Malformed(member))
 }
 
-fn path(text: &str) -> Option<Vec<Digest>> {
+fn parse_path(text: &str) -> Option<Vec<Digest>> {
     let inner = text.strip_prefix('(')?.strip_suffix(')')?;
     if inner.is_empty() {
         return Some(Vec::new());
@@ -174,7 +174,7 @@ pub fn verify_soft(
     if members.is_empty() {
         return Err(ReceiptError::NoLayer);
     }
-    let mut receipt = SoftReceipt::parse(required(&received.fields, "quorate-soft")?)?;
+    let mut receipt = SoftReceipt::parse(required_header(&received.fields, "quorate-soft")?)?;
     let at = (receipt.place, receipt.time, receipt.salt);
     let (outcome, fresh) = outcome_of(policy, (sent, received), at)?;
     let Seal { first, next, .. } = receipt.seal;
@@ -183,28 +183,31 @@ pub fn verify_soft(
     let root = root_from_path(&outcome.leaf(), position, size, &receipt.path);
     receipt.seal.outcomes = root.ok_or(ReceiptError::Other)?;
     let by = &receipt.promise.0;
-    check_one(policy, check, &members, (&receipt.seal, Word::Promise, &receipt.promise))?;
+    check_signature(policy, check, &members, &receipt.seal, Word::Promise, &receipt.promise)?;
     if let Some(second) = &receipt.second {
         if second.0 == *by {
             return Err(ReceiptError::Stranger(second.0.clone()));
         }
-        check_one(policy, check, &members, (&receipt.seal, Word::Seal, second))?;
+        check_signature(policy, check, &members, &receipt.seal, Word::Seal, second)?;
     }
-    let left = receipt.seal.end.saturating_sub(receipt.seal.clock);
+    let remaining_ms = receipt.seal.end.saturating_sub(receipt.seal.clock);
     Ok(SoftVerdict {
-        final_by: UnixMillis(receipt.time.0.saturating_add(left)),
+        final_by: UnixMillis(receipt.time.0.saturating_add(remaining_ms)),
         receipt,
         fresh,
         development: policy.is_development(),
     })
 }
 
-fn check_one(
+fn check_signature(
     policy: &Policy,
     check: &impl SignatureCheck,
     members: &[LayerMember],
-    (seal, word, (name, signature)): (&Seal, Word, &(String, Signature)),
+    seal: &Seal,
+    word: Word,
+    signed: &(String, Signature),
 ) -> Result<(), ReceiptError> {
+    let (name, signature) = signed;
     let member = members.iter().find(|member| member.name == *name);
     let member = member.ok_or_else(|| ReceiptError::Stranger(name.clone()))?;
     let text = seal.text(word, policy.origin_text());

@@ -23,17 +23,17 @@ fn a_certificate_proves_what_its_cosignatures_do_in_fewer_bytes() {
 #[test]
 fn a_certificate_with_any_byte_changed_or_missing_proves_nothing() {
     let (policy, proof) = example();
-    for at in 0..proof.checkpoint.signatures[1].bytes.len() {
+    for index in 0..proof.checkpoint.signatures[1].bytes.len() {
         let (mut changed, mut cut) = (proof.checkpoint.clone(), proof.checkpoint.clone());
-        changed.signatures[1].bytes[at] ^= 0b1001;
-        cut.signatures[1].bytes.truncate(at);
-        assert!(verify_checkpoint(&policy, &Strict, &changed).is_err(), "byte {at}");
-        assert!(verify_checkpoint(&policy, &Strict, &cut).is_err(), "{at} bytes");
+        changed.signatures[1].bytes[index] ^= 0b1001;
+        cut.signatures[1].bytes.truncate(index);
+        assert!(verify_checkpoint(&policy, &Strict, &changed).is_err(), "byte {index}");
+        assert!(verify_checkpoint(&policy, &Strict, &cut).is_err(), "{index} bytes");
     }
 }
 
 #[test]
-fn who_signed_in_a_certificate_and_beside_it_counts_once() {
+fn a_signer_in_both_a_certificate_and_its_own_line_counts_once() {
     let (policy, mut two) = (example().0, TlogProof::parse(PROOF).unwrap());
     two.checkpoint.signatures.pop();
     let short = TlogProof::parse(&with_certificate(&policy, &two.text()).unwrap()).unwrap();

@@ -17,7 +17,7 @@ fn parse(params: &str) -> Result<(), &'static str> {
 }
 
 #[test]
-fn what_our_clients_sign_reads_back_and_verifies() {
+fn a_signature_with_the_default_parameters_parses_and_verifies() {
     let signer = SigningKey::from_bytes(&[5; 32]);
     let params = signature_params(1_763_658_123, &key());
     let placeholder = format!("s=:{}:", STANDARD.encode([0; 64]));
@@ -32,7 +32,7 @@ fn what_our_clients_sign_reads_back_and_verifies() {
 }
 
 #[test]
-fn the_base_is_that_of_rfc_9421() {
+fn the_signature_base_follows_rfc_9421() {
     let params = signature_params(1_763_658_123, &key());
     let signature = format!("s=:{}:", STANDARD.encode([0; 64]));
     let parsed = parse_signature(&format!("s={params}"), &signature).unwrap();
@@ -51,14 +51,14 @@ fn the_base_is_that_of_rfc_9421() {
 }
 
 #[test]
-fn components_come_in_any_order_and_may_be_more() {
-    let right = signature_params(1, &key());
-    let more = right.replace("(\"@method\"", "(\"content-type\" \"@method\"");
-    assert_eq!(parse(&more), Ok(()));
-    let swapped = right.replace("\"@method\" \"@authority\"", "\"@authority\" \"@method\"");
+fn components_may_be_reordered_and_extended() {
+    let valid = signature_params(1, &key());
+    let extended = valid.replace("(\"@method\"", "(\"content-type\" \"@method\"");
+    assert_eq!(parse(&extended), Ok(()));
+    let swapped = valid.replace("\"@method\" \"@authority\"", "\"@authority\" \"@method\"");
     assert_eq!(parse(&swapped), Ok(()));
     let signature = format!("s=:{}:", STANDARD.encode([0; 64]));
-    let parsed = parse_signature(&format!("s={more}"), &signature).unwrap();
+    let parsed = parse_signature(&format!("s={extended}"), &signature).unwrap();
     let base = signature_base(&request(), "shop.example", &parsed).unwrap();
     assert!(base.starts_with("\"content-type\": application/json\n\"@method\": POST\n"));
     let mut other = request();
@@ -69,14 +69,14 @@ fn components_come_in_any_order_and_may_be_more() {
 
 #[test]
 fn parameters_come_in_any_order_and_may_hold_nonce_and_tag() {
-    let right = signature_params(1, &key());
-    assert_eq!(parse(&format!("{right};nonce=\"a;\\\"b\";tag=\"app\"")), Ok(()));
-    let swapped = right.replace(";alg=\"ed25519\"", "").replace(");", ");alg=\"ed25519\";");
+    let valid = signature_params(1, &key());
+    assert_eq!(parse(&format!("{valid};nonce=\"a;\\\"b\";tag=\"app\"")), Ok(()));
+    let swapped = valid.replace(";alg=\"ed25519\"", "").replace(");", ");alg=\"ed25519\";");
     assert_eq!(parse(&swapped), Ok(()));
 }
 
 #[test]
-fn a_standard_client_may_leave_the_algorithm_out_and_set_an_end() {
+fn a_standard_client_may_omit_the_algorithm_and_set_an_expiry() {
     use quorate_proof::{
         ChainRules,
         client_signature::{expires_s, rules_of_signature},
@@ -85,31 +85,34 @@ fn a_standard_client_may_leave_the_algorithm_out_and_set_an_end() {
         let signature = format!("s=:{}:", STANDARD.encode([0; 64]));
         parse_signature(&format!("s={params}"), &signature).unwrap()
     };
-    let right = signature_params(1, &key());
-    assert_eq!(rules_of_signature(&read(&right)), ChainRules::V1);
-    let ends = read(&right.replace("created=1", "created=1;expires=61"));
-    assert_eq!((expires_s(&ends), rules_of_signature(&ends)), (Some(61), ChainRules::V2));
-    let silent = read(&right.replace(";alg=\"ed25519\"", ""));
-    assert_eq!((expires_s(&silent), rules_of_signature(&silent)), (None, ChainRules::V2));
+    let valid = signature_params(1, &key());
+    assert_eq!(rules_of_signature(&read(&valid)), ChainRules::V1);
+    let expiring = read(&valid.replace("created=1", "created=1;expires=61"));
+    assert_eq!((expires_s(&expiring), rules_of_signature(&expiring)), (Some(61), ChainRules::V2));
+    let without_algorithm = read(&valid.replace(";alg=\"ed25519\"", ""));
+    assert_eq!(
+        (expires_s(&without_algorithm), rules_of_signature(&without_algorithm)),
+        (None, ChainRules::V2)
+    );
 }
 
 #[test]
 fn an_error_names_the_parameter() {
-    let right = signature_params(1, &key());
+    let valid = signature_params(1, &key());
     for (from, to, named) in [
         ("created=1", "created=x", "`created`"),
         ("created=1", "created=1;foo=2", "`foo`"),
         ("created=1;", "", "lacks the parameter `created`"),
     ] {
         let signature = format!("s=:{}:", STANDARD.encode([0; 64]));
-        let error = parse_signature(&format!("s={}", right.replacen(from, to, 1)), &signature);
+        let error = parse_signature(&format!("s={}", valid.replacen(from, to, 1)), &signature);
         let error = error.unwrap_err().to_string();
         assert!(error.contains(named), "{error}");
     }
 }
 
 #[test]
-fn every_needed_component_is_needed() {
+fn a_signature_must_cover_every_required_component() {
     for name in ["@method", "@authority", "@path", "@query", "content-digest", "idempotency-key"] {
         let params = signature_params(1, &key());
         let without = params.replace(&format!("\"{name}\" "), "");
@@ -120,8 +123,8 @@ fn every_needed_component_is_needed() {
 }
 
 #[test]
-fn parameters_have_one_spelling() {
-    let right = signature_params(1, &key());
+fn parameters_must_be_canonical() {
+    let valid = signature_params(1, &key());
     let keyid = STANDARD.encode(key().0);
     for (from, to, code) in [
         ("(", "", "signature-parameters"),
@@ -146,16 +149,16 @@ fn parameters_have_one_spelling() {
         (";alg=\"ed25519\"", ";alg=\"ed25519", "signature-parameters"),
         (";alg=\"ed25519\"", ";alg=\"ed25519\", s2=()", "signature-parameters"),
     ] {
-        let wrong = right.replacen(from, to, 1);
-        assert_ne!(right, wrong, "{from}");
-        assert_eq!(parse(&wrong), Err(code), "{wrong}");
+        let invalid = valid.replacen(from, to, 1);
+        assert_ne!(valid, invalid, "{from}");
+        assert_eq!(parse(&invalid), Err(code), "{invalid}");
     }
-    let long = format!("{right};nonce=\"{}\"", "n".repeat(5000));
+    let long = format!("{valid};nonce=\"{}\"", "n".repeat(5000));
     assert_eq!(parse(&long), Err("signature-parameters"));
 }
 
 #[test]
-fn a_signature_stands_alone_under_its_label() {
+fn the_headers_hold_exactly_one_signature_with_a_matching_label() {
     let params = signature_params(1, &key());
     let value = format!(":{}:", STANDARD.encode([7; 64]));
     let short = format!(":{}:", STANDARD.encode([7; 63]));
@@ -175,7 +178,7 @@ fn a_signature_stands_alone_under_its_label() {
 }
 
 #[test]
-fn parameters_of_another_key_than_the_signature_names_are_refused() {
+fn parameters_that_name_a_different_key_are_refused() {
     let params = signature_params(1, &key());
     let signature = format!("s=:{}:", STANDARD.encode([0; 64]));
     let mut parsed = parse_signature(&format!("s={params}"), &signature).unwrap();

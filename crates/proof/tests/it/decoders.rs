@@ -24,18 +24,18 @@ fn mutated(bytes: &[u8]) -> impl Strategy<Value = Vec<u8>> + use<> {
     let edit = (any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>(), 0..5_u8);
     prop::collection::vec(edit, 0..4).prop_map(move |edits| {
         let mut bytes = bytes.clone();
-        for (place, other, value, edit) in edits {
+        for (index, other, value, edit) in edits {
             if bytes.is_empty() {
                 break;
             }
-            let (place, other) = (place.index(bytes.len()), other.index(bytes.len()));
+            let (index, other) = (index.index(bytes.len()), other.index(bytes.len()));
             match edit {
-                0 => bytes[place] = value,
-                1 => drop(bytes.remove(place)),
-                2 => bytes.insert(place, value),
-                3 => bytes[place] ^= 1 << (value % 8),
+                0 => bytes[index] = value,
+                1 => drop(bytes.remove(index)),
+                2 => bytes.insert(index, value),
+                3 => bytes[index] ^= 1 << (value % 8),
                 _ => {
-                    let part = bytes[place.min(other)..place.max(other)].to_vec();
+                    let part = bytes[index.min(other)..index.max(other)].to_vec();
                     bytes.splice(other..other, part);
                 }
             }
@@ -69,12 +69,12 @@ proptest! {
     })]
 
     #[test]
-    fn a_saved_request_is_the_same_when_written_again(bytes in mutated(REQUEST)) {
+    fn a_saved_request_round_trips(bytes in mutated(REQUEST)) {
         saved_request(&bytes);
     }
 
     #[test]
-    fn a_saved_response_is_the_same_when_written_again(bytes in mutated(RESPONSE)) {
+    fn a_saved_response_round_trips(bytes in mutated(RESPONSE)) {
         saved_response(&bytes);
     }
 
@@ -89,20 +89,20 @@ proptest! {
     }
 
     #[test]
-    fn accepted_parameters_of_a_signature_stand_in_its_base(
+    fn accepted_signature_parameters_appear_in_the_base(
         bytes in mutated(signature_lines()[5..].split_once('\n').unwrap().0.as_bytes())
     ) {
         signature_parameters(&bytes);
     }
 
     #[test]
-    fn an_accepted_policy_is_one_that_can_be_judged_by(bytes in mutated(POLICY.as_bytes())) {
+    fn an_accepted_policy_has_a_satisfiable_quorum(bytes in mutated(POLICY.as_bytes())) {
         policy(&bytes);
         one_text(&bytes);
     }
 
     #[test]
-    fn an_accepted_proof_or_checkpoint_is_the_one_text_of_its_value(
+    fn an_accepted_proof_or_checkpoint_is_canonical(
         proof in mutated(PROOF.as_bytes()),
         note in mutated(PROOF.split_once("\n\n").unwrap().1.as_bytes()),
     ) {
@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn an_accepted_entry_is_the_one_text_of_its_value(bytes in mutated(ENTRY.as_bytes())) {
+    fn an_accepted_entry_is_canonical(bytes in mutated(ENTRY.as_bytes())) {
         entry(&bytes);
     }
 }

@@ -44,7 +44,7 @@ fn the_worked_example_is_verified() {
 }
 
 #[test]
-fn the_example_s_texts_are_rebuilt_byte_for_byte() {
+fn the_example_texts_are_rebuilt_byte_for_byte() {
     let entry = Entry::parse(ENTRY).unwrap();
     assert_eq!(entry.text(), ENTRY);
     let proof = TlogProof::parse(PROOF).unwrap();
@@ -55,7 +55,7 @@ fn the_example_s_texts_are_rebuilt_byte_for_byte() {
 }
 
 #[test]
-fn the_example_s_exchange_is_rebuilt_byte_for_byte() {
+fn the_example_exchange_is_rebuilt_byte_for_byte() {
     let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let request = Request {
         method: "POST".to_owned(),

@@ -4,13 +4,13 @@ mod certificate;
 mod client_signing;
 mod decoders;
 mod example;
-mod field_traps;
-mod file_traps;
+mod invalid_files;
+mod invalid_headers;
+mod invalid_policies;
+mod invalid_proofs;
 mod mutation;
 #[path = "../oracles/mod.rs"]
 mod oracles;
-mod policy_traps;
-mod proof_traps;
 mod properties;
 mod request_form;
 mod sealed;

@@ -14,21 +14,21 @@ enum Change {
     Double,
 }
 
-fn changed(file: &[u8], at: usize, change: Change) -> Vec<u8> {
+fn changed(file: &[u8], index: usize, change: Change) -> Vec<u8> {
     let mut file = file.to_vec();
     match change {
-        Change::Set(byte) => file[at] = byte,
+        Change::Set(byte) => file[index] = byte,
         Change::Delete => {
-            file.remove(at);
+            file.remove(index);
         }
-        Change::Double => file.insert(at, file[at]),
+        Change::Double => file.insert(index, file[index]),
     }
     file
 }
 
 /// Where a byte stands in a message, as far as it matters to what it may become.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Place {
+enum ByteRole {
     /// Bound by a hash, a signature or the form of the file.
     Bound,
     /// A field's name that is looked for: letters may change case.
@@ -50,38 +50,38 @@ enum Place {
 /// Fields that the verifier ignores: the exchange does not cover them, and no rule asks for them.
 const FREE: [&str; 3] = ["User-Agent", "Link", "Server-Timing"];
 
-fn places(file: &[u8]) -> Vec<Place> {
-    let mut places = vec![Place::Bound; file.len()];
+fn roles(file: &[u8]) -> Vec<ByteRole> {
+    let mut roles = vec![ByteRole::Bound; file.len()];
     let end = file.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
-    let mut at = 0;
+    let mut index = 0;
     for (number, line) in file[..end].split(|&byte| byte == b'\n').enumerate() {
         let line = std::str::from_utf8(line).unwrap().trim_end_matches('\r');
-        let spot = &mut places[at..at + line.len()];
-        at += line.len() + 2;
+        let line_roles = &mut roles[index..index + line.len()];
+        index += line.len() + 2;
         if number == 0 {
             if let Some(reason) = line.strip_prefix("HTTP/1.1 201 ") {
                 let start = line.len() - reason.len();
-                spot[start..].fill(Place::FreeValue);
-                spot[start - 1] = Place::ReasonBlank;
+                line_roles[start..].fill(ByteRole::FreeValue);
+                line_roles[start - 1] = ByteRole::ReasonBlank;
             }
             continue;
         }
         let colon = line.find(": ").unwrap();
         let name = &line[..colon];
-        spot[..colon].fill(Place::Name);
-        spot[colon + 1] = Place::Blank;
+        line_roles[..colon].fill(ByteRole::Name);
+        line_roles[colon + 1] = ByteRole::Blank;
         if name == "Host" {
-            spot[colon] = Place::HostColon;
-            spot[colon + 1..].fill(Place::FreeValue);
+            line_roles[colon] = ByteRole::HostColon;
+            line_roles[colon + 1..].fill(ByteRole::FreeValue);
         }
         if FREE.contains(&name) {
-            spot[..colon].fill(Place::FreeName { first: false, length: colon });
-            spot[0] = Place::FreeName { first: true, length: colon };
-            spot[colon] = Place::FreeColon;
-            spot[colon + 1..].fill(Place::FreeValue);
+            line_roles[..colon].fill(ByteRole::FreeName { first: false, length: colon });
+            line_roles[0] = ByteRole::FreeName { first: true, length: colon };
+            line_roles[colon] = ByteRole::FreeColon;
+            line_roles[colon + 1..].fill(ByteRole::FreeValue);
         }
     }
-    places
+    roles
 }
 
 fn is_token(byte: u8) -> bool {
@@ -93,38 +93,38 @@ fn is_value(byte: u8) -> bool {
 }
 
 /// Whether a change leaves the verdict as it was, by the place in which it stands.
-fn survives(place: Place, before: u8, change: Change) -> bool {
-    match (place, change) {
-        (Place::Bound, _) => false,
-        (Place::Name, Change::Set(byte)) => byte.eq_ignore_ascii_case(&before),
-        (Place::Name, _) => false,
+fn survives(role: ByteRole, before: u8, change: Change) -> bool {
+    match (role, change) {
+        (ByteRole::Bound, _) => false,
+        (ByteRole::Name, Change::Set(byte)) => byte.eq_ignore_ascii_case(&before),
+        (ByteRole::Name, _) => false,
         // A colon inside a name makes the rest of it part of the value.
-        (Place::FreeName { first, .. }, Change::Set(byte)) => {
+        (ByteRole::FreeName { first, .. }, Change::Set(byte)) => {
             is_token(byte) || (byte == b':' && !first)
         }
-        (Place::FreeName { length, .. }, Change::Delete) => length > 1,
-        (Place::FreeName { .. }, Change::Double) => true,
-        (Place::FreeColon | Place::HostColon, change) => change == Change::Double,
-        (Place::Blank, Change::Set(byte)) => byte == b'\t',
-        (Place::Blank, Change::Delete | Change::Double) => true,
-        (Place::FreeValue, Change::Set(byte)) => is_value(byte),
-        (Place::FreeValue, Change::Delete | Change::Double) => true,
-        (Place::ReasonBlank, change) => change == Change::Double,
+        (ByteRole::FreeName { length, .. }, Change::Delete) => length > 1,
+        (ByteRole::FreeName { .. }, Change::Double) => true,
+        (ByteRole::FreeColon | ByteRole::HostColon, change) => change == Change::Double,
+        (ByteRole::Blank, Change::Set(byte)) => byte == b'\t',
+        (ByteRole::Blank, Change::Delete | Change::Double) => true,
+        (ByteRole::FreeValue, Change::Set(byte)) => is_value(byte),
+        (ByteRole::FreeValue, Change::Delete | Change::Double) => true,
+        (ByteRole::ReasonBlank, change) => change == Change::Double,
     }
 }
 
 /// What may become of the policy without touching the verdict: blanks, which separate whatever
 /// their number; log lines of replicas whose log did not sign, which may become comments; and the
 /// threshold, which may become smaller. All of these are the verifier's own file.
-fn policy_survives(at: usize, change: Change) -> bool {
+fn policy_survives(index: usize, change: Change) -> bool {
     let text = POLICY.as_bytes();
-    let starts_line = at == 0 || text[at - 1] == b'\n';
+    let starts_line = index == 0 || text[index - 1] == b'\n';
     let threshold = POLICY.find("replicas 3").unwrap() + "replicas ".len();
-    match (text[at], change) {
+    match (text[index], change) {
         (b' ', Change::Set(byte)) => byte == b'\t',
         (b' ' | b'\n', Change::Double) => true,
-        (b'l', Change::Set(b'#')) => starts_line && at != 0,
-        (b'3', Change::Set(b'1' | b'2')) => at == threshold,
+        (b'l', Change::Set(b'#')) => starts_line && index != 0,
+        (b'3', Change::Set(b'1' | b'2')) => index == threshold,
         _ => false,
     }
 }
@@ -142,21 +142,21 @@ fn bytes(before: u8, all: bool) -> Vec<u8> {
     bytes
 }
 
-fn sweep(file: &[u8], all: bool, listed: impl Fn(usize, Change) -> bool, whole: impl Judge) {
-    let right = judge(POLICY.as_bytes(), REQUEST, RESPONSE).unwrap();
+fn sweep(file: &[u8], all: bool, listed: impl Fn(usize, Change) -> bool, verifier: impl Judge) {
+    let original = judge(POLICY.as_bytes(), REQUEST, RESPONSE).unwrap();
     let mut survivors = 0;
-    for at in 0..file.len() {
-        let set = bytes(file[at], all).into_iter().map(Change::Set);
+    for index in 0..file.len() {
+        let set = bytes(file[index], all).into_iter().map(Change::Set);
         for change in set.chain([Change::Delete, Change::Double]) {
-            let verdict = whole.judge(&changed(file, at, change));
-            let expected = listed(at, change);
+            let verdict = verifier.judge(&changed(file, index, change));
+            let expected = listed(index, change);
             survivors += usize::from(expected);
             match verdict {
                 Ok(verdict) => {
-                    assert!(expected, "byte {at} survives {change:?}");
-                    assert_eq!(verdict, right, "byte {at}, {change:?}");
+                    assert!(expected, "byte {index} survives {change:?}");
+                    assert_eq!(verdict, original, "byte {index}, {change:?}");
                 }
-                Err(code) => assert!(!expected, "byte {at} does not survive {change:?}: {code}"),
+                Err(code) => assert!(!expected, "byte {index} does not survive {change:?}: {code}"),
             }
         }
     }
@@ -175,22 +175,22 @@ impl<F: Fn(&[u8]) -> Result<Verdict, String>> Judge for F {
 
 fn sweep_request(all: bool) {
     let policy = Policy::parse(POLICY).unwrap();
-    let places = places(REQUEST);
+    let roles = roles(REQUEST);
     sweep(
         REQUEST,
         all,
-        |at, change| survives(places[at], REQUEST[at], change),
+        |index, change| survives(roles[index], REQUEST[index], change),
         |file: &[u8]| judge_by(&policy, file, RESPONSE),
     );
 }
 
 fn sweep_response(all: bool) {
     let policy = Policy::parse(POLICY).unwrap();
-    let places = places(RESPONSE);
+    let roles = roles(RESPONSE);
     sweep(
         RESPONSE,
         all,
-        |at, change| survives(places[at], RESPONSE[at], change),
+        |index, change| survives(roles[index], RESPONSE[index], change),
         |file: &[u8]| judge_by(&policy, REQUEST, file),
     );
 }
@@ -228,11 +228,11 @@ fn every_byte_of_all_three_files_set_to_every_value_slow() {
 fn every_byte_of_a_proof_that_holds_a_smallest_quorum_is_bound() {
     let mut sealed = crate::sealed::Sealed::default();
     let proof = sealed.proof().into_bytes();
-    for at in 0..proof.len() {
-        let set = bytes(proof[at], false).into_iter().map(Change::Set);
+    for index in 0..proof.len() {
+        let set = bytes(proof[index], false).into_iter().map(Change::Set);
         for change in set.chain([Change::Delete, Change::Double]) {
-            let Ok(text) = String::from_utf8(changed(&proof, at, change)) else { continue };
-            assert!(sealed.outcome_of(&text).is_err(), "byte {at} survives {change:?}");
+            let Ok(text) = String::from_utf8(changed(&proof, index, change)) else { continue };
+            assert!(sealed.outcome_of(&text).is_err(), "byte {index} survives {change:?}");
         }
     }
 }

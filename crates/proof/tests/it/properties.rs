@@ -82,8 +82,8 @@ fn proof() -> impl Strategy<Value = TlogProof> {
         },
     );
     let path = prop::collection::vec(digest(), 0..64);
-    (checkpoint, path, any::<u64>()).prop_map(|(checkpoint, path, place)| TlogProof {
-        index: Index(place % checkpoint.head.size),
+    (checkpoint, path, any::<u64>()).prop_map(|(checkpoint, path, index)| TlogProof {
+        index: Index(index % checkpoint.head.size),
         path,
         checkpoint,
     })
@@ -97,24 +97,24 @@ proptest! {
     })]
 
     #[test]
-    fn what_a_parser_accepts_it_gives_back_byte_for_byte(text in corpus()) {
+    fn accepted_text_round_trips_byte_for_byte(text in corpus()) {
         for reading in readings(&text).into_iter().flatten() {
             prop_assert_eq!(&reading, &text);
         }
     }
 
     #[test]
-    fn an_entry_reads_back(entry in entry()) {
+    fn an_entry_round_trips(entry in entry()) {
         prop_assert_eq!(Entry::parse(&entry.text()), Ok(entry));
     }
 
     #[test]
-    fn a_proof_reads_back(proof in proof()) {
+    fn a_proof_round_trips(proof in proof()) {
         prop_assert_eq!(TlogProof::parse(&proof.text()), Ok(proof));
     }
 
     #[test]
-    fn arbitrary_bytes_panic_nowhere(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_cause_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let text = String::from_utf8_lossy(&bytes);
         let _ = readings(&text);
         let _ = parse_request(&bytes);
@@ -127,7 +127,7 @@ proptest! {
     }
 
     #[test]
-    fn a_signature_field_panics_nowhere(
+    fn arbitrary_signature_headers_cause_no_panic(
         input in "sig1=\\(\"@method\"[ -~]{0,80}\\);[ -~]{0,80}",
         value in "sig1=:[A-Za-z0-9+/]{86}==:",
     ) {
@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn a_path_of_any_length_panics_nowhere(
+    fn a_path_of_any_length_causes_no_panic(
         leaf in digest(),
         index in any::<u64>(),
         size in any::<u64>(),

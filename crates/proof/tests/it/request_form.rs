@@ -12,7 +12,7 @@ fn outcome(change: impl FnOnce(&mut Request)) -> Result<(), (u16, &'static str)>
 }
 
 #[test]
-fn a_request_in_order_is_accepted() {
+fn a_well_formed_request_is_accepted() {
     assert_eq!(outcome(|_| {}), Ok(()));
     assert_eq!(outcome(|r| r.fields.clear()), Ok(()));
     assert_eq!(outcome(|r| r.fields.push(field("x-a", ""))), Ok(()));
@@ -46,13 +46,13 @@ fn a_target_splits_at_its_first_question_mark() {
     assert_eq!(split_target("/a"), Some(("/a", "?")));
     assert_eq!(split_target("/a?"), Some(("/a", "?")));
     assert_eq!(split_target("/a?b?c"), Some(("/a", "?b?c")));
-    for wrong in ["", "?", "?a", "*", "http://a/b", "a:80", "/a#", "/a?#", "/a b", "/\u{e9}"] {
-        assert_eq!(split_target(wrong), None, "{wrong:?}");
+    for invalid in ["", "?", "?a", "*", "http://a/b", "a:80", "/a#", "/a?#", "/a b", "/\u{e9}"] {
+        assert_eq!(split_target(invalid), None, "{invalid:?}");
     }
 }
 
 #[test]
-fn fields_are_covered_ones_in_order_once_and_trimmed() {
+fn headers_must_be_covered_ordered_unique_and_trimmed() {
     let key = "\"8e03978e-40d5-43e8-bc93-6894a57f9324\"";
     for (fields, expected) in [
         (vec![field("host", "a")], "field-uncovered"),
@@ -75,11 +75,11 @@ fn fields_are_covered_ones_in_order_once_and_trimmed() {
 
 #[test]
 fn a_key_is_a_quoted_string_of_at_most_255_bytes() {
-    let of = |value: String| outcome(|r| r.fields = vec![field("idempotency-key", &value)]);
-    assert_eq!(of(format!("\"{}\"", "k".repeat(253))), Ok(()));
-    assert_eq!(of(format!("\"{}\"", "k".repeat(254))), Err((400, "key-too-long")));
-    assert_eq!(of(format!("\"{}\"", "\\\"".repeat(11))), Ok(()));
-    for wrong in [
+    let check_key = |value: String| outcome(|r| r.fields = vec![field("idempotency-key", &value)]);
+    assert_eq!(check_key(format!("\"{}\"", "k".repeat(253))), Ok(()));
+    assert_eq!(check_key(format!("\"{}\"", "k".repeat(254))), Err((400, "key-too-long")));
+    assert_eq!(check_key(format!("\"{}\"", "\\\"".repeat(11))), Ok(()));
+    for invalid in [
         format!("{0} {0}", "k".repeat(20)),
         "\"".to_owned(),
         format!("\"{}\\\"", "k".repeat(30)),
@@ -89,7 +89,7 @@ fn a_key_is_a_quoted_string_of_at_most_255_bytes() {
         format!("\"{}\t\"", "k".repeat(30)),
         String::new(),
     ] {
-        assert_eq!(of(wrong.clone()), Err((400, "key-form")), "{wrong}");
+        assert_eq!(check_key(invalid.clone()), Err((400, "key-form")), "{invalid}");
     }
 }
 
@@ -113,7 +113,7 @@ fn a_key_without_quotes_is_the_same_key() {
 }
 
 #[test]
-fn an_anonymous_key_has_128_bits_and_others_need_not() {
+fn only_an_anonymous_key_needs_128_bits() {
     let short = field("idempotency-key", &format!("\"{}\"", "k".repeat(21)));
     let long = field("idempotency-key", &format!("\"{}\"", "k".repeat(22)));
     assert_eq!(outcome(|r| r.fields = vec![short.clone()]), Err((400, "key-too-short")));
@@ -133,7 +133,7 @@ fn an_anonymous_key_has_128_bits_and_others_need_not() {
 }
 
 #[test]
-fn what_leaves_no_room_for_a_response_is_414_or_431() {
+fn a_request_that_leaves_no_room_for_a_response_gets_414_or_431() {
     let long = "a".repeat(62_000);
     let target = outcome(|r| r.path = format!("/{long}"));
     assert_eq!(target, Err((414, "target-too-long")));

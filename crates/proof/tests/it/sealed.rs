@@ -226,7 +226,7 @@ impl Sealed {
 }
 
 #[test]
-fn what_a_quorum_sealed_is_verified() {
+fn an_exchange_signed_by_a_quorum_is_verified() {
     assert_eq!(Sealed::default().outcome(), Ok(3));
 }
 

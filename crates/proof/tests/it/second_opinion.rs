@@ -21,9 +21,9 @@ use std::{
 };
 
 /// Runs a script on lines of JSON; `None` where its packages are absent and need not be there.
-fn ask(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>> {
-    let there = Command::new("python3").args(["-c", &format!("import {package}")]).output();
-    if !there.is_ok_and(|output| output.status.success()) {
+fn run_script(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>> {
+    let probe = Command::new("python3").args(["-c", &format!("import {package}")]).output();
+    if !probe.is_ok_and(|output| output.status.success()) {
         let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
         assert!(!required, "python3 with {package} is required and absent");
         println!("skipped: python3 has no {package}");
@@ -43,10 +43,10 @@ fn ask(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>> {
     writer.join().unwrap().unwrap();
     assert!(output.status.success());
     let text = String::from_utf8(output.stdout).unwrap();
-    let answers: Vec<Value> =
+    let outputs: Vec<Value> =
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(answers.len(), cases.len());
-    Some(answers)
+    assert_eq!(outputs.len(), cases.len());
+    Some(outputs)
 }
 
 /// The worked example, and exchanges with everything that one can have.
@@ -72,7 +72,7 @@ pub(crate) fn exchanges() -> Vec<Files> {
             .with_field("content-range", "bytes 0-1/2");
         draft
     };
-    let without_content = |method: &str, status| {
+    let without_body = |method: &str, status| {
         let mut draft = rich();
         draft.request.method = method.to_owned();
         draft.request.fields.retain(|(name, _)| name != "idempotency-key");
@@ -82,17 +82,17 @@ pub(crate) fn exchanges() -> Vec<Files> {
     vec![
         [POLICY.as_bytes().to_vec(), REQUEST.to_vec(), RESPONSE.to_vec()],
         files(rich()),
-        files(without_content("HEAD", 200)),
-        files(without_content("GET", 304)),
-        files(without_content("DELETE", 204)),
+        files(without_body("HEAD", 200)),
+        files(without_body("GET", 304)),
+        files(without_body("DELETE", 204)),
         files(Draft { index: 0, size: 1, ..Draft::default() }),
     ]
 }
 
 /// The same numbers at every run, without a generator's crate.
-pub(crate) struct Numbers(pub(crate) u64);
+pub(crate) struct TestRng(pub(crate) u64);
 
-impl Numbers {
+impl TestRng {
     pub(crate) fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963);
         (self.0 >> 33) as usize % end
@@ -112,12 +112,12 @@ impl Numbers {
 }
 
 fn mutants(count: usize) -> Vec<Files> {
-    let mut numbers = Numbers(617);
+    let mut rng = TestRng(617);
     let originals = exchanges();
     let mutant = |_| {
-        let mut files = originals[numbers.below(originals.len())].clone();
-        let which = numbers.below(3);
-        numbers.mutate(&mut files[which]);
+        let mut files = originals[rng.below(originals.len())].clone();
+        let which = rng.below(3);
+        rng.mutate(&mut files[which]);
         files
     };
     (0..count).map(mutant).collect()
@@ -132,13 +132,13 @@ fn another_implementation_agrees_on_whole_proofs_and_on_broken_ones() {
             [policy, request, response].map(|file| STANDARD.encode(file));
         json!({"policy": policy, "request": request, "response": response})
     };
-    let questions: Vec<Value> = cases.iter().map(encode).collect();
-    let Some(answers) = ask("whole_proof.py", "cryptography", &questions) else { return };
+    let inputs: Vec<Value> = cases.iter().map(encode).collect();
+    let Some(outputs) = run_script("whole_proof.py", "cryptography", &inputs) else { return };
     let mut verified = 0;
-    for (files, answer) in cases.iter().zip(answers) {
+    for (files, answer) in cases.iter().zip(outputs) {
         let [policy, request, response] = files;
         let ours = judge(policy, request, response);
-        let said = match &ours {
+        let expected = match &ours {
             Ok(v) => json!({
                 "signers": v.signers, "replicas": v.replicas, "index": v.facts.index.0,
                 "fresh": v.fresh,
@@ -146,13 +146,13 @@ fn another_implementation_agrees_on_whole_proofs_and_on_broken_ones() {
             Err(_) => answer.clone(),
         };
         assert_eq!(ours.is_err(), answer.get("refused").is_some(), "{ours:?} {answer} {files:?}");
-        assert_eq!(said, answer);
+        assert_eq!(expected, answer);
         verified += usize::from(ours.is_ok());
     }
     assert!(verified > exchanges().len(), "{verified} of {}", cases.len());
 }
 
-fn question(request: &Request, content_digest: bool) -> Value {
+fn request_json(request: &Request, content_digest: bool) -> Value {
     let mut headers = request.fields.clone();
     if content_digest {
         headers.push(field("content-digest", &quorate_proof::content_digest(&request.body)));
@@ -167,20 +167,20 @@ fn question(request: &Request, content_digest: bool) -> Value {
 
 #[test]
 fn another_implementation_of_rfc_9421_builds_the_same_exchanges() {
-    let mut questions = Vec::new();
+    let mut inputs = Vec::new();
     let mut bases = Vec::new();
-    let mut numbers = Numbers(9421);
+    let mut rng = TestRng(9421);
     for round in 0..200 {
         let mut request = request();
-        request.path = ["/", "/orders", "/a%20b/%2E%2e//c", "/a;b=c/d,e"][numbers.below(4)].into();
-        request.query = ["?", "?a", "?a=%3F&b=/?", "?a+b=%C3%A9"][numbers.below(4)].into();
-        request.method = ["GET", "POST", "DELETE"][numbers.below(3)].into();
+        request.path = ["/", "/orders", "/a%20b/%2E%2e//c", "/a;b=c/d,e"][rng.below(4)].into();
+        request.query = ["?", "?a", "?a=%3F&b=/?", "?a+b=%C3%A9"][rng.below(4)].into();
+        request.method = ["GET", "POST", "DELETE"][rng.below(3)].into();
         let coverage = Coverage {
             request: vec!["x-a".to_owned()],
             response: vec!["x-b".to_owned(), "x-a".to_owned()],
         };
         for (name, value) in [("if-match", "\"1\""), ("x-a", ""), ("x-a", "a,\tb")] {
-            if numbers.below(2) == 0 && request.field(name).is_none() {
+            if rng.below(2) == 0 && request.field(name).is_none() {
                 request.fields.push(field(name, value));
             }
         }
@@ -188,25 +188,25 @@ fn another_implementation_of_rfc_9421_builds_the_same_exchanges() {
             .fields
             .sort_by_key(|(name, _)| coverage.request_fields().position(|covered| covered == name));
         let mut response = Response::new(200 + round).with_body("text/plain", "body");
-        for cookie in 0..numbers.below(4) {
+        for cookie in 0..rng.below(4) {
             response = response.with_field("set-cookie", format!("c{cookie}=\"v, w\"; Path=/"));
         }
         let response = with_defaults(response, &coverage);
         let base = exchange_base("shop.example:8443", &request, &response, &coverage).unwrap();
         let params = base.rsplit_once(": ").map(|(_, params)| params.to_owned()).unwrap();
         let mut headers = response.fields.clone();
-        let content = quorate_proof::response_content(&request.method, &response);
-        headers.push(field("Content-Digest", &quorate_proof::content_digest(content)));
-        questions.push(json!({
+        let body = quorate_proof::response_content(&request.method, &response);
+        headers.push(field("Content-Digest", &quorate_proof::content_digest(body)));
+        inputs.push(json!({
             "params": params,
-            "request": question(&request, true),
+            "request": request_json(&request, true),
             "response": {"status": response.status, "headers": headers},
         }));
         bases.push(Value::String(base));
     }
     let package = "http_message_signatures";
-    let Some(answers) = ask("signature_base.py", package, &questions) else { return };
-    assert_eq!(answers, bases);
+    let Some(outputs) = run_script("signature_base.py", package, &inputs) else { return };
+    assert_eq!(outputs, bases);
 }
 
 #[test]
@@ -215,17 +215,17 @@ fn another_implementation_of_rfc_9421_builds_the_same_client_signature() {
     let ours = signature_params(1_763_658_123, &key);
     let more = ours.replace("(\"@method\"", "(\"content-type\" \"@method\"") + ";nonce=\"n\"";
     let signature = format!("s=:{}:", STANDARD.encode([0; 64]));
-    let mut questions = Vec::new();
+    let mut inputs = Vec::new();
     let mut bases = Vec::new();
     for params in [ours, more] {
         let parsed = parse_signature(&format!("s={params}"), &signature).unwrap();
         let base = signature_base(&request(), "shop.example:8443", &parsed).unwrap();
-        questions.push(json!({"params": params, "request": question(&request(), true)}));
+        inputs.push(json!({"params": params, "request": request_json(&request(), true)}));
         bases.push(Value::String(base));
     }
     let package = "http_message_signatures";
-    let Some(answers) = ask("signature_base.py", package, &questions) else { return };
-    assert_eq!(answers, bases);
+    let Some(outputs) = run_script("signature_base.py", package, &inputs) else { return };
+    assert_eq!(outputs, bases);
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn another_implementation_of_signed_notes_opens_the_checkpoint() {
 }
 
 #[test]
-fn another_implementation_of_verifier_keys_spells_them_alike() {
+fn another_implementation_formats_verifier_keys_identically() {
     for number in 0..50 {
         let secret = SigningKey::from_bytes(&[number; 32]);
         let theirs = signed_note::new_ed25519_verifier_key("n.example", &secret.verifying_key());
@@ -279,8 +279,8 @@ fn another_implementation_of_checkpoints_reads_the_head() {
 struct Hashes(Vec<tlog_tiles::Hash>);
 
 impl tlog_tiles::HashReader for Hashes {
-    fn read_hashes(&self, places: &[u64]) -> Result<Vec<tlog_tiles::Hash>, tlog_tiles::Error> {
-        Ok(places.iter().map(|&place| self.0[place as usize]).collect())
+    fn read_hashes(&self, indices: &[u64]) -> Result<Vec<tlog_tiles::Hash>, tlog_tiles::Error> {
+        Ok(indices.iter().map(|&index| self.0[index as usize]).collect())
     }
 }
 

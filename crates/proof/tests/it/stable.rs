@@ -61,15 +61,15 @@ fn fixture_with(engine: &str) -> Fixture {
 fn cosign(quorum: &Quorum, certificate: &mut StableCertificate, signers: &[u16]) {
     let text = head_text(ORIGIN, &certificate.head);
     let time_s = certificate.record.time.seconds();
-    let one = |&signer: &u16| Cosignature {
+    let cosignature = |&signer: &u16| Cosignature {
         replica: ReplicaId(signer),
         signature: quorum.cosign(usize::from(signer), &text, time_s),
     };
-    certificate.cosignatures = signers.iter().map(one).collect();
+    certificate.cosignatures = signers.iter().map(cosignature).collect();
 }
 
 #[test]
-fn a_certificate_of_a_quorum_holds() {
+fn a_certificate_signed_by_a_quorum_is_valid() {
     let Fixture { policy, certificate, .. } = fixture();
     assert_eq!(verify_stable(&policy, &Strict, &certificate), Ok(()));
 }
@@ -130,7 +130,7 @@ fn a_certificate_whose_parts_do_not_belong_together_is_refused() {
 }
 
 #[test]
-fn a_wrong_cosignature_condemns_a_certificate_beside_a_full_quorum() {
+fn an_invalid_cosignature_invalidates_a_certificate_despite_a_quorum() {
     let Fixture { quorum, policy, mut certificate } = fixture();
     cosign(&quorum, &mut certificate, &[0, 1, 2, 3]);
     assert_eq!(verify_stable(&policy, &Strict, &certificate), Ok(()));

@@ -2,9 +2,9 @@
 
 use crate::{
     example::{POLICY, REQUEST, RESPONSE, judge},
-    proof_traps::{SMALL_ORDER, key},
+    invalid_proofs::{SMALL_ORDER, key},
     sealed::{ORIGIN, Sealed, TIME_S, named_line},
-    second_opinion::{Numbers, exchanges},
+    second_opinion::{TestRng, exchanges},
 };
 use quorate_proof::{KeyKind, VerifierKey, write_request, write_response};
 use std::{
@@ -14,9 +14,9 @@ use std::{
 };
 
 /// A folder of this process's own that goes with the value.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new() -> Self {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -27,7 +27,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -35,28 +35,28 @@ impl Drop for Folder {
 
 /// Whether bash of version 5 and openssl of version 3 are here; they are in every CI image.
 fn is_runnable() -> bool {
-    let there = Command::new("bash")
+    let is_installed = Command::new("bash")
         .args(["-c", "[[ ${BASH_VERSINFO[0]} -ge 5 && $(openssl version) == OpenSSL\\ 3* ]]"])
         .status()
         .is_ok_and(|status| status.success());
     let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
-    assert!(there || !required, "bash 5 and openssl 3 are required and absent");
-    if !there {
+    assert!(is_installed || !required, "bash 5 and openssl 3 are required and absent");
+    if !is_installed {
         println!("skipped: no bash 5 with openssl 3");
     }
-    there
+    is_installed
 }
 
 /// What the script says: its line, or its exit code and reason.
 fn run(policy: &[u8], request: &[u8], response: &[u8]) -> Result<String, (Option<i32>, String)> {
-    let folder = Folder::new();
-    let at = |name: &str| folder.0.join(name);
-    std::fs::write(at("policy.txt"), policy).unwrap();
-    std::fs::write(at("request.http"), request).unwrap();
-    std::fs::write(at("response.http"), response).unwrap();
+    let dir = TempDir::new();
+    let path_of = |name: &str| dir.0.join(name);
+    std::fs::write(path_of("policy.txt"), policy).unwrap();
+    std::fs::write(path_of("request.http"), request).unwrap();
+    std::fs::write(path_of("response.http"), response).unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/verify.sh");
     let output =
-        Command::new("bash").arg(script).arg(&folder.0).arg(at("policy.txt")).output().unwrap();
+        Command::new("bash").arg(script).arg(&dir.0).arg(path_of("policy.txt")).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim_end().to_owned();
     if output.status.success() {
         Ok(text(output.stdout))
@@ -77,7 +77,7 @@ fn expected(policy: &[u8], request: &[u8], response: &[u8]) -> Option<String> {
 }
 
 /// The script and the verifier say the same; gives whether it was yes.
-fn agreed(policy: &[u8], request: &[u8], response: &[u8]) -> bool {
+fn assert_agreement(policy: &[u8], request: &[u8], response: &[u8]) -> bool {
     let ours = expected(policy, request, response);
     match run(policy, request, response) {
         Ok(line) => assert_eq!(Some(line), ours),
@@ -91,10 +91,10 @@ fn agreed(policy: &[u8], request: &[u8], response: &[u8]) -> bool {
     true
 }
 
-fn agreed_on(sealed: &Sealed) -> bool {
+fn assert_agreement_on(sealed: &Sealed) -> bool {
     let request = write_request(&sealed.sent, "127.0.0.1");
     let response = write_response(&sealed.received, &sealed.sent.method);
-    agreed(sealed.policy.as_bytes(), &request, &response)
+    assert_agreement(sealed.policy.as_bytes(), &request, &response)
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn the_worked_example_and_richer_exchanges_pass_the_script() {
             Ok("verified: 3 of 4 replicas, entry 5")
         );
         for [policy, request, response] in exchanges() {
-            assert!(agreed(&policy, &request, &response));
+            assert!(assert_agreement(&policy, &request, &response));
         }
     }
 }
@@ -119,19 +119,19 @@ fn the_worked_example_and_richer_exchanges_pass_the_script() {
 /// The script on sampled changes of all exchanges, one byte each.
 fn sample(seed: u64, count: usize) -> usize {
     let originals = exchanges();
-    let mut numbers = Numbers(seed);
+    let mut rng = TestRng(seed);
     let passes = (0..count).filter(|_| {
-        let mut files = originals[numbers.below(originals.len())].clone();
+        let mut files = originals[rng.below(originals.len())].clone();
         // Each sample keeps to one of the three files.
-        numbers.mutate(&mut files[usize::try_from(seed % 3).unwrap_or(0)]);
+        rng.mutate(&mut files[usize::try_from(seed % 3).unwrap_or(0)]);
         let [policy, request, response] = files;
-        agreed(&policy, &request, &response)
+        assert_agreement(&policy, &request, &response)
     });
     passes.count()
 }
 
 #[test]
-fn one_byte_changes_are_judged_alike_by_the_script() {
+fn the_script_agrees_on_one_byte_changes() {
     if is_runnable() {
         let passes = std::thread::scope(|scope| {
             let samples = [(3, 50), (4, 50), (5, 100)];
@@ -144,7 +144,7 @@ fn one_byte_changes_are_judged_alike_by_the_script() {
 
 #[test]
 #[ignore = "slow"]
-fn many_one_byte_changes_are_judged_alike_by_the_script_slow() {
+fn the_script_agrees_on_many_one_byte_changes_slow() {
     if is_runnable() {
         std::thread::scope(|scope| {
             for seed in 6..12 {
@@ -155,7 +155,7 @@ fn many_one_byte_changes_are_judged_alike_by_the_script_slow() {
 }
 
 #[test]
-fn a_refusal_is_called_one_by_the_script() {
+fn the_script_recognizes_a_refusal() {
     if is_runnable() {
         let problem = r#"{"status":400,"code":"key-form","detail":"no","proven":false}"#;
         let length = problem.len();
@@ -171,9 +171,9 @@ fn a_refusal_is_called_one_by_the_script() {
 fn a_file_that_is_missing_or_a_folder_is_refused_by_the_script() {
     if is_runnable() {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/verify.sh");
-        let folder = Folder::new();
-        for policy in [folder.0.join("none"), folder.0.clone()] {
-            let status = Command::new("bash").arg(&script).args([&folder.0, &policy]).output();
+        let dir = TempDir::new();
+        for policy in [dir.0.join("none"), dir.0.clone()] {
+            let status = Command::new("bash").arg(&script).args([&dir.0, &policy]).output();
             assert_eq!(status.unwrap().status.code(), Some(3));
         }
         let usage = Command::new("bash").arg(&script).output().unwrap();
@@ -182,7 +182,7 @@ fn a_file_that_is_missing_or_a_folder_is_refused_by_the_script() {
 }
 
 #[test]
-fn the_traps_of_bash_and_openssl_do_not_spring() {
+fn the_script_avoids_the_pitfalls_of_bash_and_openssl() {
     if !is_runnable() {
         return;
     }
@@ -200,44 +200,48 @@ fn the_traps_of_bash_and_openssl_do_not_spring() {
         ("\r\n\r\n", "\r\n\0\r\n"),
         ("\r\n\r\n", "\r\n\r\0\n"),
     ] {
-        assert!(!agreed(policy, REQUEST, &replaced(RESPONSE, from, to)), "{to:?}");
+        assert!(!assert_agreement(policy, REQUEST, &replaced(RESPONSE, from, to)), "{to:?}");
     }
-    assert!(!agreed(policy, &[REQUEST, b"\0"].concat(), RESPONSE));
-    assert!(!agreed(&replaced(policy, "quorum", "quo\0rum"), REQUEST, RESPONSE));
+    assert!(!assert_agreement(policy, &[REQUEST, b"\0"].concat(), RESPONSE));
+    assert!(!assert_agreement(&replaced(policy, "quorum", "quo\0rum"), REQUEST, RESPONSE));
     // Integers, which wrap at 2^63 and 2^64.
     for index in ["18446744073709551621", "9223372036854775813", "0x5", "05", "5#5", "a[0]"] {
         let response = replaced(RESPONSE, "Quorate-Index: 5", &format!("Quorate-Index: {index}"));
-        assert!(!agreed(policy, REQUEST, &response), "{index}");
+        assert!(!assert_agreement(policy, REQUEST, &response), "{index}");
     }
     // Names that a shell would run or expand.
     for line in ["`exit`: a\r\n", "$HOME: $(exit)\r\n", "*: *\r\n", "a'b: \\\r\n"] {
-        assert!(agreed(policy, &replaced(REQUEST, "User-", &format!("{line}User-")), RESPONSE));
+        assert!(assert_agreement(
+            policy,
+            &replaced(REQUEST, "User-", &format!("{line}User-")),
+            RESPONSE
+        ));
     }
     // Keys that openssl takes, under which anybody can sign.
     for weak in [SMALL_ORDER[0], SMALL_ORDER[4], SMALL_ORDER[10]] {
         let weak = VerifierKey::new("weak.example", KeyKind::Cosigner, key(weak));
         let policy = format!("{POLICY}witness weak {weak}\n");
-        assert!(!agreed(policy.as_bytes(), REQUEST, RESPONSE));
+        assert!(!assert_agreement(policy.as_bytes(), REQUEST, RESPONSE));
     }
 }
 
 #[test]
-fn the_script_counts_and_condemns_as_the_verifier_does() {
+fn the_script_counts_and_rejects_signatures_as_the_verifier_does() {
     if !is_runnable() {
         return;
     }
     let mut sealed = Sealed::default();
     let head = sealed.head_text();
-    let stranger = named_line("stranger.example", [1; 4], &[7; 72]);
-    let wrong = sealed.quorum.cosigner_line(3, "another\n", TIME_S);
+    let unknown = named_line("stranger.example", [1; 4], &[7; 72]);
+    let invalid = sealed.quorum.cosigner_line(3, "another\n", TIME_S);
     let late = sealed.quorum.cosigner_line(3, &head, 1 << 63);
     let twice = sealed.quorum.checkpoint(&head, &[0, 1, 1]);
     let bare = format!("{head}\n{}", sealed.quorum.cosigner_line(0, &head, TIME_S));
     for (proof, passes) in [
-        (sealed.proof() + &stranger, true),
+        (sealed.proof() + &unknown, true),
         (sealed.proof() + &sealed.quorum.cosigner_line(3, &head, TIME_S), true),
         (sealed.proof() + &sealed.quorum.cosigner_line(0, &head, TIME_S), true),
-        (sealed.proof() + &wrong, false),
+        (sealed.proof() + &invalid, false),
         (sealed.proof() + &late, false),
         (sealed.proof() + "\n", false),
         (sealed.proof().replacen("@v1\n", "@v1\nextra AAAA\n", 1), false),
@@ -245,7 +249,7 @@ fn the_script_counts_and_condemns_as_the_verifier_does() {
         (sealed.proof_with(&bare), false),
     ] {
         sealed.prove(&proof);
-        assert_eq!(agreed_on(&sealed), passes, "{proof}");
+        assert_eq!(assert_agreement_on(&sealed), passes, "{proof}");
     }
 }
 
@@ -254,7 +258,7 @@ fn the_script_reads_policies_as_the_verifier_does() {
     if !is_runnable() {
         return;
     }
-    let right = Sealed::default().policy;
+    let valid = Sealed::default().policy;
     for (from, to, passes) in [
         ("quorum replicas", "quorum r1", true),
         ("quorum replicas", "quorum r3", false),
@@ -269,12 +273,12 @@ fn the_script_reads_policies_as_the_verifier_does() {
         ("witness r1", "witness r0", false),
         (ORIGIN, "shop.example/quorate/5f2c9a17d0e84b63/hybrid", false),
     ] {
-        let sealed = Sealed { policy: right.replacen(from, to, 1), ..Sealed::default() };
-        assert_ne!(sealed.policy, right);
-        assert_eq!(agreed_on(&sealed), passes, "{to}");
+        let sealed = Sealed { policy: valid.replacen(from, to, 1), ..Sealed::default() };
+        assert_ne!(sealed.policy, valid);
+        assert_eq!(assert_agreement_on(&sealed), passes, "{to}");
     }
     // Nested groups are beyond the script, and it says so.
-    let nested = right.replace("quorum replicas", "group all 1 replicas\nquorum all");
+    let nested = valid.replace("quorum replicas", "group all 1 replicas\nquorum all");
     let sealed = Sealed { policy: nested, ..Sealed::default() };
     assert_eq!(sealed.outcome(), Ok(3));
     let request = write_request(&sealed.sent, "127.0.0.1");

@@ -154,7 +154,7 @@ pub fn policy(bytes: &[u8]) -> bool {
     assert_eq!(policy.digest(), sha256(bytes));
     assert!(!policy.is_satisfied(&vec![false; witnesses]));
     assert!(policy.is_satisfied(&vec![true; witnesses]));
-    assert!(policy.quorum_witnesses().all(|place| place < witnesses));
+    assert!(policy.quorum_witnesses().all(|index| index < witnesses));
     assert!(policy.logs().iter().all(|key| key.name == policy.origin_text()));
     assert_eq!(policy.origin().to_string(), policy.origin_text());
     true

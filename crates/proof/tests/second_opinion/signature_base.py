@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from http_message_signatures import HTTPMessageSigner, algorithms
 
 
-class Fields:
+class Headers:
     """Header fields that keep repeated lines apart."""
 
     def __init__(self, lines):
@@ -28,14 +28,14 @@ for case in sys.stdin:
     request = SimpleNamespace(
         method=case["request"]["method"],
         url=case["request"]["url"],
-        headers=Fields(case["request"]["headers"]),
+        headers=Headers(case["request"]["headers"]),
     )
     message = request
     if "response" in case:
         message = SimpleNamespace(
             request=request,
             status_code=case["response"]["status"],
-            headers=Fields(case["response"]["headers"]),
+            headers=Headers(case["response"]["headers"]),
         )
     covered = handler._parse_signature_dictionary("sig=" + case["params"])["sig"]
     base, _, _ = handler._build_signature_base(

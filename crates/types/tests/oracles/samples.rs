@@ -104,7 +104,7 @@ fn proven() -> Proven {
 }
 
 /// What a replica says of its instance's answers.
-pub fn instances_report(reporter: u16) -> Report {
+pub fn outcome_report(reporter: u16) -> Report {
     let answers = vec![Some(Digest([9; 32])), None];
     let (reporter, slot) = (ReplicaId(reporter), Slot(0x0102_0304));
     Report { reporter, slot, answers, signature: Signature([0xcd; 64]) }
@@ -112,7 +112,7 @@ pub fn instances_report(reporter: u16) -> Report {
 
 /// Reports to be ordered.
 pub fn outcome() -> Outcome {
-    Outcome { slot: Slot(0x0102_0304), reports: vec![instances_report(0), instances_report(1)] }
+    Outcome { slot: Slot(0x0102_0304), reports: vec![outcome_report(0), outcome_report(1)] }
 }
 
 fn opening() -> Opening {
@@ -143,8 +143,8 @@ pub fn batch() -> Batch {
 /// Every type's sample in wire form, by name, in the order of `DECODERS`.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let committee = Committee::new(7, FaultModel::Hybrid).unwrap();
-    let (entry, exchange_of) = ("quorate-exchange/1\n".into(), Some(exchange()));
-    let item = LogItem { entry, exchange: exchange_of, opening: Some(opening()) };
+    let (entry, sample_exchange) = ("quorate-exchange/1\n".into(), Some(exchange()));
+    let item = LogItem { entry, exchange: sample_exchange, opening: Some(opening()) };
     vec![
         ("Asked", sample(asked())),
         ("Batch", sample(batch())),
@@ -168,7 +168,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         ("Rejoin", sample(rejoin())),
         ("RejoinReport", sample(report())),
         ("ReplicaId", sample(ReplicaId(0x0102))),
-        ("Report", sample(instances_report(0x0102))),
+        ("Report", sample(outcome_report(0x0102))),
         ("Request", sample(request())),
         ("Response", sample(response())),
         ("Salt", sample(Salt(std::array::from_fn(|i| i.to_le_bytes()[0])))),

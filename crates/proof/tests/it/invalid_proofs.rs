@@ -20,41 +20,41 @@ fn a_signer_counts_once_however_often_it_signs() {
 }
 
 #[test]
-fn lines_of_unknown_names_and_ids_are_passed_over() {
+fn lines_with_unknown_names_or_ids_are_ignored() {
     let mut sealed = Sealed::default();
     let key = VerifierKey::new(
         "org-0.example/r0",
         KeyKind::Cosigner,
         public(&sealed.quorum.cosigners[0]),
     );
-    for stranger in [
+    for unknown in [
         named_line("stranger.example", key.id, &[7; 72]),
         named_line(&key.name, [1, 2, 3, 4], &[7; 72]),
         named_line(ORIGIN, [1, 2, 3, 4], &[7; 64]),
         named_line("post-quantum.example", [6; 4], &[7; 2428]),
         named_line("\u{e9}\u{df}", [6; 4], &[7]),
     ] {
-        let proof = sealed.proof() + &stranger;
-        assert_eq!(sealed.outcome_of(&proof), Ok(3), "{stranger}");
+        let proof = sealed.proof() + &unknown;
+        assert_eq!(sealed.outcome_of(&proof), Ok(3), "{unknown}");
     }
 }
 
 #[test]
-fn a_wrong_line_of_a_known_key_condemns_the_head_beside_a_full_quorum() {
+fn an_invalid_signature_from_a_known_key_invalidates_the_head_despite_a_quorum() {
     let mut sealed = Sealed::default();
     let other = head_text(ORIGIN, &Head { size: 8, root: sealed.head.root });
-    for wrong in [
+    for invalid in [
         sealed.quorum.cosigner_line(3, &other, TIME_S),
         sealed.quorum.cosigner_line(0, &other, TIME_S),
         sealed.quorum.log_line(3, &other),
     ] {
-        let proof = sealed.proof() + &wrong;
-        assert_eq!(sealed.outcome_of(&proof), Err("signature-wrong"), "{wrong}");
+        let proof = sealed.proof() + &invalid;
+        assert_eq!(sealed.outcome_of(&proof), Err("signature-wrong"), "{invalid}");
     }
 }
 
 #[test]
-fn a_known_key_s_line_of_another_length_condemns_the_head() {
+fn a_signature_of_the_wrong_length_from_a_known_key_invalidates_the_head() {
     let mut sealed = Sealed::default();
     let head = sealed.head_text();
     let cosigner = public(&sealed.quorum.cosigners[3]);
@@ -68,7 +68,7 @@ fn a_known_key_s_line_of_another_length_condemns_the_head() {
 }
 
 #[test]
-fn a_cosignature_s_time_is_below_two_to_the_63() {
+fn a_cosignature_timestamp_is_below_two_to_the_63() {
     let mut sealed = Sealed::default();
     let head = sealed.head_text();
     for (time_s, outcome) in [((1 << 63) - 1, Ok(4)), (1 << 63, Err("signature-wrong"))] {
@@ -78,7 +78,7 @@ fn a_cosignature_s_time_is_below_two_to_the_63() {
 }
 
 #[test]
-fn a_log_must_have_signed_and_cosigners_do_not_stand_in() {
+fn cosignatures_do_not_replace_the_log_signature() {
     let mut sealed = Sealed::default();
     let head = sealed.head_text();
     let lines: String = (0..4).map(|r| sealed.quorum.cosigner_line(r, &head, TIME_S)).collect();
@@ -87,7 +87,7 @@ fn a_log_must_have_signed_and_cosigners_do_not_stand_in() {
 }
 
 #[test]
-fn logs_do_not_stand_in_for_cosigners() {
+fn log_signatures_do_not_replace_cosignatures() {
     let mut sealed = Sealed::default();
     let head = sealed.head_text();
     let lines: String = (0..4).map(|r| sealed.quorum.log_line(r, &head)).collect();
@@ -128,7 +128,7 @@ fn a_proof_of_another_entry_is_refused() {
 }
 
 #[test]
-fn an_index_at_or_beyond_the_head_s_size_is_refused() {
+fn an_index_at_or_beyond_the_tree_size_is_refused() {
     let mut sealed = Sealed::default();
     for size in [0, 4, 5] {
         let head = head_text(ORIGIN, &Head { size, root: sealed.head.root });
@@ -153,12 +153,12 @@ fn a_quorum_under_another_root_or_size_proves_nothing() {
 }
 
 #[test]
-fn a_path_of_another_length_is_refused() {
+fn a_path_of_the_wrong_length_is_refused() {
     let mut sealed = Sealed::default();
-    let right = sealed.path.clone();
-    let mut longer = right.clone();
+    let valid = sealed.path.clone();
+    let mut longer = valid.clone();
     longer.push(Digest([0; 32]));
-    for path in [right[1..].to_vec(), right[..right.len() - 1].to_vec(), longer, Vec::new()] {
+    for path in [valid[1..].to_vec(), valid[..valid.len() - 1].to_vec(), longer, Vec::new()] {
         sealed.path = path;
         assert_eq!(sealed.outcome_of(&sealed.proof()), Err("not-in-log"));
     }
@@ -183,11 +183,11 @@ fn a_head_has_exactly_three_lines() {
 }
 
 #[test]
-fn a_proof_text_has_one_spelling() {
+fn a_proof_text_must_be_canonical() {
     let mut sealed = Sealed::default();
     let proof = sealed.proof();
     let last = proof.len() - 1;
-    for wrong in [
+    for invalid in [
         proof[..last].to_owned(),
         format!("{proof}\n"),
         format!("{proof} "),
@@ -213,7 +213,7 @@ fn a_proof_text_has_one_spelling() {
         proof.split_once("\n\n").unwrap().0.to_owned() + "\n",
         String::new(),
     ] {
-        assert!(sealed.outcome_of(&wrong).is_err(), "{wrong}");
+        assert!(sealed.outcome_of(&invalid).is_err(), "{invalid}");
     }
 }
 
@@ -222,12 +222,12 @@ fn base64_with_pad_bits_set_is_refused_even_on_unknown_lines() {
     let mut sealed = Sealed::default();
     // 68 bytes end in one pad character, whose neighbour has two bits to spare.
     let line = named_line("stranger.example", [0; 4], &[0; 64]);
-    let wrong = line.replace("A=\n", "B=\n");
-    assert_ne!(line, wrong);
-    let right = sealed.proof() + &line;
-    assert_eq!(sealed.outcome_of(&right), Ok(3));
-    let wrong = sealed.proof() + &wrong;
-    assert_eq!(sealed.outcome_of(&wrong), Err("checkpoint-malformed"));
+    let invalid = line.replace("A=\n", "B=\n");
+    assert_ne!(line, invalid);
+    let valid = sealed.proof() + &line;
+    assert_eq!(sealed.outcome_of(&valid), Ok(3));
+    let invalid = sealed.proof() + &invalid;
+    assert_eq!(sealed.outcome_of(&invalid), Err("checkpoint-malformed"));
 }
 
 #[test]
@@ -245,12 +245,12 @@ fn a_proof_that_is_not_base64_or_not_text_is_refused() {
 fn a_proof_has_at_most_256_signature_lines_63_hashes_and_64_kib() {
     let mut sealed = Sealed::default();
     let line = named_line("s.example", [0; 4], &[0; 64]);
-    for (strangers, outcome) in [(252, Ok(3)), (253, Err("checkpoint-malformed"))] {
-        let proof = sealed.proof() + &line.repeat(strangers);
-        assert_eq!(sealed.outcome_of(&proof), outcome, "{strangers}");
+    for (unknown_lines, outcome) in [(252, Ok(3)), (253, Err("checkpoint-malformed"))] {
+        let proof = sealed.proof() + &line.repeat(unknown_lines);
+        assert_eq!(sealed.outcome_of(&proof), outcome, "{unknown_lines}");
     }
-    let fat = named_line("s.example", [0; 4], &[0; 48 * 1024]);
-    let proof = sealed.proof() + &fat;
+    let large = named_line("s.example", [0; 4], &[0; 48 * 1024]);
+    let proof = sealed.proof() + &large;
     assert_eq!(sealed.outcome_of(&proof), Err("proof-too-long"));
     sealed.path = vec![Digest([0; 32]); 64];
     assert_eq!(sealed.outcome_of(&sealed.proof()), Err("proof-malformed"));
@@ -289,7 +289,7 @@ pub(crate) fn key(hex: &str) -> PublicKey {
 }
 
 #[test]
-fn a_key_of_small_order_is_no_key_in_any_encoding() {
+fn a_key_of_small_order_is_invalid_in_any_encoding() {
     for hex in SMALL_ORDER {
         assert!(!is_sound_key(&key(hex)), "{hex}");
         // With A the identity, R = S*B satisfies the plain equation for every message.
@@ -300,7 +300,7 @@ fn a_key_of_small_order_is_no_key_in_any_encoding() {
 }
 
 #[test]
-fn a_key_that_is_not_canonically_encoded_is_no_key() {
+fn a_key_that_is_not_canonically_encoded_is_invalid() {
     // y = 3 + p: decompresses to the point with y = 3, whose one encoding is another.
     let canonical = "0300000000000000000000000000000000000000000000000000000000000000";
     let other = "f0ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f";
@@ -311,14 +311,14 @@ fn a_key_that_is_not_canonically_encoded_is_no_key() {
 #[test]
 fn a_signature_with_s_at_or_above_the_order_or_r_of_small_order_is_refused() {
     let signer = SigningKey::from_bytes(&[1; 32]);
-    let right = signer.sign(b"message").to_bytes();
-    assert!(Strict.check(&public(&signer), b"message", &Signature(right)));
+    let valid = signer.sign(b"message").to_bytes();
+    assert!(Strict.check(&public(&signer), b"message", &Signature(valid)));
     // S + L verifies the same equation.
     let order: [u8; 32] = [
         0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde,
         0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
     ];
-    let mut malleable = right;
+    let mut malleable = valid;
     let mut carry = 0;
     for (byte, add) in malleable[32..].iter_mut().zip(order) {
         carry += u16::from(*byte) + u16::from(add);
@@ -327,7 +327,7 @@ fn a_signature_with_s_at_or_above_the_order_or_r_of_small_order_is_refused() {
     }
     assert!(!Strict.check(&public(&signer), b"message", &Signature(malleable)));
     for hex in SMALL_ORDER {
-        let mut weak = right;
+        let mut weak = valid;
         weak[..32].copy_from_slice(&key(hex).0);
         assert!(!Strict.check(&public(&signer), b"message", &Signature(weak)), "{hex}");
     }

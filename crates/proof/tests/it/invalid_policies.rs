@@ -1,7 +1,7 @@
 //! What a policy may not be, and how its quorums nest.
 
 use crate::{
-    proof_traps::{SMALL_ORDER, key},
+    invalid_proofs::{SMALL_ORDER, key},
     sealed::{ORIGIN, Quorum, Sealed, TIME_S, public},
 };
 use ed25519_dalek::SigningKey;
@@ -11,12 +11,12 @@ fn code(text: &str) -> Result<(), &'static str> {
     Policy::parse(text).map(|_| ()).map_err(|error| error.code())
 }
 
-fn right() -> String {
+fn valid() -> String {
     Quorum::new(4).policy(3)
 }
 
 fn replaced(from: &str, to: &str) -> String {
-    let text = right();
+    let text = valid();
     let changed = text.replacen(from, to, 1);
     assert_ne!(text, changed, "{from}");
     changed
@@ -33,7 +33,7 @@ fn witness(number: u8) -> String {
 }
 
 #[test]
-fn blanks_comments_and_urls_do_not_matter() {
+fn whitespace_comments_and_urls_do_not_matter() {
     let text = replaced("witness r0 ", "# a comment\n\n \t witness\t r0  ");
     let text = text.replacen("\nwitness r1", " https://log.example\nwitness r1", 1);
     let policy = Policy::parse(&text).unwrap();
@@ -42,9 +42,9 @@ fn blanks_comments_and_urls_do_not_matter() {
 }
 
 #[test]
-fn a_policy_of_another_form_is_refused() {
-    let text = right();
-    for (wrong, expected) in [
+fn a_malformed_policy_is_refused() {
+    let text = valid();
+    for (invalid, expected) in [
         (String::new(), "policy-malformed"),
         (text.trim_end().to_owned(), "policy-malformed"),
         (text.replace('\n', "\r\n"), "policy-malformed"),
@@ -72,12 +72,12 @@ fn a_policy_of_another_form_is_refused() {
         (replaced("group replicas", "group r0"), "policy-name"),
         ("# nothing\n".to_owned(), "policy-no-log"),
     ] {
-        assert_eq!(code(&wrong), Err(expected), "{wrong}");
+        assert_eq!(code(&invalid), Err(expected), "{invalid}");
     }
 }
 
 #[test]
-fn a_group_refers_to_what_stands_before_it_only() {
+fn a_group_refers_only_to_earlier_names() {
     let head = format!("log {}\nwitness a {}\n", log(50), witness(51));
     let forward = format!("{head}group g any a h\ngroup h any g\nquorum g\n");
     assert_eq!(code(&forward), Err("policy-unknown-name"));
@@ -100,7 +100,7 @@ fn a_member_belongs_to_one_group() {
 
 #[test]
 fn keys_of_other_types_are_refused() {
-    let text = right();
+    let text = valid();
     let log_line = text.lines().next().unwrap();
     let log_key = log_line.strip_prefix("log ").unwrap();
     // A log's key as a witness, a cosigner's as a log.
@@ -122,7 +122,7 @@ fn keys_of_other_types_are_refused() {
 }
 
 fn cosigner_of(replica: usize) -> String {
-    Policy::parse(&right()).unwrap().witnesses()[replica].to_string()
+    Policy::parse(&valid()).unwrap().witnesses()[replica].to_string()
 }
 
 fn cosigner_named(name: &str, number: u8) -> String {
@@ -139,41 +139,41 @@ fn foreign_key(kind: u8, length: usize) -> String {
 }
 
 #[test]
-fn a_key_s_id_is_computed_again() {
-    let right = cosigner_of(1);
-    let id = right.split('+').nth(1).unwrap();
-    let text = replaced(&right, &right.replacen(id, "00000000", 1));
+fn a_key_id_is_recomputed() {
+    let valid = cosigner_of(1);
+    let id = valid.split('+').nth(1).unwrap();
+    let text = replaced(&valid, &valid.replacen(id, "00000000", 1));
     assert_eq!(code(&text), Err("key-id"));
-    let upper = right.replacen(id, &id.to_uppercase(), 1);
-    assert_ne!(upper, right);
-    assert_eq!(code(&replaced(&right, &upper)), Err("key-id"));
+    let upper = valid.replacen(id, &id.to_uppercase(), 1);
+    assert_ne!(upper, valid);
+    assert_eq!(code(&replaced(&valid, &upper)), Err("key-id"));
 }
 
 #[test]
-fn a_public_key_stands_once_whatever_its_type_and_name() {
+fn a_public_key_appears_once_regardless_of_type_and_name() {
     let twice = cosigner_named("other.example", 1);
-    assert_eq!(code(&format!("witness extra {twice}\n{}", right())), Err("key-twice"));
+    assert_eq!(code(&format!("witness extra {twice}\n{}", valid())), Err("key-twice"));
     // Replica 0's log key again as a cosigner.
     let as_cosigner = cosigner_named("other.example", 101);
-    assert_eq!(code(&format!("witness extra {as_cosigner}\n{}", right())), Err("key-twice"));
+    assert_eq!(code(&format!("witness extra {as_cosigner}\n{}", valid())), Err("key-twice"));
     let as_log = log(1);
-    assert_eq!(code(&format!("log {as_log}\n{}", right())), Err("key-twice"));
+    assert_eq!(code(&format!("log {as_log}\n{}", valid())), Err("key-twice"));
 }
 
 #[test]
-fn a_cosigner_s_name_stands_once() {
+fn cosigner_names_are_unique() {
     let twice = cosigner_named("org-0.example/r0", 70);
-    assert_eq!(code(&format!("{}witness extra {twice}\n", right())), Err("policy-name"));
+    assert_eq!(code(&format!("{}witness extra {twice}\n", valid())), Err("policy-name"));
 }
 
 #[test]
 fn weak_keys_are_refused_even_where_nothing_uses_them() {
     for hex in SMALL_ORDER {
         let weak = VerifierKey::new("weak.example", KeyKind::Cosigner, key(hex));
-        let text = format!("{}witness unused {weak}\n", right());
+        let text = format!("{}witness unused {weak}\n", valid());
         assert_eq!(code(&text), Err("key-weak"), "{hex}");
         let weak = VerifierKey::new(ORIGIN, KeyKind::Log, key(hex));
-        let text = format!("{}log {weak}\n", right());
+        let text = format!("{}log {weak}\n", valid());
         assert_eq!(code(&text), Err("key-weak"), "{hex}");
     }
 }
@@ -194,7 +194,7 @@ fn all_logs_have_one_name_and_it_is_an_origin() {
         "shop.example",
     ] {
         let log = VerifierKey::new(name, KeyKind::Log, key);
-        let text = format!("{}log {log}\n", right());
+        let text = format!("{}log {log}\n", valid());
         assert_eq!(code(&text), Err("policy-origin"), "{name}");
     }
 }
@@ -223,7 +223,7 @@ fn sites() -> Policy {
 }
 
 #[test]
-fn nested_groups_ask_for_a_quorum_of_quorums() {
+fn nested_groups_require_a_quorum_of_quorums() {
     let policy = sites();
     let met = |signers: &[usize]| {
         let signed: Vec<bool> = (0..12).map(|replica| signers.contains(&replica)).collect();
@@ -266,17 +266,17 @@ fn a_single_witness_can_be_the_quorum_and_others_are_not_counted() {
 }
 
 #[test]
-fn a_wrong_line_of_a_witness_outside_the_quorum_condemns_too() {
+fn an_invalid_signature_from_a_witness_outside_the_quorum_invalidates_the_head() {
     let mut sealed = Sealed::default();
     sealed.policy = sealed.policy.replace("3 r0 r1 r2 r3", "3 r0 r1 r2");
     assert_eq!(sealed.verdict().map(|verdict| verdict.replicas), Ok(3));
-    let wrong = sealed.quorum.cosigner_line(3, "another\n", TIME_S);
-    let proof = sealed.proof() + &wrong;
+    let invalid = sealed.quorum.cosigner_line(3, "another\n", TIME_S);
+    let proof = sealed.proof() + &invalid;
     assert_eq!(sealed.outcome_of(&proof), Err("signature-wrong"));
 }
 
 #[test]
-fn development_keys_are_known_by_the_authority_s_name() {
+fn the_authority_identifies_development_keys() {
     let policy = |name: &str| {
         let mut quorum = Quorum::new(4);
         quorum.origin.name = name.to_owned();

@@ -5,7 +5,7 @@ use quorate_proof::{Coverage, ExchangeError, exchange_base, with_defaults};
 use quorate_types::Response;
 
 #[test]
-fn quorates_own_fields_stand_exactly_once() {
+fn quorate_headers_appear_exactly_once() {
     for name in [
         "Quorate-Index",
         "Quorate-Epoch",
@@ -26,7 +26,7 @@ fn quorates_own_fields_stand_exactly_once() {
 }
 
 #[test]
-fn quorates_own_fields_have_no_parameters_and_one_spelling() {
+fn quorate_headers_are_canonical_and_have_no_parameters() {
     for (name, values) in [
         ("Quorate-Index", &["05", "5;a=1", "+5", "5.0", "", "5, 5", "9223372036854775808"][..]),
         ("Quorate-Epoch", &["00", "0;a", "-0", "9223372036854775808"]),
@@ -63,7 +63,7 @@ fn quorates_own_fields_have_no_parameters_and_one_spelling() {
 }
 
 #[test]
-fn every_claim_in_a_header_field_is_bound_to_the_entry() {
+fn every_claim_in_a_header_is_bound_to_the_entry() {
     for (name, value, expected) in [
         ("Quorate-Index", "4", "index-differs"),
         ("Quorate-Epoch", "1", "not-in-log"),
@@ -83,7 +83,7 @@ fn every_claim_in_a_header_field_is_bound_to_the_entry() {
 }
 
 #[test]
-fn a_change_to_what_was_asked_or_answered_is_refused() {
+fn a_change_to_the_request_or_response_is_refused() {
     type Change = fn(&mut Sealed);
     let changes: [(&str, Change); 12] = [
         ("not-in-log", |s| s.sent.method = "PUT".to_owned()),
@@ -107,7 +107,7 @@ fn a_change_to_what_was_asked_or_answered_is_refused() {
 }
 
 #[test]
-fn uncovered_fields_and_the_case_of_names_do_not_matter() {
+fn uncovered_headers_and_the_case_of_names_do_not_matter() {
     let mut sealed = Sealed::default();
     sealed.sent.fields.extend([field("User-Agent", "x"), field("User-Agent", "\u{e9}")]);
     sealed.sent.fields[0].0 = "CONTENT-Type".to_owned();
@@ -121,7 +121,7 @@ fn uncovered_fields_and_the_case_of_names_do_not_matter() {
 }
 
 #[test]
-fn outer_blanks_of_a_value_do_not_matter_and_inner_ones_do() {
+fn whitespace_matters_inside_a_value_but_not_around_it() {
     let mut sealed = Sealed::default();
     sealed.set("location", " \t/orders/42\t ");
     assert_eq!(sealed.outcome(), Ok(3));
@@ -130,7 +130,7 @@ fn outer_blanks_of_a_value_do_not_matter_and_inner_ones_do() {
 }
 
 #[test]
-fn a_covered_field_that_is_repeated_is_refused() {
+fn a_repeated_covered_header_is_refused() {
     let mut sealed = Sealed::default();
     sealed.sent.fields.push(field("Content-Type", "application/json"));
     assert_eq!(sealed.outcome(), Err("field-repeated"));
@@ -150,7 +150,7 @@ fn a_covered_value_outside_ascii_is_refused() {
 }
 
 #[test]
-fn a_coded_or_partial_content_is_refused_even_unnamed_by_the_exchange() {
+fn content_encoding_and_uncovered_content_range_are_refused() {
     for (name, expected) in
         [("Content-Encoding", "content-coded"), ("content-range", "content-partial")]
     {
@@ -175,43 +175,43 @@ fn a_content_range_that_the_exchange_covers_is_accepted() {
 }
 
 #[test]
-fn a_request_s_own_content_digest_must_be_right() {
+fn a_content_digest_in_a_request_must_match_the_body() {
     let mut sealed = Sealed::default();
-    let right = quorate_proof::content_digest(&sealed.sent.body);
-    sealed.sent.fields.push(field("Content-Digest", &right));
+    let valid = quorate_proof::content_digest(&sealed.sent.body);
+    sealed.sent.fields.push(field("Content-Digest", &valid));
     assert_eq!(sealed.outcome(), Ok(3));
-    sealed.sent.fields.push(field("Content-Digest", &format!("sha-512=:AAAA:, {right}")));
+    sealed.sent.fields.push(field("Content-Digest", &format!("sha-512=:AAAA:, {valid}")));
     assert_eq!(sealed.outcome(), Ok(3));
     sealed.sent.fields.remove(sealed.sent.fields.len() - 2);
-    for wrong in [
+    for invalid in [
         quorate_proof::content_digest(b""),
-        format!("{right};a=1"),
-        format!("{right}, {}", quorate_proof::content_digest(b"")),
-        right.replace("sha-256", "sha-512"),
+        format!("{valid};a=1"),
+        format!("{valid}, {}", quorate_proof::content_digest(b"")),
+        valid.replace("sha-256", "sha-512"),
     ] {
         sealed.sent.fields.pop();
-        sealed.sent.fields.push(field("Content-Digest", &wrong));
-        assert_eq!(sealed.outcome(), Err("content-digest-wrong"), "{wrong}");
+        sealed.sent.fields.push(field("Content-Digest", &invalid));
+        assert_eq!(sealed.outcome(), Err("content-digest-wrong"), "{invalid}");
     }
 }
 
 #[test]
 fn a_response_has_one_content_digest_of_one_algorithm() {
     let mut sealed = Sealed::default();
-    let right = quorate_proof::content_digest(&sealed.received.body);
-    for wrong in [
-        format!("sha-512=:AAAA:, {right}"),
-        format!("{right}, sha-512=:AAAA:"),
-        right.replace("sha-256", "sha-512"),
+    let valid = quorate_proof::content_digest(&sealed.received.body);
+    for invalid in [
+        format!("sha-512=:AAAA:, {valid}"),
+        format!("{valid}, sha-512=:AAAA:"),
+        valid.replace("sha-256", "sha-512"),
         String::new(),
     ] {
-        sealed.set("Content-Digest", &wrong);
-        assert_eq!(sealed.outcome(), Err("content-digest-wrong"), "{wrong}");
+        sealed.set("Content-Digest", &invalid);
+        assert_eq!(sealed.outcome(), Err("content-digest-wrong"), "{invalid}");
     }
 }
 
 #[test]
-fn head_204_and_304_have_no_content() {
+fn head_204_and_304_have_no_body() {
     for (method, status) in [("HEAD", 200), ("PUT", 204), ("GET", 304)] {
         let mut draft = Draft::default();
         draft.request.method = method.to_owned();
@@ -239,7 +239,7 @@ fn covered(request: &[&str], response: &[&str]) -> Coverage {
 }
 
 #[test]
-fn further_fields_are_covered_announced_and_bound() {
+fn extra_headers_are_covered_announced_and_bound() {
     let mut draft =
         Draft { coverage: covered(&["x-api-key"], &["x-total", "x-page"]), ..Draft::default() };
     draft.request.fields.push(field("x-api-key", "secret"));
@@ -325,7 +325,7 @@ fn an_exchange_with_everything_is_written_line_by_line() {
 }
 
 #[test]
-fn defaults_are_added_once_and_give_way_to_the_service() {
+fn defaults_are_added_once_and_the_service_overrides_them() {
     let own = Response::new(200).with_field("cache-control", "max-age=60");
     let own = with_defaults(own, &Coverage::default());
     assert_eq!(own.fields, [field("cache-control", "max-age=60")]);
@@ -341,7 +341,7 @@ fn defaults_are_added_once_and_give_way_to_the_service() {
 }
 
 #[test]
-fn what_makes_no_exchange_is_told() {
+fn a_response_that_cannot_form_an_exchange_is_an_error() {
     let none = Coverage::default();
     let base = |response: &Response| exchange_base("a", &request(), response, &none);
     for status in [0, 100, 199, 600, u16::MAX] {
@@ -369,7 +369,7 @@ fn an_exchange_has_at_most_65535_bytes() {
         let response = Response::new(200).with_field("etag", "e".repeat(filler));
         exchange_base("a", &request(), &response, &Coverage::default()).map(|base| base.len())
     };
-    let around = length(0).unwrap();
-    assert_eq!(length(65_535 - around), Ok(65_535));
-    assert_eq!(length(65_536 - around), Err(ExchangeError::TooLong(65_536)));
+    let overhead = length(0).unwrap();
+    assert_eq!(length(65_535 - overhead), Ok(65_535));
+    assert_eq!(length(65_536 - overhead), Err(ExchangeError::TooLong(65_536)));
 }
