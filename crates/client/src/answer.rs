@@ -1,4 +1,4 @@
-//! What comes of a request: a proven answer, a refusal, or something that must not be believed.
+//! The results of a request: a verified response, a refusal, or an error.
 
 use crate::{transport::TransportError, url::Endpoint};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -11,26 +11,27 @@ use serde::Deserialize;
 use std::time::Duration;
 use thiserror::Error;
 
-/// A response that a quorum stands behind.
+/// A response whose proof has been verified.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Who stands behind it, and where it stands in the log.
+    /// The replicas that signed the response, and its position in the log.
     pub verdict: Verdict,
     /// The request as it was sent, `Idempotency-Key` and signature included.
     pub sent: SentRequest,
-    /// The response as it came; a linked proof was put in as `Quorate-Proof`.
+    /// The response as it was received. A linked proof has been added as `Quorate-Proof`.
     pub response: ReceivedResponse,
-    /// Which gateway gave it.
+    /// The gateway that responded.
     pub endpoint: Endpoint,
-    /// From the first sending to the verdict, retries included.
+    /// The time from the first attempt to the verdict, including retries.
     pub elapsed: Duration,
-    /// What was passed over on the way to it: gateways that did not answer, refused, or lied.
+    /// The failed attempts before this one: gateways that did not respond, refused, or sent a
+    /// response that did not verify.
     pub passed_over: Vec<(Endpoint, SendError)>,
 }
 
 impl Answer {
-    /// The answer without what no proof covers. `None` for one that did not verify, which no
-    /// [`Client`](crate::Client) gives.
+    /// Returns the parts of the response that the proof covers, with the proof. Returns `None` only
+    /// for an unverified response, which a [`Client`](crate::Client) never returns.
     #[must_use]
     pub fn proven(&self) -> Option<Proven> {
         let coverage = match header(&self.response, "quorate-covers") {
@@ -46,40 +47,40 @@ impl Answer {
     }
 }
 
-/// An answer that a gateway gave by itself: nothing was ordered, nothing is proven.
+/// An error response from the gateway itself. It is neither ordered nor proven.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Refused {
-    /// The status.
+    /// The HTTP status.
     pub status: u16,
-    /// The gateway's word for it.
+    /// The gateway's error code.
     pub code: String,
-    /// One sentence for a person.
+    /// A one-sentence explanation for a human reader.
     pub detail: String,
-    /// Seconds after which another try makes sense.
+    /// The number of seconds to wait before a retry.
     pub retry_after_s: Option<u32>,
-    /// The answer as it came.
+    /// The response as it was received.
     pub response: ReceivedResponse,
 }
 
-/// The code of an error that something in front of a gateway gave by itself, in words of its own.
+/// The error code for a response from a proxy or load balancer in front of a gateway.
 pub const FRONT_END: &str = "front-end";
 
-/// The gateways' code for: nothing can be ordered, since too many replicas are out of reach.
+/// The gateway's error code when too many replicas are unreachable to order a request.
 pub(crate) const NO_QUORUM: &str = "no-quorum";
 
-/// Why there is no answer that can be believed.
+/// Why a request got no verified response.
 #[derive(Clone, Debug, Error)]
 pub enum SendError {
-    /// The request cannot be sent by anybody.
+    /// The request cannot be sent to any gateway.
     #[error("{0}")]
     Unsendable(#[from] Unsendable),
     /// The gateway could not be reached, or did not answer in time.
     #[error("{0}")]
     Transport(#[from] TransportError),
-    /// The gateway refused.
+    /// The gateway refused the request.
     #[error("{} {}: {}", .0.status, .0.code, .0.detail)]
     Refused(Box<Refused>),
-    /// The gateway answered, and no quorum is shown to stand behind the answer.
+    /// The gateway responded, but the response has no valid proof.
     #[error("{}", .0.reason)]
     NotVerified(Box<NotVerified>),
 }
@@ -87,44 +88,44 @@ pub enum SendError {
 /// Why a request cannot be sent.
 #[derive(Clone, Debug, Error)]
 pub enum Unsendable {
-    /// No random bits for its key.
+    /// No random bytes are available for the idempotency key.
     #[error("the operating system gives no random bytes: {0}")]
     Randomness(getrandom::Error),
-    /// It cannot be signed.
+    /// The request cannot be signed.
     #[error("the request cannot be signed: {0}")]
     Signature(#[from] ClientSignatureError),
-    /// No gateway was named.
+    /// The client has no gateway.
     #[error("there is no gateway to send it to")]
     Nowhere,
 }
 
-/// An answer without a valid proof.
+/// A response without a valid proof.
 #[derive(Clone, Debug)]
 pub struct NotVerified {
-    /// Why.
+    /// Why verification failed.
     pub reason: Reason,
-    /// What had been asked.
+    /// The request as it was sent.
     pub sent: SentRequest,
-    /// What came.
+    /// The response as it was received.
     pub response: ReceivedResponse,
 }
 
-/// Why an answer is not verified.
+/// Why a response is not verified.
 #[derive(Clone, Debug, Error)]
 pub enum Reason {
-    /// The proof, or what it should prove, is wrong or missing.
+    /// The proof is missing or invalid, or does not match the request and response.
     #[error("{0}")]
     Verify(#[from] VerifyError),
-    /// The answer links to its proof, and the proof could not be had.
+    /// The response links to its proof, and fetching the proof failed.
     #[error("the proof that the answer links to cannot be had: {0}")]
     Linked(TransportError),
-    /// The answer links to its proof, and there is none.
+    /// The response links to its proof, and the gateway answered the link with this error status.
     #[error("the proof that the answer links to is answered with status {0}")]
     NoLinked(u16),
 }
 
 impl SendError {
-    /// A word for `quorate explain`; that of a refusal is the gateway's.
+    /// The error code, for `quorate explain`. For a refusal, it is the gateway's code.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -137,13 +138,14 @@ impl SendError {
         }
     }
 
-    /// Whether the same gateway may do better with the same request, and the same key, later.
+    /// Whether the error is temporary: the same gateway may succeed later with the same request and
+    /// idempotency key.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Unsendable(_) | Self::NotVerified(_) => false,
             Self::Transport(error) => error.is_passing(),
-            // 409 is another gateway's word for: the same key is still being ordered.
+            // A gateway's 409 is temporary too: a request with the same key is still being ordered.
             Self::Refused(refused) if refused.code == FRONT_END => {
                 matches!(refused.status, 408 | 429 | 500..)
             }
@@ -151,7 +153,7 @@ impl SendError {
         }
     }
 
-    /// Whether no gateway could do anything with the request.
+    /// Whether the request itself is at fault, so that no other gateway can help.
     pub(crate) fn is_request_error(&self) -> bool {
         match self {
             Self::Unsendable(_) => true,
@@ -162,7 +164,7 @@ impl SendError {
 }
 
 impl Reason {
-    /// A stable word for `quorate explain`.
+    /// The stable error code, for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -172,7 +174,7 @@ impl Reason {
     }
 }
 
-/// The fields of a gateway's problem document (RFC 9457) that matter here.
+/// The members of a gateway's problem document (RFC 9457) that the client uses.
 #[derive(Deserialize)]
 struct Problem {
     proven: bool,
@@ -181,10 +183,10 @@ struct Problem {
     detail: String,
 }
 
-/// Reads a response as a refusal. Only an error can be one, and only if it claims no entry:
-/// whoever passes a result off as a refusal gains nothing, for a refusal is never believed.
+/// Parses a response as a refusal, which must have an error status and name no log entry. A gateway
+/// gains nothing by disguising a result as a refusal, because refusals are never trusted.
 ///
-/// An error without a word of Quorate's is one of whatever stands in front of the gateways.
+/// An error with no Quorate problem document or header comes from a proxy in front of the gateway.
 pub(crate) fn parse_refusal(response: &ReceivedResponse) -> Option<Refused> {
     if response.status < 400 || header(response, "quorate-index").is_some() {
         return None;
@@ -221,7 +223,7 @@ fn front_end_refusal(response: &ReceivedResponse) -> Option<Refused> {
     })
 }
 
-/// The first value of a field, by its lower-case name.
+/// Returns the first value of a header. The name is case-insensitive.
 pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
     let mut fields = response.fields.iter();
     fields.find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())

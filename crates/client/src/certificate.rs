@@ -1,8 +1,8 @@
-//! What is wrong with a gateway's certificate, and what to do about it.
+//! Explains what is wrong with a gateway's TLS certificate, and how to fix it.
 
 use rustls::CertificateError;
 
-/// The reason as one sentence without a full stop.
+/// Describes the error in one sentence without a full stop.
 pub(crate) fn describe(error: &CertificateError) -> String {
     use CertificateError as E;
     match error {
@@ -16,7 +16,7 @@ pub(crate) fn describe(error: &CertificateError) -> String {
         E::UnknownIssuer => "no authority that is believed here issued it".to_owned(),
         E::NotValidForName => "it does not name the URL's host".to_owned(),
         E::NotValidForNameContext { expected, presented } => {
-            // The library names them as `DnsName("a.example")`.
+            // The library formats the names as `DnsName("a.example")`.
             let unquote = |name: &String| name.split('"').nth(1).unwrap_or(name).to_owned();
             let names: Vec<_> = presented.iter().map(unquote).collect();
             let names = if names.is_empty() { "no host".to_owned() } else { names.join(", ") };

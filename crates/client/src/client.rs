@@ -22,18 +22,19 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// How a client behaves.
+/// The settings of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Speak HTTP/2 (without TLS by prior knowledge) instead of HTTP/1.1.
+    /// Whether to use HTTP/2 instead of HTTP/1.1. Without TLS, the client assumes prior knowledge.
     pub http2: bool,
-    /// Whose certificates are believed of gateways that are reached by TLS.
+    /// The certificate authorities to trust for gateways that use TLS.
     pub authorities: Authorities,
-    /// How long one gateway may take. Longer than its certify time-out, so that its 504 arrives.
+    /// The timeout of one attempt. It should exceed the gateway's certify timeout, so that the
+    /// gateway's 504 can arrive.
     pub attempt: Duration,
-    /// How long all attempts together may take.
+    /// The timeout of all attempts together.
     pub deadline: Duration,
-    /// The largest answer that is read, in bytes.
+    /// The maximum size of a response body, in bytes.
     pub answer_bytes_max: usize,
 }
 
@@ -49,23 +50,23 @@ impl Default for Options {
     }
 }
 
-/// What is asked of the service.
+/// A request to the service.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Call {
     /// The method.
     pub method: String,
     /// The raw path.
     pub path: String,
-    /// `?` and the raw rest; `?` alone where there is none.
+    /// The raw query with its leading `?`, or just `?` if there is no query.
     pub query: String,
-    /// Fields to send. An `Idempotency-Key` of 128 random bits is added where there is none.
+    /// The headers. The client adds an `Idempotency-Key` of 128 random bits if there is none.
     pub fields: Vec<(String, String)>,
-    /// The content.
+    /// The body.
     pub body: Bytes,
 }
 
 impl Call {
-    /// A GET.
+    /// Creates a GET request without headers.
     #[must_use]
     pub fn get(path: impl Into<String>, query: impl Into<String>) -> Self {
         Self {
@@ -78,10 +79,11 @@ impl Call {
     }
 }
 
-/// How many times in a row all gateways may be out of reach before the client gives up.
+/// The client gives up after this many consecutive rounds in which it reaches no gateway.
 const FAILED_ROUNDS_MAX: u32 = 3;
 
-/// Sends requests, retries them under the same key, believes only what a quorum stands behind.
+/// A client that sends requests, retries them with the same idempotency key, and accepts only
+/// responses with a quorum's proof.
 #[derive(Clone, Debug)]
 pub struct Client {
     policy: Arc<Policy>,
@@ -93,7 +95,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that believes this policy and asks these gateways, in this order.
+    /// Creates a client that trusts this policy and tries these gateways in order.
     #[must_use]
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, options: Options) -> Self {
         let transport =
@@ -101,73 +103,76 @@ impl Client {
         Self { policy, endpoints, transport, signer: None, options, per_mebibyte: Duration::ZERO }
     }
 
-    /// Signs every request by RFC 9421, so that no gateway can alter it before it is ordered.
+    /// Signs every request (RFC 9421), so that no gateway can alter it before it is ordered.
     #[must_use]
     pub fn signing_as(mut self, signer: RequestSigner) -> Self {
         self.signer = Some(signer);
         self
     }
 
-    /// Gives a gateway so much more than [`Options::attempt`] for each whole MiB of the request,
-    /// and of the answer as it comes. [`Options::deadline`] holds all the same. A gateway itself
-    /// waits a second longer for each MiB of a request.
+    /// Extends [`Options::attempt`] by `extra` for each whole MiB of the request, and for each
+    /// whole MiB of the response received so far. [`Options::deadline`] still applies. A gateway
+    /// itself waits one second longer for each MiB of a request.
     #[must_use]
     pub fn allowing_per_mebibyte(mut self, extra: Duration) -> Self {
         self.per_mebibyte = extra;
         self
     }
 
-    /// Gives all attempts together so much more than [`Options::deadline`].
+    /// Extends [`Options::deadline`] by `extra`.
     #[must_use]
     pub fn allowing_longer(mut self, extra: Duration) -> Self {
         self.options.deadline = self.options.deadline.saturating_add(extra);
         self
     }
 
-    /// The policy.
+    /// The trusted policy.
     #[must_use]
     pub fn policy(&self) -> &Arc<Policy> {
         &self.policy
     }
 
-    /// Sends a request until a gateway gives a verified answer, or one that makes a further try
-    /// useless. All tries have one `Idempotency-Key`, so the request is executed at most once.
+    /// Sends a request until a gateway returns a verified response, or until retrying is useless.
+    /// All attempts use the same `Idempotency-Key`, so the request is executed at most once.
     ///
-    /// Gateways are tried in turn: after one that is out of reach, refuses, or gives an unproven
-    /// answer, the next is asked; after all, the client waits as long as they asked for
-    /// (`Retry-After`) and begins again, as long as [`Options::deadline`] allows. A gateway whose
-    /// answer does not verify, or that refuses for good (anything but 409 while the same key runs,
-    /// 429, 503 and 504), is not asked twice; that others are asked even then is because a refusal
-    /// is the word of one.
+    /// The client tries the gateways in order. It moves to the next if one is unreachable, refuses,
+    /// or returns an unproven response. After each round it waits for the shortest `Retry-After`
+    /// and starts again, as long as [`Options::deadline`] allows.
     ///
-    /// Where a round of tries finds nothing but gateways without a quorum, the client gives up:
-    /// they have waited for it already.
+    /// A gateway is not tried again if its response does not verify or its refusal is permanent.
+    /// Temporary refusals are 409 (the same key is still in progress), 429, 503 and 504. The other
+    /// gateways are tried even after a permanent refusal, because a single gateway is not trusted.
+    ///
+    /// The client gives up if all gateways that it reaches in a round report that they have no
+    /// quorum, because they have already waited for one.
     ///
     /// # Errors
-    /// [`SendError`], of the last gateway that said anything.
+    /// The most relevant [`SendError`]: the last unverified response, or else the last refusal, or
+    /// else the last other error.
     pub async fn send(&self, call: Call) -> Result<Answer, SendError> {
         let answer = self.send_prepared(self.prepare(call.clone())?).await?;
         if self.signer.is_none() || !is_outside_window(&answer) {
             return Ok(answer);
         }
-        // A quorum says what time it is there, and that nothing was executed: clocks were set back,
-        // or this one is wrong.
+        // A quorum has confirmed its time, and that it executed nothing. Either its clocks were set
+        // back or the local clock is wrong, so sign again with the quorum's time.
         let agreed_s = answer.verdict.facts.time.seconds();
         self.send_prepared(self.prepare_at(call, agreed_s)?).await
     }
 
-    /// As [`Self::send`], of a request that is complete: made by [`Self::prepare`], or saved.
+    /// Like [`Self::send`], for a complete request that was saved or comes from [`Self::prepare`].
     ///
     /// # Errors
-    /// [`SendError`].
+    /// As for [`Self::send`].
     pub async fn send_prepared(&self, sent: SentRequest) -> Result<Answer, SendError> {
         self.ask(&self.endpoints, sent).await.map_err(most_relevant_error)
     }
 
-    /// As [`Self::send_prepared`], asking these gateways in this order.
+    /// Like [`Self::send_prepared`], but tries the given gateways, in order.
     ///
     /// # Errors
-    /// What each try came to, in order: never empty unless there is no gateway, or no time.
+    /// The error of each attempt, in order. The list is empty only if there was no gateway or no
+    /// time for an attempt.
     pub async fn ask(
         &self,
         endpoints: &[Endpoint],
@@ -218,10 +223,10 @@ impl Client {
         }
     }
 
-    /// Completes a request: adds its `Idempotency-Key` and, where this client signs, its signature.
+    /// Completes a request: adds an `Idempotency-Key` and, if this client signs, a signature.
     ///
     /// # Errors
-    /// [`Unsendable`].
+    /// [`Unsendable`] if no random key is available, or if the request cannot be signed.
     pub fn prepare(&self, call: Call) -> Result<SentRequest, Unsendable> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.prepare_at(call, now.as_secs())
@@ -240,10 +245,10 @@ impl Client {
         Ok(sent)
     }
 
-    /// Reads something public below `/.well-known/quorate/`, such as `log/checkpoint`.
+    /// Fetches a public resource under `/.well-known/quorate/`, such as `log/checkpoint`.
     ///
     /// # Errors
-    /// [`TransportError`]; an answer of any status is an answer.
+    /// [`TransportError`] if no response arrives. An error status is not an error here.
     pub async fn fetch(
         &self,
         endpoint: &Endpoint,
@@ -254,8 +259,8 @@ impl Client {
             .await
     }
 
-    /// How long one of so many gateways may take. One that is silent about a large request, or
-    /// answers drop by drop, leaves the others half of the time.
+    /// Returns the timeout of one attempt. If there are several gateways, one that stalls on a
+    /// large request or responds very slowly leaves half of the remaining time to the others.
     fn attempt_timeout(
         &self,
         request_bytes: usize,
@@ -268,8 +273,9 @@ impl Client {
         ExchangeTimeout { min: base.for_bytes(request_bytes), ..base }
     }
 
-    /// Asks once. The third value is the request that the proof is for, if that is not `sent`: a
-    /// retry gets the first answer, whose proof has the key in the form of the first try.
+    /// Makes one attempt. The third value is the request that the proof covers, if it is not
+    /// `sent`: a retry gets the first response, whose proof has the key in the first attempt's
+    /// form.
     async fn attempt(
         &self,
         endpoint: &Endpoint,
@@ -298,8 +304,8 @@ impl Client {
         }
     }
 
-    /// Puts the proof that a response links to into it. The link's target is not followed: the
-    /// place of a proof is fixed, so that a gateway cannot send its clients elsewhere.
+    /// Fetches the proof that a response links to, and adds it to the response. The client uses a
+    /// fixed path instead of the link's target, so that a gateway cannot send it elsewhere.
     async fn add_linked_proof(
         &self,
         endpoint: &Endpoint,
@@ -321,8 +327,8 @@ impl Client {
     }
 }
 
-/// The same request, with the quotes of its key added or removed; `None` where the key has one form
-/// only. The answer to a retry is proven for the form of the first try.
+/// Returns the request with the quotes of its idempotency key added or removed, or `None` if the
+/// key has only one form. The proof of a retry covers the form of the first attempt.
 #[must_use]
 pub fn with_other_key_form(sent: &SentRequest) -> Option<SentRequest> {
     let mut other = sent.clone();
@@ -332,21 +338,21 @@ pub fn with_other_key_form(sent: &SentRequest) -> Option<SentRequest> {
     Some(other)
 }
 
-/// Whether a quorum refused a request for the time at which it was signed.
+/// Whether a quorum refused the request because of the time in its signature.
 fn is_outside_window(answer: &Answer) -> bool {
     answer.response.status == 401
         && serde_json::from_slice::<serde_json::Value>(&answer.response.body)
             .is_ok_and(|problem| problem["code"] == "signature-outside-window")
 }
 
-/// What the gateways of one round said.
+/// The results of one round of attempts, in which the client tries each gateway once.
 #[derive(Debug, Default)]
 struct Round {
     number: u32,
     failures: u32,
     reached: bool,
     refused_connection: bool,
-    /// Whether a gateway lacks a quorum, and none was reached that has one.
+    /// Whether a gateway was reached, and all that were reached reported that they have no quorum.
     lacks_quorum: bool,
     retry_after_s: Option<u32>,
 }
@@ -357,7 +363,7 @@ impl Round {
             SendError::Transport(TransportError::Connect(_) | TransportError::Handshake(_)) => {
                 self.refused_connection = true;
             }
-            // What stands in front of a gateway says that it does not reach it.
+            // A proxy in front of the gateway responded, so the gateway was not reached.
             SendError::Refused(refused) if refused.code == FRONT_END => {}
             SendError::Refused(refused) => {
                 self.lacks_quorum =
@@ -371,12 +377,12 @@ impl Round {
         }
     }
 
-    /// How long to wait before the next round among `endpoints` gateways; `None`: there is none.
+    /// Ends the round. Returns the delay before the next one, or `None` to give up.
     fn pause(&mut self, endpoints: usize) -> Option<Duration> {
         let Self { number, failures, reached, refused_connection, lacks_quorum, retry_after_s } =
             std::mem::take(self);
         let failures = if reached { 0 } else { failures + 1 };
-        // A sole gateway that takes no connection is not there: waiting would only hide that.
+        // If the only gateway refuses connections, it is down, and waiting would only hide that.
         let is_down = endpoints == 1 && refused_connection;
         if endpoints == 0 || failures >= FAILED_ROUNDS_MAX || is_down || lacks_quorum {
             return None;
@@ -387,8 +393,8 @@ impl Round {
     }
 }
 
-/// The error to report of several: a lie rather than a refusal, a refusal rather than silence, the
-/// latest of equals.
+/// Chooses the error to report: an unverified response before a refusal, and a refusal before any
+/// other error. Among equals, it chooses the latest.
 fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> SendError {
     let weight = |error: &SendError| match error {
         SendError::NotVerified(_) => 2,
@@ -399,7 +405,7 @@ fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> SendError {
     errors.max_by_key(weight).unwrap_or(SendError::Unsendable(Unsendable::Nowhere))
 }
 
-/// Adds `Content-Digest`, `Signature-Input` and `Signature` under the label `quorate`.
+/// Adds `Content-Digest`, and `Signature-Input` and `Signature` with the label `quorate`.
 fn sign(
     sent: &mut SentRequest,
     signer: &RequestSigner,
@@ -431,11 +437,11 @@ fn sign(
     Ok(())
 }
 
-/// Sends a request as it is, once, and believes whatever comes: for what no proof covers, such as
-/// an operations listener.
+/// Sends a request once, unchanged, and returns the response without verifying it. Use it for
+/// resources that have no proof, such as those of an operations listener.
 ///
 /// # Errors
-/// [`TransportError`]; an answer of any status is an answer.
+/// [`TransportError`] if no response arrives. An error status is not an error here.
 pub async fn plain(
     endpoint: &Endpoint,
     call: Call,
@@ -444,10 +450,10 @@ pub async fn plain(
     plain_with(&Authorities::of_system(), endpoint, call, timeout).await
 }
 
-/// As [`plain`], trusting these certificate authorities instead of the system's.
+/// Like [`plain`], but trusts these certificate authorities instead of the system's.
 ///
 /// # Errors
-/// [`TransportError`]; an answer of any status is an answer.
+/// [`TransportError`] if no response arrives. An error status is not an error here.
 pub async fn plain_with(
     authorities: &Authorities,
     endpoint: &Endpoint,
@@ -460,7 +466,7 @@ pub async fn plain_with(
     transport.exchange(endpoint, &request, timeout.into()).await
 }
 
-/// Reads a path of a gateway.
+/// Sends a GET for a path to a gateway.
 pub(crate) async fn fetch_from(
     transport: &Transport,
     endpoint: &Endpoint,

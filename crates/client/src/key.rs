@@ -1,19 +1,19 @@
-//! Idempotency keys and the clients that sign.
+//! Idempotency keys and request signing keys.
 
 use quorate_types::{PublicKey, Signature};
 use std::{fmt, sync::Arc};
 
-/// A new `Idempotency-Key` of 128 random bits, as the quoted string that stands in the field.
+/// Generates an `Idempotency-Key` value of 128 random bits, as a quoted string.
 ///
 /// # Errors
-/// When the operating system gives no random bytes.
+/// If the operating system provides no random bytes.
 pub fn idempotency_key() -> Result<String, getrandom::Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;
     Ok(quoted_key(u128::from_be_bytes(bytes)))
 }
 
-/// The key of these 128 bits, as a quoted string.
+/// Formats 128 bits as a quoted `Idempotency-Key` value.
 #[must_use]
 pub fn quoted_key(bits: u128) -> String {
     format!("\"{bits:032x}\"")
@@ -21,7 +21,7 @@ pub fn quoted_key(bits: u128) -> String {
 
 type Sign = dyn Fn(&[u8]) -> Signature + Send + Sync;
 
-/// An Ed25519 key that signs requests, wherever its secret lies.
+/// An Ed25519 key that signs requests. It calls a function, so the secret can be stored anywhere.
 #[derive(Clone)]
 pub struct RequestSigner {
     key: PublicKey,
@@ -29,12 +29,12 @@ pub struct RequestSigner {
 }
 
 impl RequestSigner {
-    /// Signs as `key` by `sign`, which makes RFC 8032 signatures.
+    /// Creates a signer for `key`. `sign` must produce RFC 8032 signatures with its secret key.
     pub fn new(key: PublicKey, sign: impl Fn(&[u8]) -> Signature + Send + Sync + 'static) -> Self {
         Self { key, sign: Arc::new(sign) }
     }
 
-    /// The public half, which names the client.
+    /// The public key, which identifies the client.
     #[must_use]
     pub fn key(&self) -> PublicKey {
         self.key

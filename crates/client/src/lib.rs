@@ -1,4 +1,4 @@
-//! Send to replicas, retry, verify: a client that believes nothing but proofs.
+//! A client that sends requests to replicas, retries them, and verifies the proof of each response.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -13,17 +13,17 @@
 //! # Ok(()) }
 //! ```
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`url`] | where requests go, path and query byte for byte |
-//! | [`client`] | sending, retrying under one key, signing, linked proofs |
-//! | [`answer`] | what comes of it: [`Answer`], [`Refused`], [`NotVerified`] |
-//! | [`transport`] | HTTP, without judgement |
-//! | [`mod@line`], [`tls`] | connections, and whose certificates are believed |
-//! | `certificate` | what is wrong with a certificate, in words |
-//! | [`key`] | idempotency keys, clients that sign |
-//! | [`trust`] | where the policy comes from |
-//! | [`pins`] | policies that were trusted before |
+//! | [`url`] | gateway addresses, and URLs whose path and query stay unchanged |
+//! | [`client`] | sending, retrying with one idempotency key, signing, fetching linked proofs |
+//! | [`answer`] | the results: [`Answer`], [`Refused`], [`NotVerified`] |
+//! | [`transport`] | plain HTTP, without retries or verification |
+//! | [`mod@line`], [`tls`] | connections, and trusted certificate authorities |
+//! | `certificate` | descriptions of TLS certificate errors |
+//! | [`key`] | idempotency keys and signing keys |
+//! | [`trust`] | finding the policy to trust |
+//! | [`pins`] | stored policies that were trusted earlier |
 
 pub mod answer;
 mod certificate;

@@ -1,4 +1,4 @@
-//! A connection to a gateway: plain, or by TLS where the URL says `https`.
+//! Connections to a gateway: plain TCP, or TLS for `https` URLs.
 
 use crate::{
     tls::Authorities,
@@ -26,10 +26,10 @@ use tokio::{
 use tokio_rustls::client::TlsStream;
 use tower::Service;
 
-/// How long a socket, and then a handshake, may take.
+/// The timeout for connecting, and then again for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Makes connections.
+/// Opens TCP and TLS connections for the connection pool.
 #[derive(Clone)]
 pub(crate) struct Connector {
     tcp: HttpConnector,
@@ -44,7 +44,7 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Believes these authorities, and asks for one version of HTTP.
+    /// Creates a connector that trusts these authorities and offers one HTTP version.
     pub(crate) fn new(authorities: Authorities, http2: bool) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
@@ -84,10 +84,10 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// Connects to a gateway, for who speaks HTTP/1.1 over it himself.
+/// Connects to a gateway, for a caller that speaks HTTP/1.1 on the connection itself.
 ///
 /// # Errors
-/// [`TransportError`], of what comes before the first request.
+/// [`TransportError`] if the connection or the TLS handshake fails.
 pub async fn connect(
     endpoint: &Endpoint,
     authorities: &Authorities,
@@ -100,9 +100,9 @@ pub async fn connect(
 /// An open connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without TLS.
+    /// A connection without TLS.
     Plain(TcpStream),
-    /// By TLS, with a gateway whose certificate is believed.
+    /// A TLS connection to a gateway whose certificate is trusted.
     Tls(Box<TlsStream<TcpStream>>),
 }
 

@@ -1,4 +1,4 @@
-//! The policies that this person has come to trust, a file for each authority.
+//! Pins: the policies that the user has trusted, stored in one file per host and port.
 
 use crate::url::Endpoint;
 use quorate_proof::{Policy, PolicyError};
@@ -11,20 +11,20 @@ use std::{
 };
 use thiserror::Error;
 
-/// Larger than any policy: 256 signers in nested groups.
+/// The size limit of a policy file. It is enough for 256 signers in nested groups.
 pub(crate) const POLICY_BYTES_MOST: u64 = 1 << 20;
 
-/// A folder of pinned policies.
+/// A directory of pinned policies.
 ///
-/// A pin lasts until somebody forgets it. That of a development cluster ends with the process that
-/// runs the cluster, however it ends: it lies in a file of its own, which counts as long as that
-/// process holds a lock on it.
+/// A pin is permanent until it is removed. A development cluster's pin expires when the process
+/// that runs the cluster ends, even by a crash: it is a separate file, which is valid only while
+/// that process holds a lock on it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Pins {
     dir: PathBuf,
 }
 
-/// The pin of a development cluster. Dropped, it ends.
+/// The temporary pin of a development cluster. Dropping it removes the pin.
 #[derive(Debug)]
 pub struct HeldPin {
     path: PathBuf,
@@ -33,7 +33,7 @@ pub struct HeldPin {
 
 impl Drop for HeldPin {
     fn drop(&mut self) {
-        // Another cluster may have pinned its own in the meantime.
+        // Another cluster may have replaced the file with its own pin.
         let is_ours = self.file.metadata().and_then(|ours| {
             let current = fs::metadata(&self.path)?;
             Ok((ours.dev(), ours.ino()) == (current.dev(), current.ino()))
@@ -47,45 +47,45 @@ impl Drop for HeldPin {
 /// Why a policy file cannot be used.
 #[derive(Debug, Error)]
 pub enum PinError {
-    /// There is neither `$XDG_CONFIG_HOME` nor `$HOME`.
+    /// Neither `$XDG_CONFIG_HOME` nor `$HOME` is set to an absolute path.
     #[error("there is no home folder to keep pinned policies in")]
     NoHome,
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("{}: {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// Its reason.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file is no text.
+    /// The file is not text.
     #[error("{} is {source}", path.display())]
     NoText {
         /// The file.
         path: PathBuf,
-        /// What it is instead.
+        /// The decoding error.
         source: TextError,
     },
-    /// The file is no policy.
+    /// The file is not a valid policy.
     #[error("{} is not a policy: {source}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The parse error.
         source: PolicyError,
     },
-    /// Another policy is pinned already.
+    /// A different policy is already pinned.
     #[error("another policy is pinned for {authority}, in {}", path.display())]
     Changed {
-        /// For whom.
+        /// The host and port that the pin is for.
         authority: String,
-        /// The pin.
+        /// The pin's file.
         path: PathBuf,
     },
 }
 
 impl PinError {
-    /// A stable word for `quorate explain`.
+    /// The stable error code, for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -99,12 +99,12 @@ impl PinError {
 }
 
 impl Pins {
-    /// The person's own: `$XDG_CONFIG_HOME/quorate/pins`, else `~/.config/quorate/pins`.
+    /// Returns the user's pins, in `$XDG_CONFIG_HOME/quorate/pins` or `~/.config/quorate/pins`.
     ///
     /// # Errors
-    /// [`PinError::NoHome`].
+    /// [`PinError::NoHome`] if neither directory is known.
     pub fn of_user() -> Result<Self, PinError> {
-        // The XDG specification has relative paths ignored.
+        // The XDG specification says to ignore relative paths.
         let absolute =
             |name| env::var_os(name).map(PathBuf::from).filter(|path: &PathBuf| path.is_absolute());
         let config = absolute("XDG_CONFIG_HOME")
@@ -113,13 +113,13 @@ impl Pins {
         Ok(Self::at(config.join("quorate").join("pins")))
     }
 
-    /// The pins in a folder, which need not be there yet.
+    /// Returns the pins in a directory, which does not have to exist yet.
     #[must_use]
     pub fn at(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into() }
     }
 
-    /// The file of an endpoint's pin, there or not.
+    /// Returns the path of an endpoint's pin, whether or not the file exists.
     #[must_use]
     pub fn path(&self, endpoint: &Endpoint) -> PathBuf {
         let held = self.held_path(endpoint);
@@ -134,10 +134,10 @@ impl Pins {
         self.dir.join(format!("{}.held", endpoint.authority()))
     }
 
-    /// The policy pinned for an endpoint.
+    /// Returns the policy that is pinned for an endpoint, if there is one.
     ///
     /// # Errors
-    /// [`PinError::Io`] and [`PinError::Malformed`]: a pin that cannot be read is not no pin.
+    /// As for [`read_policy`]. An unreadable pin is an error, and never counts as a missing pin.
     pub fn find(&self, endpoint: &Endpoint) -> Result<Option<Policy>, PinError> {
         match read_policy(&self.path(endpoint)) {
             Err(PinError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -150,11 +150,11 @@ impl Pins {
     /// Pins a policy on first use.
     ///
     /// # Errors
-    /// [`PinError::Changed`] when another is pinned already, else [`PinError::Io`].
+    /// [`PinError::Changed`] if a different policy is already pinned, or [`PinError::Io`].
     pub fn add(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
         let path = self.permanent_path(endpoint);
         let temporary = self.write_temporary(&path, policy)?;
-        // A link, unlike a rename, never takes the place of a pin that another process just made.
+        // Unlike a rename, a hard link never replaces a pin that another process has just created.
         let linked = fs::hard_link(&temporary, &path);
         let _ = fs::remove_file(&temporary);
         match linked {
@@ -169,10 +169,10 @@ impl Pins {
         }
     }
 
-    /// Pins the policy of a development cluster for as long as what it gives is kept.
+    /// Pins the policy of a development cluster until the returned value is dropped.
     ///
     /// # Errors
-    /// [`PinError::Io`].
+    /// [`PinError::Io`] if the file cannot be written or locked.
     pub fn hold(&self, endpoint: &Endpoint, policy: &Policy) -> Result<HeldPin, PinError> {
         let path = self.held_path(endpoint);
         let temporary = self.write_temporary(&path, policy)?;
@@ -183,7 +183,7 @@ impl Pins {
             Ok(file)
         };
         let file = hold().map_err(|source| PinError::Io { path: path.clone(), source })?;
-        // Earlier releases left such pins behind when the cluster ended.
+        // Earlier releases left a permanent pin behind when a development cluster ended.
         let permanent = self.permanent_path(endpoint);
         if read_policy(&permanent).is_ok_and(|policy| policy.is_development()) {
             let _ = fs::remove_file(permanent);
@@ -191,10 +191,11 @@ impl Pins {
         Ok(HeldPin { path, file })
     }
 
-    /// Pins a policy in place of any other: for who made the cluster, and so knows.
+    /// Pins a policy and replaces any existing pin. It is meant for the creator of a cluster, who
+    /// knows the correct policy.
     ///
     /// # Errors
-    /// [`PinError::Io`].
+    /// [`PinError::Io`] if the file cannot be written.
     pub fn replace(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
         let _ = fs::remove_file(self.held_path(endpoint));
         let path = self.permanent_path(endpoint);
@@ -202,10 +203,10 @@ impl Pins {
         fs::rename(&temporary, &path).map_err(|source| PinError::Io { path, source })
     }
 
-    /// Removes an endpoint's pin; says whether there was one.
+    /// Removes an endpoint's pin. Returns whether there was one.
     ///
     /// # Errors
-    /// [`PinError::Io`].
+    /// [`PinError::Io`] if the file cannot be removed.
     pub fn forget(&self, endpoint: &Endpoint) -> Result<bool, PinError> {
         let held = self.held_path(endpoint);
         let was_held = is_held(&held) && fs::remove_file(held).is_ok();
@@ -230,16 +231,18 @@ impl Pins {
     }
 }
 
-/// Whether the process that made a held pin lives: the kernel frees its lock when it ends.
+/// Whether the process that holds a pin is still running. The kernel releases its lock at exit.
 fn is_held(path: &Path) -> bool {
     let locked = fs::File::open(path).map(|file| file.try_lock_shared());
     matches!(locked, Ok(Err(fs::TryLockError::WouldBlock)))
 }
 
-/// Reads a policy file, however an editor saved it: the policy is the text, and so is its digest.
+/// Reads a policy file. It normalizes the encoding and the line endings first, so saving the file
+/// in an editor does not change the policy's digest.
 ///
 /// # Errors
-/// [`PinError::Io`], [`PinError::NoText`], and [`PinError::Malformed`] for what is no policy.
+/// [`PinError::Io`], [`PinError::NoText`] or [`PinError::Malformed`] if the file is unreadable, is
+/// not text, or is not a valid policy.
 pub fn read_policy(path: &Path) -> Result<Policy, PinError> {
     let io_error = |source| PinError::Io { path: path.to_owned(), source };
     let mut bytes = Vec::new();
@@ -262,7 +265,7 @@ mod tests {
     }
 
     fn other_policy() -> Policy {
-        // The same keys in another order of lines: another text, so another policy.
+        // The same keys in a different order give a different text, and so a different policy.
         let (first, rest) = POLICY.split_once('\n').unwrap();
         let (second, rest) = rest.split_once('\n').unwrap();
         Policy::parse(&format!("{second}\n{first}\n{rest}")).unwrap()
@@ -302,7 +305,7 @@ mod tests {
         pins.add(&endpoint(), &Policy::parse(POLICY).unwrap()).unwrap();
         let held = pins.hold(&endpoint(), &other_policy()).unwrap();
         assert_eq!(text(&pins).as_deref(), Some(other_policy().text()));
-        // A hard end closes the file and removes nothing.
+        // Simulate a crash, which closes the file but does not remove it.
         let path = held.path.clone();
         let left = dir.path().join("left");
         fs::hard_link(&path, &left).unwrap();

@@ -1,7 +1,7 @@
-//! Whose certificates are believed of gateways that speak TLS.
+//! The certificate authorities that the client trusts for TLS connections to gateways.
 //!
-//! TLS keeps requests from other eyes, and unsigned ones from other hands. What an answer is worth
-//! it does not say: that is the proof's matter, over TLS or not.
+//! TLS keeps requests private, and protects unsigned requests from modification in transit. Only
+//! the proof authenticates a response, with or without TLS.
 
 use crate::{certificate, transport::TransportError};
 use quorate_types::pem_text;
@@ -18,7 +18,7 @@ use std::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Where systems keep the certificates of the authorities that they believe.
+/// The usual paths of the operating system's CA bundle.
 const SYSTEM_BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -28,8 +28,8 @@ const SYSTEM_BUNDLES: [&str; 6] = [
     "/usr/local/share/certs/ca-root-nss.crt",
 ];
 
-/// The authorities whose certificates are believed: those of a file, or those of the system. The
-/// file is read when the first gateway is reached by TLS; clones read it together, once.
+/// The trusted certificate authorities, from a file or from the operating system. The file is read
+/// once, at the first TLS connection, and all clones share the result.
 #[derive(Clone, Debug, Default)]
 pub struct Authorities {
     file: Option<PathBuf>,
@@ -37,27 +37,27 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// Those of `$SSL_CERT_FILE` where it is set, else those that the system believes.
+    /// Trusts the authorities in `$SSL_CERT_FILE` if it is set, and otherwise the system's.
     #[must_use]
     pub fn of_system() -> Self {
         Self::default()
     }
 
-    /// Those in a PEM file, and no others.
+    /// Trusts only the authorities in this PEM file.
     #[must_use]
     pub fn of_file(path: impl Into<PathBuf>) -> Self {
         Self { file: Some(path.into()), cached: Arc::default() }
     }
 
-    /// Reads the file now, for who would rather know at once.
+    /// Reads the file now, to report an error before the first connection.
     ///
     /// # Errors
-    /// [`TransportError::Authorities`].
+    /// [`TransportError::Authorities`] if the file is missing, unreadable or has no CA certificate.
     pub fn check(&self) -> Result<(), TransportError> {
         self.config().map(|_| ())
     }
 
-    /// The client's side of a handshake with whom a URL names.
+    /// Performs the client's side of a TLS handshake with `host`.
     pub(crate) async fn handshake(
         &self,
         host: &str,
@@ -67,7 +67,7 @@ impl Authorities {
         let mut config = ClientConfig::clone(&*self.config()?);
         let protocol: &[u8] = if http2 { b"h2" } else { b"http/1.1" };
         config.alpn_protocols = vec![protocol.to_vec()];
-        // An IPv6 address stands in brackets in a URL, and without them in a certificate.
+        // An IPv6 address has brackets in a URL, but not in a certificate.
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(name)
             .map_err(|_| TransportError::Untrusted(format!("no certificate names {host}")))?;
@@ -111,7 +111,6 @@ impl Authorities {
     }
 }
 
-/// What went wrong in a handshake.
 fn handshake_error(error: &io::Error) -> TransportError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {

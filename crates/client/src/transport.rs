@@ -1,4 +1,4 @@
-//! Bytes to a gateway and back: no retry, no judgement.
+//! Sends HTTP requests to a gateway, without retries or verification.
 
 use crate::{
     line::Connector,
@@ -24,11 +24,11 @@ pub(crate) struct Transport {
     bytes_max: usize,
 }
 
-/// How long an exchange may take.
+/// The timeout of one exchange. It grows from `min` to `max` with the amount of data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExchangeTimeout {
     pub(crate) min: Duration,
-    /// How much longer for each whole MiB of the answer that has come.
+    /// The extra time for each whole MiB of the response received so far.
     pub(crate) per_mebibyte: Duration,
     pub(crate) max: Duration,
 }
@@ -40,42 +40,43 @@ impl From<Duration> for ExchangeTimeout {
 }
 
 impl ExchangeTimeout {
-    /// How long, with so many bytes.
+    /// Returns the timeout for this many bytes.
     pub(crate) fn for_bytes(self, bytes: usize) -> Duration {
         let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
         self.min.saturating_add(self.per_mebibyte.saturating_mul(mebibytes)).min(self.max)
     }
 }
 
-/// Why there is no answer at all.
+/// Why no response was received.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum TransportError {
-    /// Nothing was sent.
+    /// The connection failed. Nothing was sent.
     #[error("no connection: {0}")]
     Connect(String),
-    /// There is no file of authorities to believe, so that no certificate can be. Nothing was sent.
+    /// The certificate authorities cannot be loaded, so no certificate is trusted. Nothing was
+    /// sent.
     #[error("no certificate can be checked: {0}")]
     Authorities(String),
-    /// The gateway's certificate names another host, is expired, or comes from an authority that is
-    /// not believed. Nothing was sent.
+    /// The gateway's certificate is for another host, has expired, or comes from an untrusted
+    /// authority. Nothing was sent.
     #[error("the certificate is not believed: {0}")]
     Untrusted(String),
-    /// TLS failed otherwise. Nothing was sent.
+    /// The TLS handshake failed for another reason. Nothing was sent.
     #[error("no TLS: {0}")]
     Handshake(String),
-    /// The connection broke, or what came is not HTTP; the request may have been ordered.
+    /// The connection broke. The request may have been ordered.
     #[error("the connection broke: {0}")]
     Broken(String),
-    /// What came is not HTTP, most likely because the gateway speaks TLS.
+    /// The response is not HTTP, most likely because the gateway expects TLS.
     #[error("what came back is not HTTP")]
     NoHttp,
-    /// The answer took too long; the request may have been ordered.
+    /// The response took too long. The request may have been ordered.
     #[error("no answer within {}", Seconds(*.0))]
     TimedOut(Duration),
-    /// The content is longer than this client takes.
+    /// The response body exceeds this limit, in bytes.
     #[error("the answer has more than {0} bytes")]
     TooLarge(usize),
-    /// A method or field that HTTP cannot carry.
+    /// The method or a header is not valid in HTTP.
     #[error("the request cannot be written as HTTP: {0}")]
     Unwritable(String),
 }
@@ -89,7 +90,7 @@ impl fmt::Display for Seconds {
 }
 
 impl TransportError {
-    /// A stable word for `quorate explain`.
+    /// The stable error code, for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -104,21 +105,21 @@ impl TransportError {
         }
     }
 
-    /// Whether the same request may fare better elsewhere or later.
+    /// Whether the error is temporary: the same request may succeed later or at another gateway.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         !matches!(self, Self::Unwritable(_) | Self::Authorities(_) | Self::Untrusted(_))
     }
 
-    /// Whether it fares no better anywhere.
+    /// Whether the request itself is at fault, so that no other gateway can help.
     pub(crate) fn is_request_error(&self) -> bool {
         matches!(self, Self::Unwritable(_))
     }
 }
 
 impl Transport {
-    /// A transport that takes answers of up to `bytes_max` bytes; HTTP/2 without TLS needs prior
-    /// knowledge that the gateway speaks it.
+    /// Creates a transport that accepts response bodies of up to `bytes_max` bytes. HTTP/2 without
+    /// TLS needs prior knowledge that the gateway supports it.
     pub(crate) fn new(authorities: &Authorities, http2: bool, bytes_max: usize) -> Self {
         let pool = Pool::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
@@ -127,7 +128,7 @@ impl Transport {
         Self { pool, bytes_max }
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the whole response.
     pub(crate) async fn exchange(
         &self,
         endpoint: &Endpoint,
@@ -176,12 +177,12 @@ fn build_request(
     builder.body(Full::new(request.body.clone())).map_err(|error| unwritable(&error))
 }
 
-/// Bytes outside ASCII as the characters of the same number, as `quorate_proof::saved` has them.
+/// Decodes bytes as ISO 8859-1, as `quorate_proof::saved` does.
 fn decode_latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-/// What the connector says of itself, else what became of the connection.
+/// Returns the connector's own error if there is one, and otherwise classifies the failure.
 fn transport_error(error: &hyper_util::client::legacy::Error) -> TransportError {
     let sources = std::iter::successors(error.source(), |&error| error.source());
     for source in sources {
@@ -195,7 +196,7 @@ fn transport_error(error: &hyper_util::client::legacy::Error) -> TransportError 
     TransportError::Broken(root_cause(error))
 }
 
-/// The innermost reason: what a person can act on ("connection refused").
+/// Returns the innermost error's message, which a user can act on ("connection refused").
 pub(crate) fn root_cause(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(inner) = innermost.source() {

@@ -1,4 +1,4 @@
-//! Where the policy comes from that decides what is believed.
+//! Finds the policy that the client verifies responses against.
 
 use crate::{
     client::fetch_from,
@@ -14,60 +14,60 @@ use std::{
 };
 use thiserror::Error;
 
-/// A policy, and why it is believed.
+/// A policy, with the reason for trusting it.
 #[derive(Clone, Debug)]
 pub struct Trusted {
     /// The policy.
     pub policy: Policy,
-    /// Why.
+    /// The source of the policy.
     pub ground: Ground,
 }
 
-/// Why a policy is believed.
+/// The source of a trusted policy.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Ground {
-    /// The caller named its file.
+    /// The caller specified this file.
     Given(PathBuf),
-    /// It was pinned for this authority before.
+    /// The policy was pinned for this host and port, in this file.
     Pinned(PathBuf),
-    /// Nobody vouched for it: the gateway itself served it just now.
+    /// The gateway has just served the policy, and nothing else confirms it (trust on first use).
     FirstUse,
 }
 
-/// Why there is no policy to believe.
+/// Why no policy is available.
 #[derive(Debug, Error)]
 pub enum TrustError {
-    /// A file cannot be used.
+    /// A policy file or a pin cannot be used.
     #[error("{0}")]
     Pin(#[from] PinError),
     /// The gateway does not serve its policy.
     #[error("{endpoint} does not serve its policy: {reason}")]
     Unserved {
-        /// Which gateway.
+        /// The gateway.
         endpoint: Endpoint,
-        /// Its answer.
+        /// A description of the gateway's response.
         reason: String,
     },
     /// The gateway cannot be reached.
     #[error("{endpoint}: {source}")]
     Transport {
-        /// Which gateway.
+        /// The gateway.
         endpoint: Endpoint,
-        /// What happened.
+        /// The transport error.
         source: TransportError,
     },
-    /// What the gateway serves is no policy.
+    /// The gateway serves an invalid policy.
     #[error("what {endpoint} serves is no policy: {source}")]
     Malformed {
-        /// Which gateway.
+        /// The gateway.
         endpoint: Endpoint,
-        /// Why not.
+        /// The parse error.
         source: PolicyError,
     },
 }
 
 impl TrustError {
-    /// A stable word for `quorate explain`.
+    /// The stable error code, for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ impl TrustError {
         }
     }
 
-    /// Whether it is the policy that is wrong, and not the way to it.
+    /// Whether the policy itself is at fault, as opposed to the attempt to get it.
     #[must_use]
     pub fn is_about_policy(&self) -> bool {
         match self {
@@ -92,13 +92,14 @@ impl TrustError {
     }
 }
 
-/// Finds the policy for an endpoint: the given file, else the pin, else what the endpoint serves.
+/// Finds the policy for an endpoint. It uses `file` if given, or else the pin, or else the policy
+/// that the endpoint serves.
 ///
-/// A policy on first use is not pinned yet: do that, by [`Pins::add`], when an answer verified
-/// under it.
+/// This function does not pin a policy on first use. Call [`Pins::add`] after a response has
+/// verified against it.
 ///
 /// # Errors
-/// [`TrustError`].
+/// [`TrustError`] if the policy cannot be read, fetched or parsed.
 pub async fn trusted_policy(
     file: Option<&Path>,
     pins: &Pins,
@@ -116,10 +117,10 @@ pub async fn trusted_policy(
     Ok(Trusted { policy, ground: Ground::FirstUse })
 }
 
-/// The policy that a gateway serves: a claim, nothing more.
+/// Fetches the policy that a gateway serves. Nothing proves that it is the right one.
 ///
 /// # Errors
-/// [`TrustError`].
+/// [`TrustError`] if the policy cannot be fetched or parsed.
 pub async fn served_policy(
     endpoint: &Endpoint,
     authorities: &Authorities,

@@ -1,42 +1,43 @@
-//! Where a request goes: an `http` or `https` URL, its path and query kept byte for byte.
+//! `http` and `https` URLs, whose path and query are kept byte for byte.
 
 use std::fmt;
 use thiserror::Error;
 
-/// A gateway: scheme, host and port as they stand in a URL.
+/// The scheme, host and port of a gateway.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Endpoint {
     authority: String,
     uses_tls: bool,
 }
 
-/// A gateway, and what is asked of it.
+/// A parsed URL: a gateway, a path and a query.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Url {
     /// The gateway.
     pub endpoint: Endpoint,
     /// The raw path, never empty.
     pub path: String,
-    /// `?` and the raw rest; `?` alone where there is none. The form of `quorate_types::Request`.
+    /// The raw query with its leading `?`, or just `?` if there is none, as in
+    /// `quorate_types::Request`.
     pub query: String,
 }
 
-/// Why a text is no URL that a request can go to.
+/// Why a text is not a usable URL.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum UrlError {
-    /// Another scheme than `http` and `https`.
+    /// The scheme is neither `http` nor `https`.
     #[error("`{0}` is neither an http:// nor an https:// URL")]
     Scheme(String),
-    /// No host, a user name, or a port that is none.
+    /// The URL has no host, has a user name, or has an invalid port.
     #[error("`{0}` names no host and port")]
     Authority(String),
-    /// A blank, a control or a non-ASCII character: requests are ordered as raw ASCII.
+    /// The URL has a space, a control or a non-ASCII character. Requests are ordered as raw ASCII.
     #[error("`{0}` holds a character that must be percent-encoded")]
     Character(String),
 }
 
 impl UrlError {
-    /// A stable word for `quorate explain`.
+    /// The stable error code, for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -48,11 +49,11 @@ impl UrlError {
 }
 
 impl Endpoint {
-    /// Reads `HOST`, `HOST:PORT` or `[IPV6]:PORT`, of a gateway without TLS; the host is put in
-    /// lower case, port 80 left out.
+    /// Parses `HOST`, `HOST:PORT` or `[IPV6]:PORT` as a gateway without TLS. It converts the host
+    /// to lower case and omits port 80.
     ///
     /// # Errors
-    /// [`UrlError::Authority`].
+    /// [`UrlError::Authority`] if the host or the port is invalid.
     pub fn parse(authority: &str) -> Result<Self, UrlError> {
         Self::read(authority, false)
     }
@@ -77,14 +78,13 @@ impl Endpoint {
         Ok(Self { authority, uses_tls })
     }
 
-    /// `HOST:PORT` as it stands in `Host`; the port is left out when it is 80, with TLS
-    /// 443.
+    /// The value of the `Host` header: `HOST:PORT`, or `HOST` for the scheme's default port.
     #[must_use]
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// `HOST:PORT` to connect to, the port always there.
+    /// Returns `HOST:PORT` to connect to. It always includes the port.
     #[must_use]
     pub fn address(&self) -> String {
         let has_port = self.authority.rsplit_once(':').is_some_and(|(_, port)| {
@@ -94,7 +94,7 @@ impl Endpoint {
         if has_port { self.authority.clone() } else { format!("{}:{default}", self.authority) }
     }
 
-    /// Whether it is reached by TLS.
+    /// Whether the gateway uses TLS.
     #[must_use]
     pub fn is_by_tls(&self) -> bool {
         self.uses_tls
@@ -113,11 +113,11 @@ fn default_port(uses_tls: bool) -> u16 {
 }
 
 impl Url {
-    /// Reads `http[s]://HOST[:PORT][/PATH][?QUERY]`; without a scheme it is `http`. A fragment,
-    /// which no server ever sees, is dropped; nothing is decoded or normalised.
+    /// Parses `http[s]://HOST[:PORT][/PATH][?QUERY]`. The default scheme is `http`. A fragment is
+    /// dropped, because servers never see it. The path and query are not decoded or normalized.
     ///
     /// # Errors
-    /// [`UrlError`].
+    /// [`UrlError`] for an invalid scheme, host, port or character.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let (uses_tls, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
@@ -146,7 +146,7 @@ impl fmt::Display for Url {
     }
 }
 
-/// The target of a request line for a path and a query in the form of `quorate_types::Request`.
+/// Joins a path and a query, in the form of `quorate_types::Request`, into a request target.
 #[must_use]
 pub(crate) fn target(path: &str, query: &str) -> String {
     if query == "?" { path.to_owned() } else { format!("{path}{query}") }

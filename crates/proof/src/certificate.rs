@@ -1,21 +1,21 @@
-//! All cosignatures of a checkpoint in one signature line.
+//! The compact certificate: all cosignatures of a C2SP checkpoint in one signature line.
 //!
 //! ```text
 //! — quorate-certificate/1 base64(ID || TIME || MULTISIGNATURE)
 //! ```
 //!
-//! The bitmap of the [`Multisignature`] counts the policy's witnesses in their order, and `ID` is
-//! the first four bytes of the SHA-256 of their keys. Under a policy with other witnesses the line
-//! is passed over, as any line of an unknown key is.
+//! The bitmap of the [`Multisignature`] refers to the policy's witnesses in order, and `ID` is the
+//! first four bytes of the SHA-256 of their keys. A verifier whose policy has different witnesses
+//! ignores the line, like any line from an unknown key.
 
 use crate::{checkpoint::NoteSignature, policy::Policy, tlog_proof::TlogProof, tree::sha256};
 use quorate_types::{Multisignature, ReplicaId, Signature, Wire as _};
 
-/// What the line has in the place of a key's name.
+/// The key name in a certificate line.
 pub const NAME: &str = "quorate-certificate/1";
 
-/// The same proof with one line for its cosignatures; `None` if it is no proof, has no
-/// cosignature, or has them of several times.
+/// Rewrites a proof so that one certificate line replaces its cosignature lines. Returns `None` if
+/// the proof is malformed, has no cosignature, or has cosignatures with different timestamps.
 #[must_use]
 pub fn with_certificate(policy: &Policy, proof: &str) -> Option<String> {
     let mut proof = TlogProof::parse(proof).ok()?;
@@ -42,7 +42,7 @@ pub(crate) fn is_certificate(policy: &Policy, line: &NoteSignature) -> bool {
     line.name == NAME && line.id == certificate_id(policy)
 }
 
-/// The cosignatures in a certificate, as lines of their own; `None` if it is malformed.
+/// Expands a certificate into single cosignature lines. Returns `None` if it is malformed.
 pub(crate) fn cosignatures(policy: &Policy, line: &NoteSignature) -> Option<Vec<NoteSignature>> {
     let (time, rest) = line.bytes.split_first_chunk::<8>()?;
     let multisignature = Multisignature::from_wire(rest, rest.len()).ok()?;

@@ -1,34 +1,34 @@
-//! The rules of a chain: what decides answers, and therefore never changes under a log that exists.
+//! The version of a chain's rules. The rules determine responses, so they never change for an
+//! existing log.
 //!
-//! They stand in the policy as a comment, which the policy's own grammar passes over, so that every
-//! verifier reads such a policy as any other:
+//! The policy names the version in a comment, so any C2SP verifier can still read the policy:
 //!
 //! ```text
 //! # quorate-rules/2
 //! ```
 //!
-//! A policy without that line is of the first rules. The policy's hash is entry 0 of the log, so a
-//! chain keeps the rules that it began with.
+//! A policy without this line uses version 1. The policy's hash is in entry 0 of the log, so a
+//! chain keeps its initial rules.
 
 use thiserror::Error;
 
-/// What a line about rules begins with, in whatever version.
+/// The start of a rules line, in any version.
 const LINE_PREFIX: &str = "# quorate-rules/";
 
-/// The rules by which a chain's requests are admitted, executed and written down.
+/// The version of the rules by which a chain admits, executes and logs requests.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub enum ChainRules {
-    /// The first ones, of chains whose policy names none.
+    /// Version 1, for chains whose policy names no version.
     #[default]
     V1,
-    /// Those of new chains.
+    /// Version 2, for new chains.
     V2,
 }
 
 /// A policy names rules that this build does not know, or names them twice.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ChainRulesError {
-    /// Rules of a later build, or no number.
+    /// The version is not one that this build knows.
     #[error("the chain follows the rules {0:?}; this build knows 1 and 2")]
     Unknown(String),
     /// More than one line names rules.
@@ -37,7 +37,7 @@ pub enum ChainRulesError {
 }
 
 impl ChainRulesError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "policy-rules"
@@ -45,10 +45,10 @@ impl ChainRulesError {
 }
 
 impl ChainRules {
-    /// The rules of a chain that is made now.
+    /// The version that new chains use.
     pub const NEWEST: Self = Self::V2;
 
-    /// The rules of this number.
+    /// Returns the rules with this version number, if this build knows them.
     #[must_use]
     pub fn of_number(number: u32) -> Option<Self> {
         match number {
@@ -58,7 +58,7 @@ impl ChainRules {
         }
     }
 
-    /// Their number.
+    /// The version number.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
@@ -67,10 +67,10 @@ impl ChainRules {
         }
     }
 
-    /// The rules that a policy names.
+    /// Returns the rules that a policy's text names.
     ///
     /// # Errors
-    /// [`ChainRulesError`]. Rules that are not understood are never passed over.
+    /// [`ChainRulesError`] if the version is unknown or named twice. It is never ignored.
     pub fn of_policy(text: &str) -> Result<Self, ChainRulesError> {
         let mut named = text.lines().filter_map(|line| line.strip_prefix(LINE_PREFIX));
         let Some(first) = named.next() else { return Ok(Self::V1) };
@@ -83,7 +83,7 @@ impl ChainRules {
         }
     }
 
-    /// The line for a policy; empty for the first rules, which no policy names.
+    /// Returns the policy line that names this version. It is empty for version 1.
     #[must_use]
     pub fn policy_line(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! The C2SP checkpoint: a head as a signed note.
+//! The C2SP checkpoint: a log head in the form of a signed note.
 
 use crate::{
     head::{head_text, parse_head},
@@ -9,15 +9,15 @@ use crate::{
 use quorate_types::{Cosignature, Head, ReplicaId, Signature, UnixMillis};
 use thiserror::Error;
 
-/// The most signature lines that a note may have.
+/// The maximum number of signature lines in a note.
 pub const SIGNATURES_MOST: usize = 256;
 
-/// A head with signature lines, as parsed: nothing in it is verified.
+/// A parsed log head with its signature lines. Parsing does not verify them.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Checkpoint {
-    /// The first line.
+    /// The log's origin, which is the first line.
     pub origin: String,
-    /// Size and root.
+    /// The log's size and root.
     pub head: Head,
     /// The signature lines, in order.
     pub signatures: Vec<NoteSignature>,
@@ -30,17 +30,17 @@ pub struct NoteSignature {
     pub name: String,
     /// The key's id.
     pub id: [u8; 4],
-    /// What follows the id; of whatever form the key's type asks for.
+    /// The bytes after the id. Their format depends on the key's type.
     pub bytes: Vec<u8>,
 }
 
-/// The text is not a signed head of three lines.
+/// The text is not a three-line log head followed by signature lines.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 #[error("not a signed head: three lines, an empty one, and signature lines")]
 pub struct CheckpointError;
 
 impl CheckpointError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "checkpoint-malformed"
@@ -48,11 +48,11 @@ impl CheckpointError {
 }
 
 impl Checkpoint {
-    /// Reads a checkpoint; what this accepts, [`Self::text`] gives back byte for byte.
+    /// Parses a checkpoint. [`Self::text`] reproduces any accepted text byte for byte.
     ///
     /// # Errors
-    /// [`CheckpointError`] for extension lines, no or more than [`SIGNATURES_MOST`] signature
-    /// lines, and every spelling that is not canonical.
+    /// [`CheckpointError`] if the text is not canonical, has extension lines, has no signature
+    /// line, or has more than [`SIGNATURES_MOST`] of them.
     pub fn parse(text: &str) -> Result<Self, CheckpointError> {
         Self::read(text).ok_or(CheckpointError)
     }
@@ -69,7 +69,7 @@ impl Checkpoint {
         Some(Self { origin: origin.to_owned(), head, signatures })
     }
 
-    /// The signed note.
+    /// Returns the text of the signed note.
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = self.head_text();
@@ -80,7 +80,7 @@ impl Checkpoint {
         out
     }
 
-    /// The three lines that are signed.
+    /// Returns the three lines that are signed.
     #[must_use]
     pub fn head_text(&self) -> String {
         head_text(&self.origin, &self.head)
@@ -98,17 +98,17 @@ impl NoteSignature {
         Some(Self { name: name.to_owned(), id: *id, bytes: bytes.to_vec() })
     }
 
-    /// Whether the line claims to be by this key.
+    /// Whether the line has this key's name and id. It does not verify the signature.
     #[must_use]
     pub fn is_by(&self, key: &VerifierKey) -> bool {
         self.id == key.id && self.name == key.name
     }
 }
 
-/// Writes the signed note of a head: the log signature, where given, then the cosignatures.
+/// Writes the signed note for a head: the log signature, if given, and then the cosignatures.
 ///
-/// `time` is the head's agreed time, whose whole seconds the cosignatures hold. Signatures of
-/// replicas outside the policy are left out.
+/// `time` is the head's agreed time, which the cosignatures carry in whole seconds. Signatures of
+/// replicas that are not in the policy are omitted.
 #[must_use]
 pub fn checkpoint_text(
     policy: &Policy,

@@ -1,10 +1,11 @@
-//! A client's own RFC 9421 signature over its request.
+//! A client's RFC 9421 signature over its request.
 //!
-//! A gateway can alter a request before it is ordered; one that the client signed it cannot. The
+//! A gateway can alter an unsigned request before it is ordered, but not a signed one. The
 //! signature covers at least `@method @authority @path @query content-digest idempotency-key`, in
-//! any order, and may cover further fields of the exchange. Its parameters are `created` and
-//! `keyid` (base64 of the raw public key), and may be `alg` (`ed25519`), `expires`, `nonce` and
-//! `tag`. Chains of the first rules need `alg`, and take no `expires`: see [`rules_of_signature`].
+//! any order, and may cover other headers of the exchange. The parameters `created` and `keyid`
+//! (base64 of the raw public key) are required. `alg` (`ed25519`), `expires`, `nonce` and `tag` are
+//! optional. Chains with version 1 rules require `alg` and refuse `expires`: see
+//! [`rules_of_signature`].
 
 use crate::{
     chain_rules::ChainRules,
@@ -16,11 +17,12 @@ use quorate_types::{ClientSignature, PublicKey, Request, Signature};
 use std::borrow::Cow;
 use thiserror::Error;
 
-/// What a signature covers at the least.
+/// The components that every signature must cover.
 pub const COMPONENTS: [&str; 6] =
     ["@method", "@authority", "@path", "@query", "content-digest", "idempotency-key"];
 
-/// How the parameters begin under which our clients sign: with [`COMPONENTS`] and nothing else.
+/// The start of the default parameters, which Quorate's clients use. They cover only
+/// [`COMPONENTS`].
 const DEFAULT_BEFORE_CREATED: &str = concat!(
     "(\"@method\" \"@authority\" \"@path\" \"@query\" ",
     "\"content-digest\" \"idempotency-key\");created=",
@@ -28,13 +30,14 @@ const DEFAULT_BEFORE_CREATED: &str = concat!(
 const DEFAULT_BEFORE_KEY: &str = ";keyid=\"";
 const DEFAULT_AFTER_KEY: &str = "\";alg=\"ed25519\"";
 
-/// The longest `@signature-params`, in bytes.
+/// The maximum length of `@signature-params`, in bytes.
 pub const PARAMS_BYTES_MOST: usize = 4096;
 
-/// Why a client's signature is not one that replicas can check.
+/// Why replicas cannot verify a client's signature.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ClientSignatureError {
-    /// `Signature-Input` or `Signature` is not one signature under one label, canonically spelt.
+    /// `Signature-Input` and `Signature` do not hold exactly one canonical signature with the same
+    /// label.
     #[error("Signature-Input and Signature do not hold one signature under one label")]
     Fields,
     /// The parameters are not canonical, or too long.
@@ -61,13 +64,13 @@ pub enum ClientSignatureError {
     /// One of [`COMPONENTS`] is not covered.
     #[error("the signature does not cover `{0}`")]
     Uncovered(&'static str),
-    /// A component that the ordered request does not have, or one with parameters.
+    /// The signature covers a component that has parameters, or that the ordered request lacks.
     #[error("the signature covers `{0}`, which the request does not have")]
     Component(String),
 }
 
 impl ClientSignatureError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -81,10 +84,11 @@ impl ClientSignatureError {
     }
 }
 
-/// Reads the values of `Signature-Input` and `Signature`: one signature, under one label.
+/// Parses the values of `Signature-Input` and `Signature`, which must hold exactly one signature.
+/// It does not verify the signature.
 ///
 /// # Errors
-/// [`ClientSignatureError`]; the signature itself is not checked.
+/// [`ClientSignatureError`] if a value is malformed or a parameter is not acceptable.
 pub fn parse_signature(
     signature_input: &str,
     signature: &str,
@@ -100,18 +104,18 @@ pub fn parse_signature(
     Ok(ClientSignature { key, params: params.to_owned(), signature: Signature(signature) })
 }
 
-/// An RFC 8941 dictionary key.
+/// Whether the label is an RFC 8941 dictionary key.
 fn is_label(label: &str) -> bool {
     let is_allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_-.*".contains(&byte);
     label.starts_with(|c: char| c.is_ascii_lowercase() || c == '*') && label.bytes().all(is_allowed)
 }
 
-/// The bytes that the client signed, by the parameters that it sent.
+/// Builds the signature base that the client signed, from the parameters that it sent.
 ///
 /// # Errors
-/// [`ClientSignatureError`] when the parameters are not acceptable, are another key's than
-/// `signature` names, or cover what the request does not have.
+/// [`ClientSignatureError`] if the parameters are not acceptable, name a different key from
+/// `signature.key`, or cover a component that the request lacks.
 pub fn signature_base(
     request: &Request,
     authority: &str,
@@ -148,19 +152,20 @@ pub fn signature_base(
     Ok(base)
 }
 
-/// When the client says that it signed, in Unix seconds; `None` for unacceptable parameters.
+/// Returns the `created` parameter, in Unix seconds, or `None` if the parameters are invalid.
 #[must_use]
 pub fn created_s(signature: &ClientSignature) -> Option<u64> {
     Params::read(&signature.params).ok().map(|params| params.created_s)
 }
 
-/// After when the client wants its signature to count no more, in Unix seconds.
+/// Returns the `expires` parameter, in Unix seconds, or `None` if it is absent or the parameters
+/// are invalid.
 #[must_use]
 pub fn expires_s(signature: &ClientSignature) -> Option<u64> {
     Params::read(&signature.params).ok().and_then(|params| params.expires_s)
 }
 
-/// The first rules whose chains take a signature with such parameters.
+/// Returns the earliest version of the chain rules that accepts this signature's parameters.
 #[must_use]
 pub fn rules_of_signature(signature: &ClientSignature) -> ChainRules {
     match Params::read(&signature.params) {
@@ -169,7 +174,8 @@ pub fn rules_of_signature(signature: &ClientSignature) -> ChainRules {
     }
 }
 
-/// The parameters under which our clients sign: what stands after the label in `Signature-Input`.
+/// Returns the default parameters, which Quorate's clients use. They follow the label in
+/// `Signature-Input`.
 #[must_use]
 pub fn signature_params(created_s: u64, key: &PublicKey) -> String {
     let mut out = String::with_capacity(192);
@@ -181,7 +187,7 @@ pub fn signature_params(created_s: u64, key: &PublicKey) -> String {
     out
 }
 
-/// `@signature-params`, read in its canonical spelling only.
+/// The parsed value of `@signature-params`. Only the canonical form is accepted.
 struct Params<'a> {
     components: Cow<'a, [&'a str]>,
     created_s: u64,
@@ -206,8 +212,9 @@ impl<'a> Params<'a> {
         Ok(Self { components, ..parse_parameters(rest)? })
     }
 
-    /// What [`signature_params`] writes, which is compared instead of parsed; `None` for any other
-    /// text, right or wrong. Every replica reads the parameters of every signed request.
+    /// The fast path for the text that [`signature_params`] writes. It matters because every
+    /// replica reads the parameters of every signed request. Returns `None` for any other text,
+    /// valid or not.
     fn read_default(text: &str) -> Option<Self> {
         let text = text.strip_prefix(DEFAULT_BEFORE_CREATED)?.strip_suffix(DEFAULT_AFTER_KEY)?;
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -223,8 +230,8 @@ impl<'a> Params<'a> {
     }
 }
 
-/// Quoted names with one blank between them, each once and without parameters, [`COMPONENTS`]
-/// among them.
+/// Parses quoted names that are separated by one space. They must be unique, have no parameters,
+/// and include [`COMPONENTS`].
 fn parse_components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
     let mut names: Vec<&str> = Vec::with_capacity(COMPONENTS.len() + 2);
     for item in list.split(' ') {
@@ -243,8 +250,8 @@ fn parse_components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
     }
 }
 
-/// `;created=N;keyid="..";alg="ed25519"` in any order, each once; `expires`, `nonce` and `tag` are
-/// allowed. The components are still to be read.
+/// Parses `;created=N;keyid="..";alg="ed25519"`, in any order and each at most once. `expires`,
+/// `nonce` and `tag` are also allowed. The caller fills in the components.
 fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
     let malformed = || ClientSignatureError::Parameters;
     let (mut created_s, mut expires_s, mut key, mut algorithm) = (None, None, None, None);
@@ -285,7 +292,7 @@ fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureErr
     })
 }
 
-/// Where a parameter's value ends: after a quoted string, or before the next `;`.
+/// Returns the end of a parameter's value: after a quoted string, or before the next `;`.
 fn value_end(text: &str) -> Option<usize> {
     let Some(inner) = text.strip_prefix('"') else {
         return Some(text.find(';').unwrap_or(text.len()));
@@ -307,10 +314,10 @@ fn value_end(text: &str) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// As [`Params::read`] would without its short cut.
+    /// Parses like [`Params::read`] without its fast path.
     fn parsed(text: &str) -> Option<(Vec<&str>, u64, PublicKey)> {
         let (list, rest) = text.strip_prefix('(')?.split_once(')')?;
-        // Ours name the algorithm, and no end.
+        // The default parameters have `alg` and no `expires`.
         let read =
             parse_parameters(rest).ok().filter(|it| it.has_algorithm && it.expires_s.is_none())?;
         Some((parse_components(list).ok()?, read.created_s, read.key))

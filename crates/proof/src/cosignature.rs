@@ -1,8 +1,8 @@
-//! What a cosignature signs: C2SP `cosignature/v1`.
+//! The message that a cosignature signs: C2SP `cosignature/v1`.
 
 use crate::text::push_number;
 
-/// The bytes that a cosigner signs for a head at a time in whole Unix seconds.
+/// Returns the bytes that a cosigner signs for a head. `time_s` is in Unix seconds.
 #[must_use]
 pub fn cosignature_message(head_text: &str, time_s: u64) -> Vec<u8> {
     let mut out = String::with_capacity(head_text.len() + 48);

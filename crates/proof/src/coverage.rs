@@ -1,9 +1,9 @@
-//! Which header fields an exchange covers.
+//! The headers that an exchange covers. As in RFC 9110, public names call a header a *field*.
 
 use crate::text::is_lower_token;
 use thiserror::Error;
 
-/// The request fields that every exchange covers where they are present, in this order.
+/// The request headers that every exchange covers if they are present, in this order.
 pub const REQUEST_FIELDS: &[&str] = &[
     "content-type",
     "accept",
@@ -15,38 +15,38 @@ pub const REQUEST_FIELDS: &[&str] = &[
     "idempotency-key",
 ];
 
-/// The response fields that every exchange covers where they are present, in this order.
+/// The response headers that every exchange covers if they are present, in this order.
 pub const RESPONSE_FIELDS: &[&str] =
     &["content-type", "etag", "location", "cache-control", "set-cookie", "quorate-covers"];
 
-/// The further fields that a service has covered, part of its configuration.
+/// The headers that a service's configuration adds to the standard covered ones.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Coverage {
-    /// Request fields, lower case, in the order of the exchange.
+    /// The request headers, in lower case and in the order of the exchange.
     pub request: Vec<String>,
-    /// Response fields, lower case, in the order of the exchange.
+    /// The response headers, in lower case and in the order of the exchange.
     pub response: Vec<String>,
 }
 
-/// Why fields cannot be covered, or a `Quorate-Covers` is not one.
+/// Why a [`Coverage`] or a `Quorate-Covers` value is invalid.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum CoverageError {
-    /// Not a lower-case field name.
+    /// The name is not a lower-case header name.
     #[error("`{0}` is not a field name in lower case")]
     Name(String),
-    /// Covered in every exchange already, or one of Quorate's own.
+    /// Every exchange already covers this header, or it is reserved for Quorate.
     #[error("`{0}` is covered already, or is not the service's to cover")]
     Reserved(String),
-    /// Named more than once on one side.
+    /// The header is listed twice for the request, or twice for the response.
     #[error("`{0}` is named twice")]
     Twice(String),
-    /// A request field after a response field.
+    /// A request header is listed after a response header.
     #[error("`{0};req` stands after a response field")]
     Order(String),
 }
 
 impl CoverageError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -59,10 +59,10 @@ impl CoverageError {
 }
 
 impl Coverage {
-    /// Reads a `Quorate-Covers` value: `x-api-key;req, x-total`.
+    /// Parses a `Quorate-Covers` value, such as `x-api-key;req, x-total`.
     ///
     /// # Errors
-    /// [`CoverageError`] for what [`Self::check`] refuses, and for any other spelling.
+    /// [`CoverageError`] if the value is not canonical, or if [`Self::check`] fails.
     pub fn parse(value: &str) -> Result<Self, CoverageError> {
         let mut coverage = Self::default();
         for item in value.split(", ") {
@@ -78,17 +78,17 @@ impl Coverage {
         Ok(coverage)
     }
 
-    /// Whether a service may ask for this.
+    /// Checks that a service may cover these headers.
     ///
     /// # Errors
-    /// [`CoverageError`] for a name that is not in lower case, is covered anyway on its side,
-    /// belongs to Quorate, or stands twice on one side.
+    /// [`CoverageError`] if a name is not in lower case, is always covered, is reserved for
+    /// Quorate, or appears twice in one list.
     pub fn check(&self) -> Result<(), CoverageError> {
         check_names(&self.request, REQUEST_FIELDS)?;
         check_names(&self.response, RESPONSE_FIELDS)
     }
 
-    /// The value of `Quorate-Covers`; `None` where nothing further is covered.
+    /// Returns the value of `Quorate-Covers`, or `None` if both lists are empty.
     #[must_use]
     pub fn header_value(&self) -> Option<String> {
         let mut out = String::new();
@@ -103,12 +103,12 @@ impl Coverage {
         (!out.is_empty()).then_some(out)
     }
 
-    /// All covered request fields, in the order of the exchange.
+    /// Returns all covered request headers, in the order of the exchange.
     pub fn request_fields(&self) -> impl Iterator<Item = &str> {
         REQUEST_FIELDS.iter().copied().chain(self.request.iter().map(String::as_str))
     }
 
-    /// All covered response fields, in the order of the exchange.
+    /// Returns all covered response headers, in the order of the exchange.
     pub fn response_fields(&self) -> impl Iterator<Item = &str> {
         RESPONSE_FIELDS.iter().copied().chain(self.response.iter().map(String::as_str))
     }

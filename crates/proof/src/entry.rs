@@ -1,4 +1,4 @@
-//! The entry: the short public text that stands in the log.
+//! The log entry: a short public text.
 
 use crate::{
     text::{number, parse_digest, push_digest, push_number},
@@ -7,10 +7,10 @@ use crate::{
 use quorate_types::{Digest, Epoch, Index, ReplicaId, UnixMillis};
 use thiserror::Error;
 
-/// One line of the log's history. Its text is the leaf.
+/// One entry of the log. Its text is a leaf of the Merkle tree.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Entry {
-    /// The place in the log.
+    /// The entry's position in the log.
     pub index: Index,
     /// The policy's epoch.
     pub epoch: Epoch,
@@ -18,18 +18,18 @@ pub struct Entry {
     pub time: UnixMillis,
     /// The state root after the entry's slot.
     pub state: Digest,
-    /// What the entry stands for.
+    /// The event that the entry records.
     pub kind: EntryKind,
 }
 
-/// What an entry stands for.
+/// The event that an entry records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EntryKind {
-    /// A request with its response, by their salted hash.
+    /// A request and its response, identified by their salted hash.
     Exchange(Digest),
-    /// The policy of an epoch, by the hash of its text. Entry 0 is one.
+    /// The policy of an epoch, identified by the hash of its text. Entry 0 has this kind.
     Policy(Digest),
-    /// A replica that lost its disk votes again.
+    /// The rejoin of a replica that lost its disk.
     Rejoin(ReplicaId),
     /// A slot that answered no request.
     Mark,
@@ -41,7 +41,7 @@ pub enum EntryKind {
 pub struct EntryError;
 
 impl EntryError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "entry-malformed"
@@ -49,7 +49,7 @@ impl EntryError {
 }
 
 impl Entry {
-    /// The text, each line newline-ended.
+    /// Returns the entry's text. Every line ends in a newline.
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = String::with_capacity(224);
@@ -85,10 +85,10 @@ impl Entry {
         out
     }
 
-    /// Reads an entry's text; what this accepts, [`Self::text`] gives back byte for byte.
+    /// Parses an entry. [`Self::text`] reproduces any accepted text byte for byte.
     ///
     /// # Errors
-    /// [`EntryError`] for any other text, numbers from 2^63 on included.
+    /// [`EntryError`] if the text is malformed or not canonical, or has a number of 2^63 or more.
     pub fn parse(text: &str) -> Result<Self, EntryError> {
         Self::read(text).ok_or(EntryError)
     }
@@ -115,7 +115,7 @@ impl Entry {
         lines.next().is_none().then_some(Self { index, epoch, time, state, kind })
     }
 
-    /// The leaf hash of the text.
+    /// Returns the leaf hash of the entry's text.
     #[must_use]
     pub fn leaf(&self) -> Digest {
         leaf_hash(self.text().as_bytes())
@@ -123,7 +123,7 @@ impl Entry {
 }
 
 impl EntryKind {
-    /// The word in the first line, `quorate-WORD/1`.
+    /// The kind's name in the entry's first line, `quorate-NAME/1`.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {

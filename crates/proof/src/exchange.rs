@@ -1,4 +1,4 @@
-//! The exchange: a request and its response, written down as an RFC 9421 signature base.
+//! The exchange: a request and its response, serialized as an RFC 9421 signature base.
 
 use crate::{
     coverage::Coverage,
@@ -9,37 +9,37 @@ use quorate_types::{Digest, Request, Response, Salt};
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-/// The longest exchange, in bytes.
+/// The maximum length of an exchange, in bytes.
 pub const EXCHANGE_BYTES_MOST: usize = 65_535;
 
-/// What names the format in `@signature-params`.
+/// The tag that identifies this format in `@signature-params`.
 const TAG: &str = "quorate-exchange/1";
 
-/// Room for the identifiers of an exchange with a few fields.
+/// The initial capacity for component identifiers, which is enough for a few headers.
 const IDENTIFIERS_BYTES: usize = 384;
 
-/// Why a request and a response make no exchange.
+/// Why a request and a response cannot form an exchange.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ExchangeError {
-    /// A status that a final response cannot have: not in 200 to 599.
+    /// The status is outside 200 to 599, so the response is not a final one.
     #[error("status {0} is not that of a final response")]
     Status(u16),
-    /// A covered field that may stand once stands more often.
+    /// A covered header that may appear only once is repeated.
     #[error("field `{0}` is repeated")]
     Repeated(String),
-    /// A covered value with controls, non-ASCII characters or outer blanks.
+    /// A covered value has control characters, non-ASCII characters or surrounding whitespace.
     #[error("field `{0}` is not trimmed ASCII")]
     Value(String),
-    /// The response's `quorate-covers` is not what the coverage says.
+    /// The response's `quorate-covers` header does not match the coverage.
     #[error("the announcement of covered fields is not the service's")]
     Announcement,
-    /// More than [`EXCHANGE_BYTES_MOST`] bytes.
+    /// The text is longer than [`EXCHANGE_BYTES_MOST`] bytes.
     #[error("the exchange has {0} bytes; 65,535 are allowed")]
     TooLong(usize),
 }
 
 impl ExchangeError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -52,34 +52,36 @@ impl ExchangeError {
     }
 }
 
-/// `sha-256=:..:` over the content.
+/// Returns the `Content-Digest` value of a body: `sha-256=:..:`.
 #[must_use]
 pub fn content_digest(body: &[u8]) -> String {
     digest_value(&sha256(body))
 }
 
-/// SHA-256(salt || exchange): what stands for the exchange in its public entry.
+/// Returns SHA-256(salt || exchange), which represents the exchange in its public log entry.
 #[must_use]
 pub fn exchange_digest(salt: &Salt, base: &str) -> Digest {
     Digest(Sha256::new().chain_update(salt.0).chain_update(base).finalize().into())
 }
 
-/// The content that goes over the wire: none for HEAD, 204 and 304, whatever the service gave.
+/// Returns the body that is sent to the client. It is always empty for HEAD, 204 and 304.
 #[must_use]
 pub fn response_content<'a>(method: &str, response: &'a Response) -> &'a [u8] {
     if has_body(method, response.status) { &response.body } else { &[] }
 }
 
-/// Whether a response to this method with this status can have content (RFC 9110 section 6.4.1).
+/// Whether a response with this method and status can have a body (RFC 9110 section 6.4.1).
 pub(crate) fn has_body(method: &str, status: u16) -> bool {
     method != "HEAD" && status != 204 && status != 304
 }
 
-/// A service's response as clients see it: uncovered fields dropped, values trimmed, the default
-/// `cache-control` and the announcement of covered fields added, in the order of the exchange.
+/// Converts a service's response to the form that clients see.
 ///
-/// What cannot be repaired (a repeated field, a value outside ASCII, a status) is left for
-/// [`exchange_base`] to refuse. The content of a 204 or 304 is dropped.
+/// It drops uncovered headers, trims values, adds the default `cache-control` and `quorate-covers`,
+/// and puts the headers in the order of the exchange. It drops the body of a 204 or 304.
+///
+/// It leaves repeated headers, non-ASCII values and invalid statuses for [`exchange_base`] to
+/// refuse.
 #[must_use]
 pub fn with_defaults(response: Response, coverage: &Coverage) -> Response {
     let Response { status, fields: given, body } = response;
@@ -101,13 +103,14 @@ pub fn with_defaults(response: Response, coverage: &Coverage) -> Response {
     Response { status, fields, body }
 }
 
-/// The signature base of a request and its response under the origin's NAME, at most 65,535 bytes.
+/// Builds the signature base of a request and its response, which has at most 65,535 bytes.
+/// `authority` is the NAME part of the log's origin.
 ///
-/// Covered fields are found by their lower-case names; uncovered ones are passed over.
+/// Covered headers must have lower-case names. Uncovered headers are ignored.
 ///
 /// # Errors
-/// [`ExchangeError`] for a covered field that is repeated or not trimmed ASCII, a status outside
-/// 200 to 599, a wrong announcement, or an exchange that is too long.
+/// [`ExchangeError`] if a covered header is repeated or not trimmed ASCII, the status is outside
+/// 200 to 599, `quorate-covers` does not match `coverage`, or the exchange is too long.
 pub fn exchange_base(
     authority: &str,
     request: &Request,
@@ -130,17 +133,17 @@ pub fn exchange_base(
     Ok(text)
 }
 
-/// Enough for one allocation: each field stands with its value in a line, and by its name again.
+/// Returns a capacity that avoids reallocation. Each name appears twice, and each value once.
 fn capacity(authority: &str, request: &Request, response: &Response) -> usize {
     let fields = request.fields.iter().chain(&response.fields);
     let bytes: usize = fields.map(|(name, value)| 2 * name.len() + value.len() + 24).sum();
     640 + authority.len() + request.method.len() + request.path.len() + request.query.len() + bytes
 }
 
-/// The lines so far, each newline-ended, and what the last line will list of them.
+/// Builds a signature base line by line, and collects the identifiers for its last line.
 struct BaseBuilder {
     lines: String,
-    /// The component identifier of each line, a blank before each but the first.
+    /// The component identifiers of the lines so far, separated by spaces.
     identifiers: String,
 }
 
@@ -150,7 +153,7 @@ impl BaseBuilder {
         Self { lines: String::with_capacity(capacity), identifiers }
     }
 
-    /// Starts the line of a component, `parameters` being `;req`, `;bs` or nothing.
+    /// Starts a component's line. `parameters` is `;req`, `;bs` or empty.
     fn start_line(&mut self, name: &str, parameters: &str) {
         let start = self.lines.len();
         self.lines.push('"');
@@ -215,7 +218,7 @@ impl BaseBuilder {
         Ok(())
     }
 
-    /// RFC 9421 section 2.1.3: each field line as a byte sequence, joined in one line.
+    /// Writes all `set-cookie` values as byte sequences in one line (RFC 9421 section 2.1.3).
     fn push_cookies(&mut self, fields: &[(String, String)]) -> Result<(), ExchangeError> {
         let mut first = true;
         for (name, value) in fields.iter().filter(|(name, _)| name == "set-cookie") {
@@ -233,7 +236,7 @@ impl BaseBuilder {
         Ok(())
     }
 
-    /// Adds the last line, which lists how each line before it begins.
+    /// Adds the last line, which lists the identifiers of all earlier lines.
     fn finish(mut self) -> String {
         self.lines.push_str("\"@signature-params\": (");
         self.lines.push_str(&self.identifiers);
@@ -244,7 +247,7 @@ impl BaseBuilder {
     }
 }
 
-/// The value of a field that may stand at most once.
+/// Returns the value of a header that may appear at most once.
 fn single_header<'a>(
     fields: &'a [(String, String)],
     name: &str,

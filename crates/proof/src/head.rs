@@ -1,9 +1,9 @@
-//! The head as text: three lines that a log's replicas sign.
+//! The text form of a log head: the three lines that replicas sign.
 
 use crate::text::{base64_array, number, push_base64, push_number};
 use quorate_types::{Digest, Head};
 
-/// Origin, size and root, each newline-ended: the body of a C2SP checkpoint.
+/// Returns the body of a C2SP checkpoint: origin, size and root, each ending in a newline.
 #[must_use]
 pub fn head_text(origin: &str, head: &Head) -> String {
     let mut out = String::with_capacity(origin.len() + 68);
@@ -16,7 +16,7 @@ pub fn head_text(origin: &str, head: &Head) -> String {
     out
 }
 
-/// Reads exactly three lines: the origin as it stands, and the head.
+/// Parses exactly three lines into the unvalidated origin and the head.
 pub(crate) fn parse_head(text: &str) -> Option<(&str, Head)> {
     let mut lines = text.strip_suffix('\n')?.split('\n');
     let origin = lines.next().filter(|origin| !origin.is_empty())?;

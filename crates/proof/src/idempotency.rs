@@ -1,8 +1,8 @@
 //! The two forms of an `Idempotency-Key`: a quoted string (RFC 8941), or the same text without
 //! quotes, as many clients send it.
 //!
-//! Both forms are one key. An exchange holds the form that the client sent, because a verifier
-//! rebuilds the exchange from the client's request. Whatever compares keys uses [`quoted_form`].
+//! Both forms are the same key. An exchange holds the form that the client sent, because a verifier
+//! rebuilds the exchange from the client's request. To compare keys, use [`quoted_form`].
 
 use crate::request_check::quoted_string;
 use quorate_types::Request;
@@ -11,7 +11,7 @@ use std::borrow::Cow;
 /// The header's name, in lower case.
 pub const HEADER: &str = "idempotency-key";
 
-/// Whether a value is a key without quotes: printable ASCII without blanks, `"` and `\`.
+/// Whether a value is a key without quotes: printable ASCII without spaces, `"` and `\`.
 #[must_use]
 pub fn is_bare(value: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'"' && byte != b'\\';
@@ -24,18 +24,18 @@ pub fn has_bare_key(request: &Request) -> bool {
     request.field(HEADER).is_some_and(is_bare)
 }
 
-/// The key's text without its quotes; `None` for a value that is no key in either form.
+/// Returns the key's text without its quotes, or `None` if the value is not a key in either form.
 pub(crate) fn key_text(value: &str) -> Option<&str> {
     if is_bare(value) { Some(value) } else { quoted_string(value) }
 }
 
-/// The form in which keys are compared. Any value but a bare key is returned unchanged.
+/// Returns the form in which keys are compared. Only a key without quotes is changed.
 #[must_use]
 pub fn quoted_form(value: &str) -> Cow<'_, str> {
     if is_bare(value) { format!("\"{value}\"").into() } else { value.into() }
 }
 
-/// The same key in its other form, if it has one.
+/// Returns the same key in its other form, if it has one.
 #[must_use]
 pub fn other_form(value: &str) -> Option<String> {
     if is_bare(value) {

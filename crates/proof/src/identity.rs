@@ -1,24 +1,24 @@
-//! Who a client is, and what a retry must repeat: the keys of at-most-once.
+//! Client identities and request fingerprints, which at-most-once execution uses to detect retries.
 
 use crate::{idempotency, tree::sha256};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, PublicKey, Request};
 use sha2::{Digest as _, Sha256};
 
-/// Whose `Idempotency-Key` it is.
+/// The identity of a client. Each identity has its own namespace of idempotency keys.
 #[derive(
     BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd,
 )]
 pub enum Client {
-    /// A client that signs; known by its key.
+    /// A client that signs its requests, identified by its public key.
     Key(PublicKey),
-    /// A client with credentials; known by the SHA-256 of its `Authorization`.
+    /// A client with credentials, identified by the SHA-256 of its `Authorization` header.
     Authorization(Digest),
-    /// Anybody else: all share one name, so their keys must be unguessable.
+    /// Any other client. All of them share one namespace, so their keys must be unguessable.
     Anonymous,
 }
 
-/// The client of a request: its signing key, else a hash of `Authorization`, else anonymous.
+/// Identifies a request's client by its signing key, or else by its `Authorization` header.
 #[must_use]
 pub fn client_of(request: &Request) -> Client {
     if let Some(signature) = &request.signature {
@@ -30,18 +30,18 @@ pub fn client_of(request: &Request) -> Client {
     }
 }
 
-/// What two requests under one key must share to be the same: method, path, query, content digest
-/// and covered fields. Neither salt nor signature: a retry draws and signs anew.
+/// Hashes the parts that a retry must repeat: method, path, query, body and covered headers. It
+/// omits the salt and the signature, because each retry gets new ones.
 #[must_use]
 pub fn fingerprint(request: &Request) -> Digest {
     fingerprint_with(request, |_| true)
 }
 
-/// The same over those fields that count.
+/// Like [`fingerprint`], but hashes only the headers that `is_included` accepts.
 pub(crate) fn fingerprint_with(request: &Request, is_included: impl Fn(&str) -> bool) -> Digest {
     let mut hash = Sha256::new().chain_update(b"quorate-fingerprint/1");
     let mut add_part = |bytes: &[u8]| {
-        // The length ahead of each part keeps parts from flowing into one another.
+        // The length prefix keeps the boundaries between parts unambiguous.
         hash.update((bytes.len() as u64).to_be_bytes());
         hash.update(bytes);
     };

@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 use std::fmt;
 use thiserror::Error;
 
-/// What a key signs.
+/// The type of a verifier key.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum KeyKind {
     /// Type 0x01: a log's plain Ed25519 signature over a head.
@@ -15,12 +15,12 @@ pub enum KeyKind {
     Cosigner = 4,
 }
 
-/// A public key with its name and id, as notes refer to it.
+/// A public key with the name and id by which signed notes refer to it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct VerifierKey {
     /// The name in signature lines.
     pub name: String,
-    /// What it signs.
+    /// The key's type.
     pub kind: KeyKind,
     /// The first four bytes of SHA-256(name || newline || kind || key).
     pub id: [u8; 4],
@@ -31,19 +31,19 @@ pub struct VerifierKey {
 /// Why a text is not a verifier key.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub enum KeyError {
-    /// Not `NAME+ID+BASE64` in its one spelling.
+    /// The text is not a canonical `NAME+ID+BASE64`.
     #[error("not a verifier key of the form NAME+ID+BASE64")]
     Malformed,
-    /// Another type than 0x01 and 0x04.
+    /// The type is neither 0x01 nor 0x04.
     #[error("a verifier key of another type than 0x01 and 0x04")]
     Kind,
-    /// The id is not that of name, type and key.
+    /// The id does not match the name, type and key.
     #[error("the verifier key's id is wrong")]
     Id,
 }
 
 impl KeyError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -55,7 +55,7 @@ impl KeyError {
 }
 
 impl VerifierKey {
-    /// A key under a name; the id follows.
+    /// Creates a verifier key and computes its id.
     #[must_use]
     pub fn new(name: impl Into<String>, kind: KeyKind, key: PublicKey) -> Self {
         let name = name.into();
@@ -67,10 +67,10 @@ impl VerifierKey {
         Self { name, kind, id: [hash[0], hash[1], hash[2], hash[3]], key }
     }
 
-    /// Reads a verifier key; its `Display` gives the text back.
+    /// Parses a verifier key. `Display` reproduces the text. It does not check for a weak key.
     ///
     /// # Errors
-    /// [`KeyError`]; the id is computed again and compared. Weakness of the key is not looked at.
+    /// [`KeyError`] if the text is malformed, the type is unsupported, or the id does not match.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let mut parts = text.splitn(3, '+');
         let mut part = || parts.next().ok_or(KeyError::Malformed);
@@ -78,7 +78,7 @@ impl VerifierKey {
         if !is_key_name(name) {
             return Err(KeyError::Malformed);
         }
-        // Another algorithm's key may have any length; its first byte says what it is.
+        // A key of another algorithm may have any length, so check the type byte first.
         let material = base64_bytes(material).ok_or(KeyError::Malformed)?;
         let (kind, key) = match material.split_first() {
             Some((1, key)) => (KeyKind::Log, key),

@@ -1,31 +1,32 @@
-//! What a client needs to check a response, and nothing else.
+//! Everything that a client needs to verify a response. Start with [`verify()`] and [`Policy`].
 //!
-//! No I/O, no clock, no async: it also builds for `wasm32-unknown-unknown`. The way of a proof,
-//! which is the order of these files:
+//! The crate has no I/O, clock or async code, so it also builds for `wasm32-unknown-unknown`.
+//! Public names follow RFC 9110, which calls a header a *field* and a body *content*. The modules
+//! are listed in the order in which a proof is built and verified:
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`tree`] | RFC 6962 hashes, inclusion paths, the frontier that a log grows at |
-//! | [`coverage`] | which fields an exchange covers, and `Quorate-Covers` |
+//! | [`tree`] | RFC 6962 hashes, inclusion paths, and the frontier of a growing log |
+//! | [`coverage`] | the headers that an exchange covers, and `Quorate-Covers` |
 //! | [`exchange`] | a request and its response as one RFC 9421 signature base; its salted hash |
-//! | [`passing`] | which fields pass between clients and the service, by the chain's rules |
-//! | [`public_url`] | under which URL a client reached the service |
-//! | [`request_check`] | what every replica demands of a request's form |
-//! | [`entry`] | the short public text that stands in the log for an exchange |
+//! | [`passing`] | the headers that pass between clients and the service |
+//! | [`public_url`] | the URL at which a client reached the service |
+//! | [`request_check`] | the form that replicas require of a request |
+//! | [`entry`] | the short public text that represents an exchange in the log |
 //! | [`origin`], [`key`] | the log's name, and C2SP verifier keys |
-//! | [`head`], [`cosignature`], [`checkpoint`] | the log's head, what replicas sign, the signed note |
-//! | [`certificate`] | its cosignatures in one line |
+//! | [`head`], [`cosignature`], [`checkpoint`] | the log head, its signed message, the signed note |
+//! | [`certificate`] | all cosignatures of a head in one line |
 //! | [`tlog_proof`] | the C2SP proof text |
-//! | [`policy`] | the trust root, a C2SP policy with nested groups |
-//! | [`chain_rules`] | by which rules the log was made |
-//! | [`strict`] | the one rule by which signatures in proofs are checked |
-//! | [`mod@verify`] | the verifier, for responses and for stable certificates |
-//! | [`saved`] | `request.http` and `response.http` |
-//! | [`resaved`] | what an editor did to these two |
-//! | [`client_signature`] | a client's own RFC 9421 signature |
-//! | [`receipt`] | layer 2: soft and final receipts |
+//! | [`policy`] | the trust root: a C2SP policy with nested groups |
+//! | [`chain_rules`] | the version of the rules that a chain follows |
+//! | [`strict`] | strict Ed25519 verification, which all proofs use |
+//! | [`mod@verify`] | the verifier for responses and stable certificates |
+//! | [`saved`] | the files `request.http` and `response.http` |
+//! | [`resaved`] | the repair of these files after an editor has saved them |
+//! | [`client_signature`] | a client's RFC 9421 signature |
+//! | [`receipt`] | the soft and final receipts of layer 2 |
 //! | [`idempotency`] | the two forms of an `Idempotency-Key` |
-//! | [`identity`] | who a client is and what a retry repeats, for at-most-once |
+//! | [`identity`] | client identities and request fingerprints, for at-most-once execution |
 
 pub mod certificate;
 pub mod chain_rules;

@@ -1,4 +1,4 @@
-//! The origin: a log's name for the chain's whole life.
+//! The origin: the permanent name of a chain's log.
 
 use quorate_types::{Chain, FaultModel};
 use std::fmt;
@@ -7,11 +7,11 @@ use thiserror::Error;
 /// `NAME/quorate/CHAIN/MODEL`: the first line of every head, and the name of every log key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Origin {
-    /// The public authority of the service, in lower case, with a port where it has one.
+    /// The service's public host name, in lower case, with its port if it has one.
     pub name: String,
-    /// Sixteen lower-case hex digits.
+    /// The chain's id.
     pub chain: Chain,
-    /// What the replicas' quorum withstands.
+    /// The fault model of the replicas.
     pub model: FaultModel,
 }
 
@@ -21,7 +21,7 @@ pub struct Origin {
 pub struct OriginError;
 
 impl OriginError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "origin-malformed"
@@ -29,10 +29,11 @@ impl OriginError {
 }
 
 impl Origin {
-    /// Reads an origin; its `Display` gives the text back.
+    /// Parses an origin. `Display` reproduces the text.
     ///
     /// # Errors
-    /// [`OriginError`] for any other text. NAME is graphic ASCII without `/`, `+` and capitals.
+    /// [`OriginError`] if the text has another form. NAME must be graphic ASCII without `/`, `+` or
+    /// upper-case letters.
     pub fn parse(text: &str) -> Result<Self, OriginError> {
         let mut parts = text.split('/');
         let mut part = || parts.next().ok_or(OriginError);
@@ -49,7 +50,7 @@ impl Origin {
         Ok(Self { name: name.to_owned(), chain, model })
     }
 
-    /// Whether NAME, its port aside, ends in `.localhost`: keys for development only.
+    /// Whether the host in NAME ends in `.localhost`, which marks the keys as for development only.
     #[must_use]
     pub fn is_development(&self) -> bool {
         let host = match self.name.rsplit_once(':') {
@@ -60,7 +61,7 @@ impl Origin {
     }
 }
 
-/// RFC 9421 section 2.2.3 has authorities in lower case; C2SP key names have no `+`.
+/// RFC 9421 section 2.2.3 requires lower-case authorities, and C2SP key names cannot contain `+`.
 fn is_name(name: &str) -> bool {
     let is_allowed =
         |byte: u8| byte.is_ascii_graphic() && byte != b'+' && !byte.is_ascii_uppercase();

@@ -1,16 +1,17 @@
-//! Which header fields pass between clients and the service, and what of them an exchange holds.
+//! The headers that pass between clients and the service, and how an exchange covers them.
 //!
-//! On chains of the first rules those that [`Coverage`] names pass, and no others. On those of the
-//! second all end-to-end fields pass, but for short lists that `docs/http.md` publishes:
+//! Under version 1 of the chain rules, only the headers in [`Coverage`] pass. Under version 2, all
+//! end-to-end headers pass, except for the short lists in `docs/reference/http.md`. An *extra*
+//! header is one that passes although the service's coverage does not name it.
 //!
-//! - **In a response** each field that passes is covered. So a response announces the further
-//!   fields that it has itself, in the order of their names; one that stands in several lines has
-//!   its values joined by `, `, as RFC 9110 section 5.3 allows.
-//! - **In a request** only the fields of every exchange are covered by their values, because a
-//!   verifier does not see all others: browsers add some. One covered field of the response,
-//!   [`BOUND`], holds a salted digest of each further one. Who sent a field can check it.
+//! - **In a response**, every header that passes is covered. Each response lists its own extra
+//!   headers in `Quorate-Covers`, sorted by name. The values of a repeated header are joined with
+//!   `, `, as RFC 9110 section 5.3 allows.
+//! - **In a request**, extra headers are not covered by value, because a verifier may not see all
+//!   of them: browsers add some. Instead, the covered response header [`BOUND`] holds a salted
+//!   digest of each extra header. A client can check the digests of the headers that it sent.
 //!
-//! [`FieldRules`] has one answer to every question about this, for gateways, replicas and audits.
+//! Gateways, replicas and audits all apply these rules through [`FieldRules`].
 
 use crate::{
     chain_rules::ChainRules,
@@ -25,39 +26,41 @@ use quorate_types::{Digest, Request, Response, Salt};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
-/// The response field that binds further request fields: `origin=:..:, referer=:..:`.
+/// The response header that holds the digests of extra request headers:
+/// `origin=:..:, referer=:..:`.
 pub const BOUND: &str = "bound-request-fields";
 
-/// The response field that names the entry whose answer a retry gets again, in an entry of its own.
+/// The response header that names the entry of the first response, when a retry gets that response
+/// again in a new entry.
 pub const FIRST_ANSWER: &str = "first-answer";
 
-/// The covered request fields by which clients show who they are. They are refreshed now and then.
+/// The covered request headers that authenticate a client. Their values may change between retries.
 pub const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 
-/// How many bytes of a digest stand for a request field. Nobody can find another value for a field
-/// that was sent, which is all that is asked of them.
+/// The length of a request header's digest. It only has to resist second preimages.
 const BINDING_DIGEST_BYTES: usize = 16;
 
-/// What [`BOUND`] takes for a field beside its name.
+/// The bytes that [`BOUND`] needs for each header, in addition to the header's name.
 pub(crate) const BINDING_OVERHEAD_BYTES: usize = 32;
 
-/// Which fields pass on a chain with this service, and what exchanges hold of them.
+/// The rules for which headers pass and how exchanges cover them, for one chain and service.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldRules<'a> {
     /// The rules that the chain follows.
     pub chain: ChainRules,
-    /// The service's own extra fields.
+    /// The headers that the service's configuration covers.
     pub coverage: &'a Coverage,
 }
 
 impl FieldRules<'_> {
-    /// Whether a request field, in lower case, reaches the service beside the covered ones.
+    /// Whether a request header is an extra one: it reaches the service, but is not covered by
+    /// value. `name` must be in lower case.
     #[must_use]
     pub fn is_further(self, name: &str) -> bool {
         self.chain >= ChainRules::V2 && !self.is_covered(name) && request_header_passes(name)
     }
 
-    /// Whether this is the gateway's word for the URL that its client used.
+    /// Whether this is the header in which the gateway records the URL that its client used.
     pub(crate) fn is_forwarded(self, name: &str, value: &str) -> bool {
         self.chain >= ChainRules::V2
             && name == FORWARDED
@@ -68,7 +71,7 @@ impl FieldRules<'_> {
         self.coverage.request_fields().any(|covered| covered == name)
     }
 
-    /// Whether a request has the form in which requests are ordered. No signature is checked here.
+    /// Checks that a request has the form required for ordering. It does not verify signatures.
     ///
     /// # Errors
     /// [`RequestFault`], with the status for the client and a stable code.
@@ -76,19 +79,21 @@ impl FieldRules<'_> {
         check_request_under(request, self)
     }
 
-    /// As [`Self::check_request`], but a key without quotes is refused. It is for replaying logs
-    /// that hold such a refusal as an answer.
+    /// Like [`Self::check_request`], but refuses an idempotency key without quotes. It is needed to
+    /// replay logs that contain such a refusal as a response.
     ///
     /// # Errors
-    /// [`RequestFault`].
+    /// [`RequestFault::Key`] for a key without quotes, and otherwise as for
+    /// [`Self::check_request`].
     pub fn check_request_quoted(self, request: &Request) -> Result<(), RequestFault> {
         check_request_quoted(request, self)
     }
 
-    /// A service's response as clients see it and logs hold it: what does not pass is dropped, and
-    /// defaults and announcements are added. A response that went through here stays as it is.
+    /// Converts a service's response to the form that clients see and logs store. It drops the
+    /// headers that do not pass, and adds the default headers and `Quorate-Covers`. It is
+    /// idempotent.
     ///
-    /// What cannot be repaired is left for [`Self::base`] to refuse.
+    /// It leaves any other problem for [`Self::base`] to refuse.
     #[must_use]
     pub fn response(self, request: &Request, response: Response) -> Response {
         match self.chain {
@@ -119,7 +124,7 @@ impl FieldRules<'_> {
             }
         }
         if is_head && !body.is_empty() {
-            // What a GET would have been answered with.
+            // Report the length of the body that a GET would have received.
             extra.entry("content-length".to_owned()).or_insert_with(|| body.len().to_string());
         }
         if request.method == "HEAD" {
@@ -143,10 +148,10 @@ impl FieldRules<'_> {
         }
     }
 
-    /// The signature base of a request and a response that [`Self::response`] gave.
+    /// Builds the signature base of a request and a response from [`Self::response`].
     ///
     /// # Errors
-    /// As [`exchange_base`].
+    /// As for [`exchange_base`].
     pub fn base(
         self,
         authority: &str,
@@ -163,8 +168,8 @@ impl FieldRules<'_> {
         }
     }
 
-    /// What two requests under one key must share to be the same. Further fields do not count:
-    /// browsers change them between two tries. Neither do credentials, which are refreshed.
+    /// Hashes the parts of a request that a retry must repeat. Version 2 omits extra headers, which
+    /// browsers change between attempts, and credentials, which clients refresh.
     #[must_use]
     pub fn fingerprint(self, request: &Request) -> Digest {
         let is_included = |name: &str| {
@@ -173,13 +178,14 @@ impl FieldRules<'_> {
         fingerprint_with(request, is_included)
     }
 
-    /// The same with credentials: what the first answer's proof has in common with this request.
+    /// Like [`Self::fingerprint`], but includes the credentials. If it equals that of the first
+    /// attempt, the first response's proof also covers this request.
     #[must_use]
     pub fn whole_fingerprint(self, request: &Request) -> Digest {
         fingerprint_with(request, |name| self.chain == ChainRules::V1 || self.is_covered(name))
     }
 
-    /// The value of [`BOUND`]; `None` where the request has no further fields.
+    /// Returns the value of [`BOUND`], or `None` if the request has no extra headers.
     fn binding_value(self, request: &Request) -> Option<String> {
         let mut out = String::new();
         for (name, value) in request.fields.iter().filter(|(name, _)| !self.is_covered(name)) {
@@ -194,15 +200,15 @@ impl FieldRules<'_> {
     }
 }
 
-/// The first 16 bytes of SHA-256(salt || "NAME: VALUE"), which stand for a request field.
+/// Returns the first 16 bytes of SHA-256(salt || "NAME: VALUE").
 fn header_digest(salt: &Salt, name: &str, value: &str) -> [u8; BINDING_DIGEST_BYTES] {
     let hash = Sha256::new().chain_update(salt.0).chain_update(name);
     let hash: [u8; 32] = hash.chain_update(": ").chain_update(value).finalize().into();
     std::array::from_fn(|index| hash[index])
 }
 
-/// The first field that a client sent and that did not reach the service as it was sent, by what
-/// the response says of it. Fields that never pass do not count.
+/// Returns the first header that the client sent and that, according to `bound`, did not reach the
+/// service unchanged. It ignores headers that never pass.
 pub(crate) fn find_unbound_header(
     rules: FieldRules<'_>,
     sent: &[(String, String)],
@@ -215,7 +221,7 @@ pub(crate) fn find_unbound_header(
         |name: &str| connection.split(',').any(|it| it.trim().eq_ignore_ascii_case(name));
     let extra =
         given.into_iter().filter(|(name, _)| rules.is_further(name) && !is_connection_option(name));
-    // A proxy on the way adds its own preferences.
+    // A proxy may add its own preferences to `Prefer`.
     let mut extra = extra.filter(|(name, value)| name != "prefer" && is_covered_value(value));
     let is_bound = |name: &str, value: &str| {
         let mut expected = format!("{name}=");
@@ -225,7 +231,7 @@ pub(crate) fn find_unbound_header(
     extra.find(|(name, value)| !is_bound(name, value)).map(|(name, _)| name)
 }
 
-/// Fields by their names in lower case, the values of several lines joined (RFC 9110 section 5.3).
+/// Maps each lower-case header name to its values, joined with `, ` (RFC 9110 section 5.3).
 #[must_use]
 pub fn joined_fields<'a>(
     fields: impl Iterator<Item = (&'a str, &'a str)>,
@@ -241,7 +247,7 @@ pub fn joined_fields<'a>(
     joined
 }
 
-/// Joins two lines of one field; an empty one adds nothing to a list.
+/// Appends another value of the same header. An empty value adds nothing to the list.
 fn push_joined(first: &mut String, next: &str) {
     if !first.is_empty() && !next.is_empty() {
         first.push_str(", ");
@@ -249,8 +255,8 @@ fn push_joined(first: &mut String, next: &str) {
     first.push_str(next);
 }
 
-/// Fields that speak of a connection and not of a message (RFC 9110 section 7.6.1), and `Proxy`,
-/// which programs behind CGI take for the name of a proxy.
+/// Whether a header is hop-by-hop (RFC 9110 section 7.6.1). This includes `Proxy`, which CGI
+/// programs mistake for their proxy setting.
 fn is_hop_by_hop(name: &str) -> bool {
     name.starts_with("proxy-")
         || matches!(
@@ -266,18 +272,18 @@ fn is_hop_by_hop(name: &str) -> bool {
         )
 }
 
-/// Fields by which tracing tools find what belongs together: each hop has its own.
+/// Whether a header carries tracing context, which differs at each hop.
 fn is_tracing(name: &str) -> bool {
     matches!(name, "baggage" | "traceparent" | "tracestate")
 }
 
-/// Whether a request field passes. Names of other characters than letters, digits and hyphens do
-/// not: behind CGI, WSGI and the like `X_Forwarded_For` is `X-Forwarded-For`.
+/// Whether a request header passes. Its name may contain only letters, digits and hyphens, because
+/// CGI, WSGI and similar interfaces treat `X_Forwarded_For` as `X-Forwarded-For`.
 fn request_header_passes(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_stripped = matches!(
         name,
-        // The gateway's part of the conversation.
+        // The gateway handles these itself.
         "accept-encoding"
             | "content-digest"
             | "content-encoding"
@@ -288,7 +294,7 @@ fn request_header_passes(name: &str) -> bool {
             | "host"
             | "signature"
             | "signature-input"
-            // What a proxy says, and a client must not.
+            // Only a proxy may set these, never a client.
             | "cdn-loop"
             | "client-ip"
             | "forwarded"
@@ -314,13 +320,13 @@ fn request_header_passes(name: &str) -> bool {
         && !reserved_prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether a response field, in lower case, passes on chains of the second rules, beside those of
-/// every exchange.
+/// Whether a response header passes under version 2, in addition to the standard covered ones.
+/// `name` must be in lower case.
 #[must_use]
 pub fn response_field_passes(name: &str) -> bool {
     let is_stripped = matches!(
         name,
-        // The gateway's part of the conversation.
+        // The gateway handles these itself.
         "alt-svc"
             | "content-digest"
             | "content-encoding"
@@ -329,7 +335,7 @@ pub fn response_field_passes(name: &str) -> bool {
             | "server"
             | "server-timing"
             | "via"
-            // What differs between instances, and says nothing about the answer.
+            // These differ between instances, and are not part of the result.
             | "x-correlation-id"
             | "x-process-time"
             | "x-request-id"

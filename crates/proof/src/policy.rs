@@ -14,13 +14,14 @@ use std::{
 };
 use thiserror::Error;
 
-/// The deepest nesting of groups: a group of witnesses is one deep.
+/// The maximum nesting depth of groups. A group of witnesses has depth 1.
 pub const NESTING_MOST: usize = 32;
 
-/// The longest policy text, in bytes.
+/// The maximum length of a policy, in bytes.
 pub const POLICY_BYTES_MOST: usize = 1 << 20;
 
-/// Whose signatures make a head believed. Replica `i` has the `i`-th log and the `i`-th witness.
+/// The keys and the quorum that a client trusts to sign log heads. Replica `i` has the `i`-th log
+/// key and the `i`-th witness key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Policy {
     text: String,
@@ -40,72 +41,71 @@ struct Group {
     depth: usize,
 }
 
-/// Part of a group: places in the lists of witnesses and groups.
+/// A member of a group, as an index into the list of witnesses or of groups.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Member {
     Witness(usize),
     Group(usize),
 }
 
-/// Why a text is not a policy, with the line, counted from 1.
+/// Why a text is not a valid policy. The number in a variant is a line number, counted from 1.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum PolicyError {
-    /// More than [`POLICY_BYTES_MOST`] bytes.
+    /// The text is longer than [`POLICY_BYTES_MOST`] bytes.
     #[error("the policy has more than 1 MiB")]
     TooLong,
-    /// No newline at the end, or a control character.
+    /// The text has no final newline, or has a control character.
     #[error("the policy is not lines of text")]
     Text,
-    /// A line that is none of `log`, `witness`, `group`, `quorum` in their forms.
+    /// The line is not a well-formed `log`, `witness`, `group` or `quorum` line.
     #[error("line {0} is none of log, witness, group and quorum")]
     Line(usize),
-    /// A key that is no verifier key.
+    /// The verifier key is invalid.
     #[error("line {0}: {1}")]
     Key(usize, KeyError),
-    /// A log's key on a witness line, or the other way round.
+    /// A witness line has a log key, or a log line has a cosigner key.
     #[error("line {0}: a key of the wrong type")]
     KeyKind(usize),
-    /// A key of small order, or not canonically encoded, or no key at all.
+    /// The key has small order, is not canonically encoded, or is not a curve point.
     #[error("line {0}: a weak key")]
     WeakKey(usize),
-    /// A public key that stood before, under whatever name and type, or another key of that name
-    /// and id.
+    /// An earlier line has the same public key, with any name and type, or the same name and id.
     #[error("line {0}: a key that stood before")]
     SameKey(usize),
-    /// A log's name that is no origin, or not that of the logs before.
+    /// The log's name is not a valid origin, or differs from that of an earlier log.
     #[error("line {0}: the log's name is not the one origin")]
     Origin(usize),
-    /// A name, of a witness, a group or a cosigner, that stood before, or `none`.
+    /// The name of a witness, group or cosigner is a duplicate, or is `none`.
     #[error("line {0}: a name that stood before, or is reserved")]
     Name(usize),
-    /// A group's or the quorum's reference to what was not named before.
+    /// A group or the quorum refers to a name that no earlier line defines.
     #[error("line {0}: an unknown name, or `none`")]
     Unknown(usize),
-    /// A member that belongs to a group already.
+    /// The member already belongs to a group.
     #[error("line {0}: a member that belongs to a group already")]
     MemberTwice(usize),
-    /// A threshold that is not between 1 and the number of members.
+    /// The threshold is not between 1 and the number of members.
     #[error("line {0}: the threshold cannot be met, or asks for nothing")]
     Threshold(usize),
-    /// More than [`NESTING_MOST`] groups inside one another.
+    /// Groups are nested more than [`NESTING_MOST`] deep.
     #[error("line {0}: groups nest too deeply")]
     Nesting(usize),
-    /// More witnesses, logs or groups than any committee has.
+    /// There are more than [`Committee::MOST`] witnesses, logs or groups.
     #[error("line {0}: more than {most} lines of a kind", most = Committee::MOST)]
     TooMany(usize),
-    /// A second quorum.
+    /// The policy has a second `quorum` line.
     #[error("line {0}: a second quorum")]
     SecondQuorum(usize),
-    /// No log.
+    /// The policy has no `log` line.
     #[error("the policy names no log")]
     NoLog,
-    /// No quorum.
+    /// The policy has no `quorum` line.
     #[error("the policy names no quorum")]
     NoQuorum,
 }
 
 impl PolicyError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -129,10 +129,10 @@ impl PolicyError {
 }
 
 impl Policy {
-    /// Reads a policy; [`Self::text`] gives the text back byte for byte.
+    /// Parses a policy. [`Self::text`] reproduces the text byte for byte.
     ///
     /// # Errors
-    /// [`PolicyError`], with the line at fault.
+    /// [`PolicyError`] for the first problem, with its line number if it has one.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
         if text.len() > POLICY_BYTES_MOST {
             return Err(PolicyError::TooLong);
@@ -149,13 +149,13 @@ impl Policy {
         parser.finish(text)
     }
 
-    /// The text, as it was read.
+    /// The text that was parsed.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// SHA-256 of the text: what a policy entry names.
+    /// Returns the SHA-256 of the text, which a policy entry in the log records.
     #[must_use]
     pub fn digest(&self) -> Digest {
         sha256(self.text.as_bytes())
@@ -167,7 +167,7 @@ impl Policy {
         &self.origin
     }
 
-    /// The origin as text, a head's first line.
+    /// The origin as text, which is the first line of every head.
     #[must_use]
     pub fn origin_text(&self) -> &str {
         &self.origin_text
@@ -191,17 +191,17 @@ impl Policy {
         self.origin.is_development()
     }
 
-    /// The witnesses that the quorum asks, by their places.
+    /// Returns the indices of the witnesses that count towards the quorum.
     pub fn quorum_witnesses(&self) -> impl Iterator<Item = usize> + '_ {
         let witnesses = self.in_quorum.iter().enumerate();
         witnesses.filter_map(|(index, &counts)| counts.then_some(index))
     }
 
-    /// Whether the witnesses that signed, by their places, satisfy the quorum.
+    /// Whether the signers satisfy the quorum. `signed[i]` says whether witness `i` signed.
     #[must_use]
     pub fn is_satisfied(&self, signed: &[bool]) -> bool {
         let mut satisfied: Vec<bool> = Vec::with_capacity(self.groups.len());
-        // A group refers to earlier groups only, so one pass decides all.
+        // A group refers only to earlier groups, so one pass evaluates all of them.
         for group in &self.groups {
             let count = group
                 .members
@@ -221,7 +221,7 @@ fn is_member_satisfied(member: Member, signed: &[bool], satisfied: &[bool]) -> b
     }
 }
 
-/// What was read so far.
+/// The state of the parser after the lines so far.
 #[derive(Default)]
 struct Parser {
     origin: Option<Origin>,
@@ -281,7 +281,7 @@ impl Parser {
         Ok(())
     }
 
-    /// A sound key of the kind that the line asks for, and that stood nowhere before.
+    /// Parses a key, and checks that it is valid, has the expected type and is not a duplicate.
     fn key(
         &mut self,
         line_number: usize,
@@ -295,7 +295,7 @@ impl Parser {
         if !is_sound_key(&key.key) {
             return Err(PolicyError::WeakKey(line_number));
         }
-        // A signature line names a key by name and id, which therefore must be one key's.
+        // A signature line identifies its key by name and id, so that pair must be unique.
         let is_new_id = self.key_ids.insert((key.name.clone(), key.id));
         if !self.keys.insert(key.key) || !is_new_id {
             return Err(PolicyError::SameKey(line_number));
@@ -367,7 +367,7 @@ impl Parser {
         let quorum = self.quorum.ok_or(PolicyError::NoQuorum)?;
         let mut in_quorum = vec![false; self.witnesses.len()];
         let mut members = vec![quorum];
-        // Ends, because each name belongs to at most one group.
+        // The loop ends because each name belongs to at most one group.
         while let Some(member) = members.pop() {
             match member {
                 Member::Witness(index) => {
@@ -402,9 +402,9 @@ fn check_count(line_number: usize, lines: usize) -> Result<(), PolicyError> {
     }
 }
 
-/// The text of a policy in which any `threshold` of the replicas make a quorum.
+/// Writes a policy in which any `threshold` of the replicas form a quorum.
 ///
-/// `members` are (cosigner name, cosigner key, log key) of replica 0, 1 and so on.
+/// `members` has (cosigner name, cosigner key, log key) for each replica, in order.
 #[must_use]
 pub fn flat_policy(
     origin: &Origin,

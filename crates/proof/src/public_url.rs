@@ -1,25 +1,25 @@
-//! Under which URL a client reached the service.
+//! The URL at which a client reached the service.
 //!
-//! A service makes links and compares origins with it, so that all its instances must be told the
-//! same. The order records it where it is not the usual one: as the request field `forwarded`
-//! (RFC 7239) that the admitting gateway writes, and never a client.
+//! A service uses it to build links and to compare origins, so all its instances must get the same
+//! URL. If it is not the default one, the admitting gateway records it in the ordered request, in
+//! the `forwarded` header (RFC 7239). A client can never set that header.
 
 use crate::text::is_covered_value;
 
-/// The request field that records it.
+/// The request header that records the URL.
 pub const FORWARDED: &str = "forwarded";
 
-/// A URL without path: `https://shop.example:8443`.
+/// A URL without a path, such as `https://shop.example:8443`.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct PublicUrl {
-    /// Whether clients speak TLS.
+    /// Whether clients use TLS.
     pub is_by_tls: bool,
-    /// Host and port as a client's `Host` names them, in lower case, without the scheme's own port.
+    /// The host and port from a client's `Host` header, in lower case and without the default port.
     pub authority: String,
 }
 
 impl PublicUrl {
-    /// The URL of a scheme and an authority; `None` for what is no authority.
+    /// Creates a URL from a scheme and an authority. Returns `None` if the authority is invalid.
     #[must_use]
     pub fn new(is_by_tls: bool, authority: &str) -> Option<Self> {
         let default_port = if is_by_tls { ":443" } else { ":80" };
@@ -30,7 +30,7 @@ impl PublicUrl {
         is_valid.then(|| Self { is_by_tls, authority: authority.to_owned() })
     }
 
-    /// Reads `http://HOST` or `https://HOST:PORT`.
+    /// Parses `http[s]://HOST[:PORT]`.
     #[must_use]
     pub fn parse(url: &str) -> Option<Self> {
         let by_tls = url.strip_prefix("https://");
@@ -38,13 +38,13 @@ impl PublicUrl {
         Self::new(by_tls.is_some(), authority.strip_suffix('/').unwrap_or(authority))
     }
 
-    /// The value of [`FORWARDED`].
+    /// Returns the value of the [`FORWARDED`] header.
     #[must_use]
     pub fn forwarded(&self) -> String {
         format!("host=\"{}\";proto={}", self.authority, self.scheme())
     }
 
-    /// Reads what [`Self::forwarded`] writes, and nothing else.
+    /// Parses a [`FORWARDED`] value. It accepts only the form that [`Self::forwarded`] writes.
     #[must_use]
     pub fn of_forwarded(value: &str) -> Option<Self> {
         let (authority, scheme) = value.strip_prefix("host=\"")?.split_once("\";proto=")?;
@@ -58,7 +58,7 @@ impl PublicUrl {
         if self.is_by_tls { "https" } else { "http" }
     }
 
-    /// The port, whether it is named or the scheme's own.
+    /// The explicit port, or else the scheme's default port.
     #[must_use]
     pub fn port(&self) -> &str {
         let named = self.authority.rsplit_once(':').map(|(_, port)| port);
@@ -66,7 +66,7 @@ impl PublicUrl {
         named.filter(|port| port.bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(default_port)
     }
 
-    /// Whether a `Host` names this authority.
+    /// Whether a `Host` value names this authority.
     #[must_use]
     pub fn is_host(&self, host: &str) -> bool {
         Self::new(self.is_by_tls, host).is_some_and(|host| host.authority == self.authority)

@@ -1,18 +1,21 @@
-//! Receipts of layer 2: what a sequencer promises at once, and what the quorum settles later.
+//! The receipts of layer 2: a sequencer's immediate promise, and the quorum's later proof.
 //!
-//! A sequencer answers before the replicas do. Its **soft receipt** is its signature, and that of
-//! its standby, over a place, the exchange at that place, and the time by which a quorum proves it.
-//! The **final receipt** is the replicas' ordinary proof of the batch that the exchange was posted
-//! in, with a Merkle path from the exchange to that batch. Both need the policy and no network.
+//! A sequencer responds before the replicas do. In a **soft receipt**, the sequencer and its
+//! standby sign a position, the exchange at that position, and the deadline for a quorum's proof. A
+//! **final receipt** is the replicas' ordinary proof of the batch that contains the exchange, with
+//! a Merkle path from the exchange to that batch. Verifying either needs only the policy, and no
+//! network.
 //!
-//! | file | holds |
+//! Public names and formats call a position a `place`, a term an `epoch`, and a sequencer a member.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`members`] | whose signatures count: lines of the policy |
-//! | [`seal`] | what sequencer and standby sign |
-//! | [`outcome`] | what stands for one exchange below a seal and in a batch |
-//! | [`soft`] | the soft receipt, the field `Quorate-Soft` |
-//! | [`settled`] | the final receipt, the field `Quorate-Final` |
-//! | [`error`] | why a receipt is not believed |
+//! | [`members`] | the sequencers that the policy names |
+//! | [`seal`] | the statement that the sequencer and its standby sign |
+//! | [`outcome`] | the Merkle leaf that represents one exchange in a seal or a batch |
+//! | [`soft`] | the soft receipt, in the header `Quorate-Soft` |
+//! | [`settled`] | the final receipt, in the header `Quorate-Final` |
+//! | [`error`] | the reasons why a receipt is invalid |
 
 pub mod error;
 pub mod members;

@@ -1,4 +1,4 @@
-//! What a gateway demands of a request's form, and every replica again of what a gateway proposes.
+//! Checks the form of a request. The gateway applies these checks, and every replica repeats them.
 
 use crate::{
     chain_rules::ChainRules,
@@ -12,64 +12,66 @@ use crate::{
 use quorate_types::Request;
 use thiserror::Error;
 
-/// The longest `Idempotency-Key`, quotes included, in bytes.
+/// The maximum length of an `Idempotency-Key`, including its quotes, in bytes.
 pub const KEY_BYTES_MOST: usize = 255;
 
-/// The fewest characters between the quotes of an anonymous client's key: 128 bits in base64.
+/// The minimum length of an anonymous client's key, without its quotes: 128 bits in base64.
 pub const ANONYMOUS_KEY_LEAST: usize = 22;
 
-/// A key as it should look, for error messages: a random UUID.
+/// An example key for error messages: a random UUID.
 const KEY_EXAMPLE: &str = "8e03978e-40d5-43e8-bc93-6894a57f9324";
 
-/// What of the exchange's 65,535 bytes a request leaves to its response.
+/// The part of an exchange's 65,535 bytes that is reserved for the response.
 ///
-/// Enough for every answer that the order itself gives; a service's longer one is refused when
-/// its exchange is formed.
+/// It is enough for every response that the replicas generate themselves. If a service's response
+/// does not fit, building the exchange fails.
 pub const RESPONSE_RESERVE: usize = 4096;
 
 /// Why a request is refused.
+///
+/// Layer 2 logs these messages as responses, so they must never change.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum RequestFault {
-    /// Not an RFC 9110 token.
+    /// The method is not an RFC 9110 token.
     #[error("the method is not a token")]
     Method,
-    /// Not `/` and raw ASCII without blanks, `?` or `#`.
+    /// The path does not start with `/`, or is not graphic ASCII without `?` and `#`.
     #[error("the path is not in origin form")]
     Path,
-    /// Not `?` and raw ASCII without blanks or `#`.
+    /// The query does not start with `?`, or is not graphic ASCII without `#`.
     #[error("the query is not `?` and raw ASCII")]
     Query,
-    /// A field that no exchange of this service covers.
+    /// The header is not allowed in this service's exchanges.
     #[error("field `{0}` is not covered")]
     Uncovered(String),
-    /// A covered field that is repeated, or stands before one that it should follow.
+    /// The header is repeated or out of order.
     #[error("field `{0}` is repeated, or not in the order of coverage")]
     Order(String),
-    /// A covered value that is not trimmed ASCII.
+    /// The header's value is not trimmed ASCII.
     #[error("field `{0}` is not trimmed ASCII")]
     Value(String),
-    /// The key is not a quoted string of RFC 8941, and needs quotes. Layer 2 logs this text.
+    /// The idempotency key needs quotes, and is not an RFC 8941 quoted string.
     #[error("the Idempotency-Key is not in double quotes, as \"{KEY_EXAMPLE}\" is")]
     Key,
     /// The key has more than 255 bytes.
     #[error("the Idempotency-Key has more than 255 bytes; \"{KEY_EXAMPLE}\" is enough")]
     KeyTooLong,
-    /// An anonymous client's key that others could guess.
+    /// An anonymous client's key is so short that others could guess it.
     #[error(
         "an anonymous client's Idempotency-Key needs at least 22 random characters in double \
          quotes, as in \"{KEY_EXAMPLE}\""
     )]
     KeyTooShort,
-    /// The target does not fit an exchange.
+    /// The request target is too long for an exchange.
     #[error("the request target is too long")]
     TargetTooLong,
-    /// The covered fields do not fit an exchange.
+    /// The covered headers are too long for an exchange.
     #[error("the covered request fields are too long")]
     FieldsTooLong,
 }
 
 impl RequestFault {
-    /// The HTTP status that a gateway answers: 400, 414 or 431.
+    /// The HTTP status with which a gateway responds: 400, 414 or 431.
     #[must_use]
     pub fn status(&self) -> u16 {
         match self {
@@ -79,7 +81,7 @@ impl RequestFault {
         }
     }
 
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -100,8 +102,8 @@ impl RequestFault {
 
 /// Splits a request target in origin form into path and query, as an exchange holds them.
 ///
-/// `None` for every other form (`*`, `http://..`, `host:port`), for `#`, and for bytes outside
-/// graphic ASCII. Nothing is decoded or normalised.
+/// Returns `None` for any other form (`*`, `http://..`, `host:port`), for `#`, and for bytes
+/// outside graphic ASCII. It does not decode or normalize anything.
 #[must_use]
 pub fn split_target(target: &str) -> Option<(&str, &str)> {
     let index = target.find('?');
@@ -109,7 +111,8 @@ pub fn split_target(target: &str) -> Option<(&str, &str)> {
     (is_path(path) && is_query(query)).then_some((path, query))
 }
 
-/// Whether a request has the form in which requests are ordered. No signature is checked here.
+/// Checks that a request has the form required for ordering under version 1 of the chain rules. It
+/// does not verify signatures.
 ///
 /// # Errors
 /// [`RequestFault`], with the status for the client and a stable code.
@@ -117,7 +120,7 @@ pub fn check_request(request: &Request, coverage: &Coverage) -> Result<(), Reque
     check_request_under(request, FieldRules { chain: ChainRules::V1, coverage })
 }
 
-/// The same on a chain of any rules.
+/// Like [`check_request`], for any version of the chain rules.
 pub(crate) fn check_request_under(
     request: &Request,
     rules: FieldRules<'_>,
@@ -128,13 +131,13 @@ pub(crate) fn check_request_under(
     check_length(request, rules)
 }
 
-/// The same, where a key without quotes is a fault.
+/// Like [`check_request_under`], but refuses a key without quotes.
 pub(crate) fn check_request_quoted(
     request: &Request,
     rules: FieldRules<'_>,
 ) -> Result<(), RequestFault> {
     match check_request_under(request, rules) {
-        // These are the outcomes of the checks that come after the one of the key's form.
+        // These results come from the checks that follow the check of the key's form.
         Ok(())
         | Err(
             RequestFault::KeyTooShort | RequestFault::TargetTooLong | RequestFault::FieldsTooLong,
@@ -143,7 +146,7 @@ pub(crate) fn check_request_quoted(
     }
 }
 
-/// The form of method, path and query.
+/// Checks the form of the method, path and query.
 pub(crate) fn check_target(method: &str, path: &str, query: &str) -> Result<(), RequestFault> {
     if !is_token(method) {
         return Err(RequestFault::Method);
@@ -166,8 +169,8 @@ fn is_target_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && byte != b'#'
 }
 
-/// Names of the coverage in its order, then those of further fields that pass in theirs, each once,
-/// with values as an exchange holds them.
+/// Checks that the covered headers come first, in coverage order, followed by the extra headers,
+/// sorted by name. Each must appear once and have a trimmed ASCII value.
 fn check_headers(request: &Request, rules: FieldRules<'_>) -> Result<(), RequestFault> {
     let coverage = rules.coverage;
     let mut order = coverage.request_fields();
@@ -201,7 +204,7 @@ fn check_key(request: &Request) -> Result<(), RequestFault> {
     Ok(())
 }
 
-/// What stands between the quotes of an RFC 8941 string, escapes included.
+/// Returns the text between the quotes of an RFC 8941 string, with its escapes unchanged.
 pub(crate) fn quoted_string(value: &str) -> Option<&str> {
     let inner = value.strip_prefix('"')?.strip_suffix('"')?;
     let mut bytes = inner.bytes();
@@ -218,10 +221,10 @@ pub(crate) fn quoted_string(value: &str) -> Option<&str> {
     Some(inner)
 }
 
-/// Room for the request's lines and for a response beside them.
+/// Checks that an exchange has room for the request's lines and for a response.
 fn check_length(request: &Request, rules: FieldRules<'_>) -> Result<(), RequestFault> {
     let target = request.method.len() + request.path.len() + request.query.len();
-    // What binds a further field may be longer than the field.
+    // An extra header's digest may be longer than its value.
     let overhead = |name: &str| if rules.is_covered(name) { 0 } else { BINDING_OVERHEAD_BYTES };
     let header_bytes =
         |(name, value): &(String, String)| 2 * name.len() + value.len() + 16 + overhead(name);

@@ -1,20 +1,20 @@
-//! Saved exchanges that an editor saved again.
+//! Repairs saved exchanges that a text editor has changed.
 //!
-//! `request.http` and `response.http` have the line ends of HTTP and a content that is hashed byte
-//! for byte. An editor changes both without a word. [`restored`] undoes what it can, which is safe:
-//! what comes of it is verified like any other file.
+//! `request.http` and `response.http` have CRLF line endings and a body that is hashed byte for
+//! byte. An editor may change both silently. [`restored`] undoes what it can. That is safe, because
+//! the result is verified like any other file.
 
 use crate::text::number;
 use std::{borrow::Cow, fmt};
 
-/// What an editor did to a file.
+/// A change that an editor made to a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Edit {
-    /// Saved it as UTF-16.
+    /// The editor converted the file to UTF-16.
     Utf16,
-    /// Put a byte-order mark before it.
+    /// The editor added a byte-order mark (BOM).
     Mark,
-    /// Gave it other line ends than CRLF.
+    /// The editor changed the line endings.
     LineEnds,
 }
 
@@ -28,8 +28,8 @@ impl fmt::Display for Edit {
     }
 }
 
-/// The file as it was before an editor saved it again, as far as that can be told; `None` where no
-/// editor left a trace.
+/// Returns a best guess at the file's original bytes, with the change that an editor made. Returns
+/// `None` if the file shows no such change.
 #[must_use]
 pub fn restored(file: &[u8]) -> Option<(Vec<u8>, Edit)> {
     let (bytes, edit) = decode(file);
@@ -45,7 +45,7 @@ pub fn restored(file: &[u8]) -> Option<(Vec<u8>, Edit)> {
     Some((original, edit.unwrap_or(Edit::LineEnds)))
 }
 
-/// The file in UTF-8 without a mark.
+/// Converts the file to UTF-8 without a byte-order mark.
 fn decode(file: &[u8]) -> (Cow<'_, [u8]>, Option<Edit>) {
     let text = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().map(|pair| unit(*pair)).collect();
@@ -59,7 +59,7 @@ fn decode(file: &[u8]) -> (Cow<'_, [u8]>, Option<Edit>) {
     }
 }
 
-/// The lines of the head without their ends, and what follows the empty line after them.
+/// Splits a message into its head's lines, without their line endings, and its body.
 fn split_head(bytes: &[u8]) -> Option<(Vec<&[u8]>, &[u8])> {
     let (mut lines, mut rest) = (Vec::new(), bytes);
     loop {
@@ -87,7 +87,8 @@ fn content_length(lines: &[&[u8]]) -> Option<u64> {
     })
 }
 
-/// The content with the line ends that give it the length it had; as it is where none do.
+/// Restores the line endings that give the body its declared length. Returns the body unchanged if
+/// none do.
 fn restore_body(body: &[u8], length: Option<u64>) -> Cow<'_, [u8]> {
     let fits = |body: &[u8]| u64::try_from(body.len()).ok() == length.or(Some(0));
     if fits(body) {
@@ -96,14 +97,14 @@ fn restore_body(body: &[u8], length: Option<u64>) -> Cow<'_, [u8]> {
     let lines: Vec<&[u8]> = body.split(|&byte| byte == b'\n').map(trim_returns).collect();
     let ends: [&[u8]; 2] = [b"\n", b"\r\n"];
     let joined = ends.map(|end| (lines.join(end), end));
-    // All line ends are there, or else the last one was dropped or added.
+    // Try the same number of line endings, then a dropped last one, then an added last one.
     let original = joined.iter().map(|(body, _)| body.clone());
     let dropped = joined.iter().map(|(body, end)| [&body[..], *end].concat());
     let added = joined.iter().filter_map(|(body, end)| Some(body.strip_suffix(*end)?.into()));
     if let Some(found) = original.chain(dropped).chain(added).find(|body| fits(body)) {
         return Cow::Owned(found);
     }
-    // Empty lines were added at the end.
+    // The editor may have appended empty lines.
     let length = usize::try_from(length.unwrap_or(0)).unwrap_or(usize::MAX);
     match body.split_at_checked(length) {
         Some((kept, extra)) if extra.iter().all(u8::is_ascii_whitespace) => Cow::Borrowed(kept),

@@ -15,28 +15,28 @@ pub enum SavedError {
     /// No empty line ends the header section.
     #[error("the header section does not end")]
     Unended,
-    /// Not `METHOD TARGET HTTP/1.1` or `HTTP/1.1 STATUS REASON`.
+    /// The first line is not `METHOD TARGET HTTP/1.1` or `HTTP/1.1 STATUS REASON`.
     #[error("the start line is not one of HTTP/1.1, or its target is not in origin form")]
     StartLine,
-    /// An interim response; only the final one can be checked.
+    /// The file holds an interim response. Only the final response can be verified.
     #[error("an interim response was saved")]
     Interim,
-    /// Not `NAME: VALUE`, or a folded line, or a control character.
+    /// A header line is not `NAME: VALUE`, is folded, or has a control character.
     #[error("a header line is malformed")]
     HeaderLine,
-    /// Not exactly one `Host` in a request.
+    /// The request does not have exactly one `Host` header.
     #[error("a request has exactly one Host")]
     Host,
-    /// A transfer coding, which files do not have.
+    /// The message has a `Transfer-Encoding` header, which saved files must not have.
     #[error("Transfer-Encoding has no place in a saved file")]
     TransferEncoding,
-    /// `Content-Length` is missing, repeated, malformed, or not the content's.
+    /// `Content-Length` is missing, repeated or malformed, or differs from the body's length.
     #[error("Content-Length does not fit the content")]
     ContentLength,
 }
 
 impl SavedError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -51,13 +51,13 @@ impl SavedError {
     }
 }
 
-/// Reads a saved request.
+/// Parses a saved request.
 ///
-/// Bytes outside ASCII in a value become the characters of the same number (ISO 8859-1): no
-/// covered field may have them, and uncovered ones are kept as they were.
+/// Header values are decoded as ISO 8859-1. Covered headers must be ASCII anyway, and uncovered
+/// ones keep their bytes this way.
 ///
 /// # Errors
-/// [`SavedError`], the first thing found wrong.
+/// [`SavedError`] for the first problem found.
 pub fn parse_request(file: &[u8]) -> Result<SentRequest, SavedError> {
     let Parts { start, fields, body } = Parts::read(file)?;
     let (method, rest) = start.split_once(' ').ok_or(SavedError::StartLine)?;
@@ -74,10 +74,10 @@ pub fn parse_request(file: &[u8]) -> Result<SentRequest, SavedError> {
     Ok(SentRequest { method, path, query, fields, body: Bytes::copy_from_slice(body) })
 }
 
-/// Reads a saved response to a request with this method.
+/// Parses a saved response to a request with this method.
 ///
 /// # Errors
-/// [`SavedError`], the first thing found wrong.
+/// [`SavedError`] for the first problem found.
 pub fn parse_response(file: &[u8], method: &str) -> Result<ReceivedResponse, SavedError> {
     let Parts { start, fields, body } = Parts::read(file)?;
     let rest = start.strip_prefix("HTTP/1.1 ").ok_or(SavedError::StartLine)?;
@@ -94,13 +94,13 @@ pub fn parse_response(file: &[u8], method: &str) -> Result<ReceivedResponse, Sav
     if has_body(method, status) {
         check_length(&fields, body)?;
     } else if !body.is_empty() || header_values(&fields, "content-length").count() > 1 {
-        // What Content-Length says of content that is not there does not matter.
+        // If the response cannot have a body, the value of Content-Length does not matter.
         return Err(SavedError::ContentLength);
     }
     Ok(ReceivedResponse { status, fields, body: Bytes::copy_from_slice(body) })
 }
 
-/// Writes a request as a file, with the `Host` and `Content-Length` that a file must have.
+/// Serializes a request for saving, with the required `Host` and `Content-Length` headers.
 #[must_use]
 pub fn write_request(request: &SentRequest, host: &str) -> Vec<u8> {
     let query = if request.query == "?" { "" } else { &request.query };
@@ -109,8 +109,8 @@ pub fn write_request(request: &SentRequest, host: &str) -> Vec<u8> {
     write_message(start.into_bytes(), &request.fields, length, &request.body)
 }
 
-/// Writes the response to a request with this method as a file. Give it the proof as
-/// `Quorate-Proof`, where it came by a link.
+/// Serializes the response to a request with this method for saving. If the proof was linked, add
+/// it as `Quorate-Proof` first.
 #[must_use]
 pub fn write_response(response: &ReceivedResponse, method: &str) -> Vec<u8> {
     let start = format!("HTTP/1.1 {} {}\r\n", response.status, reason_phrase(response.status));
@@ -118,7 +118,7 @@ pub fn write_response(response: &ReceivedResponse, method: &str) -> Vec<u8> {
     write_message(start.into_bytes(), &response.fields, length, &response.body)
 }
 
-/// Fields that the writer sets itself, or that speak of a connection and not of the message.
+/// The headers that the writer sets itself, and the hop-by-hop headers that it drops.
 const REPLACED: [&str; 6] =
     ["host", "content-length", "transfer-encoding", "connection", "keep-alive", "te"];
 
@@ -143,7 +143,7 @@ fn write_message(
     out
 }
 
-/// The phrases of RFC 9110 for what Quorate's own answers have; no reader may depend on them.
+/// Returns the RFC 9110 phrase for the statuses that Quorate uses. Parsers must not depend on it.
 fn reason_phrase(status: u16) -> &'static str {
     match status {
         200 => "OK",
@@ -164,7 +164,7 @@ fn reason_phrase(status: u16) -> &'static str {
     }
 }
 
-/// A message in its parts.
+/// An HTTP message, split into its start line, headers and body.
 struct Parts<'a> {
     start: String,
     fields: Vec<(String, String)>,
@@ -194,7 +194,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// A line without controls (a bare CR or LF included), as ISO 8859-1.
+/// Decodes a line as ISO 8859-1. It refuses control characters, including a bare CR or LF.
 fn decode_line(line: &[u8]) -> Result<String, SavedError> {
     if line.iter().any(|&byte| byte.is_ascii_control() && byte != b'\t') {
         return Err(SavedError::HeaderLine);
@@ -204,7 +204,7 @@ fn decode_line(line: &[u8]) -> Result<String, SavedError> {
 
 fn parse_header(line: &str) -> Result<(String, String), SavedError> {
     let (name, value) = line.split_once(':').ok_or(SavedError::HeaderLine)?;
-    // A folded line starts with a blank, which no token does.
+    // This also refuses a folded line, because a token cannot start with whitespace.
     if !is_token(name) {
         return Err(SavedError::HeaderLine);
     }
@@ -216,7 +216,7 @@ fn header_values<'a>(fields: &'a [(String, String)], name: &str) -> impl Iterato
     matching.map(|(_, value)| value.as_str())
 }
 
-/// The content has exactly the bytes that `Content-Length` says; without one there is none.
+/// Checks the body's length against `Content-Length`. Without that header, the body must be empty.
 fn check_length(fields: &[(String, String)], body: &[u8]) -> Result<(), SavedError> {
     let mut values = header_values(fields, "content-length");
     let (first, second) = (values.next(), values.next());

@@ -1,17 +1,18 @@
-//! The one rule by which a signature in a proof is checked.
+//! Strict Ed25519 verification, which applies to every signature in a proof.
 
 use ed25519_dalek::VerifyingKey;
 use quorate_types::{PublicKey, Signature};
 
-/// Whoever can say whether a signature in a proof is right.
+/// A verifier of the signatures in a proof.
 ///
-/// [`Strict`] in production; a keyed MAC in simulation.
+/// Production code uses [`Strict`]. The simulator uses a keyed MAC.
 pub trait SignatureCheck {
-    /// Whether `signature` is `key`'s over `message`.
+    /// Whether `signature` is a valid signature by `key` over `message`.
     fn check(&self, key: &PublicKey, message: &[u8], signature: &Signature) -> bool;
 }
 
-/// Ed25519, singly and cofactorless: S below L, A and R canonical and not of small order.
+/// Cofactorless Ed25519 verification of single signatures. S must be below L, and A and R must be
+/// canonical and not of small order.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Strict;
 
@@ -21,22 +22,22 @@ impl SignatureCheck for Strict {
     }
 }
 
-/// A canonical encoding of a point that is not of small order, parsed: for a key whose signatures
-/// are checked again and again, since parsing it is a fifth of a check.
+/// A parsed, valid public key: a canonically encoded point that is not of small order. Use it for a
+/// key that verifies many signatures, because parsing takes a fifth of each verification.
 #[derive(Clone, Copy, Debug)]
 pub struct SoundKey(VerifyingKey);
 
 impl SoundKey {
-    /// The key; `None` for one that is not sound.
+    /// Parses a key. Returns `None` if it is not valid.
     #[must_use]
     pub fn parse(key: &PublicKey) -> Option<Self> {
         let point = VerifyingKey::from_bytes(&key.0).ok()?;
-        // Decompression accepts y beyond the field's prime; compressing again shows it.
+        // Decompression accepts a y above the field's prime. Compressing again reveals that.
         let canonical = point.to_edwards().compress().to_bytes() == key.0;
         (canonical && !point.is_weak()).then_some(Self(point))
     }
 
-    /// Whether `signature` is this key's over `message`, by [`Strict`].
+    /// Whether `signature` is valid for this key and `message`, by the rules of [`Strict`].
     #[must_use]
     pub fn check(&self, message: &[u8], signature: &Signature) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
@@ -44,7 +45,7 @@ impl SoundKey {
     }
 }
 
-/// Whether a key is a canonical encoding of a point that is not of small order.
+/// Whether a key is valid: a canonically encoded point that is not of small order.
 #[must_use]
 pub fn is_sound_key(key: &PublicKey) -> bool {
     SoundKey::parse(key).is_some()

@@ -1,4 +1,4 @@
-//! The small canonical forms: numbers, base64, digests, tokens.
+//! Canonical text forms of numbers, base64, digests and tokens.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_types::{Digest, Salt};
@@ -8,15 +8,15 @@ pub(crate) fn push_base64(out: &mut String, bytes: &[u8]) {
     STANDARD.encode_string(bytes, out);
 }
 
-/// Standard base64 with padding and zero pad bits; the one encoding of the bytes, or nothing.
+/// Decodes canonical base64: the standard alphabet, with padding and zero pad bits.
 pub(crate) fn base64_bytes(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 
-/// The longest array that is read from base64: signatures have 64 bytes.
+/// The size limit of [`base64_array`]. The largest arrays are signatures, with 64 bytes.
 const ARRAY_BYTES_MAX: usize = 96;
 
-/// Base64 of exactly `N` bytes.
+/// Decodes base64 of exactly `N` bytes.
 pub(crate) fn base64_array<const N: usize>(text: &str) -> Option<[u8; N]> {
     const { assert!(N <= ARRAY_BYTES_MAX) };
     if text.len() != N.div_ceil(3) * 4 {
@@ -34,7 +34,7 @@ pub(crate) fn push_digest(out: &mut String, digest: &Digest) {
     out.push(':');
 }
 
-/// A digest as `sha-256=:..:`, the value of `Content-Digest` (RFC 9530) and `Quorate-State`.
+/// Formats a digest as `sha-256=:..:`, for `Content-Digest` (RFC 9530) and `Quorate-State`.
 #[must_use]
 pub fn digest_value(digest: &Digest) -> String {
     let mut out = String::with_capacity(54);
@@ -42,7 +42,7 @@ pub fn digest_value(digest: &Digest) -> String {
     out
 }
 
-/// A salt as `:..:`, an RFC 8941 byte sequence: the value of `Quorate-Salt`.
+/// Formats a salt as an RFC 8941 byte sequence, `:..:`, for `Quorate-Salt`.
 #[must_use]
 pub fn salt_value(salt: &Salt) -> String {
     let mut out = String::with_capacity(26);
@@ -57,12 +57,12 @@ pub(crate) fn push_byte_sequence(out: &mut String, bytes: &[u8]) {
     out.push(':');
 }
 
-/// The text between the colons of a byte sequence.
+/// Returns the text between the colons of a byte sequence.
 pub(crate) fn byte_sequence(text: &str) -> Option<&str> {
     text.strip_prefix(':')?.strip_suffix(':')
 }
 
-/// Reads `sha-256=:..:`.
+/// Parses `sha-256=:..:`.
 pub(crate) fn parse_digest(text: &str) -> Option<Digest> {
     base64_array(byte_sequence(text.strip_prefix("sha-256=")?)?).map(Digest)
 }
@@ -82,19 +82,19 @@ pub(crate) fn push_number(out: &mut String, mut number: u64) {
     out.push_str(std::str::from_utf8(&digits[start..]).unwrap_or_default());
 }
 
-/// A decimal below 2^63 without leading zeros, signs or blanks.
+/// Parses a decimal number below 2^63 that has no leading zeros, sign or whitespace.
 pub(crate) fn number(text: &str) -> Option<u64> {
     let bytes = text.as_bytes();
     let is_canonical =
         bytes.iter().all(u8::is_ascii_digit) && (bytes.first() != Some(&b'0') || bytes == b"0");
-    // 2^63 - 1 has nineteen digits, so that a u64 holds whatever passes here.
+    // 2^63 - 1 has nineteen digits, and every nineteen-digit number fits in a u64.
     if !is_canonical || bytes.is_empty() || bytes.len() > 19 {
         return None;
     }
     text.parse().ok().filter(|&number: &u64| number < 1 << 63)
 }
 
-/// RFC 9110 section 5.6.2: a method or a field name.
+/// Whether the text is a token (RFC 9110 section 5.6.2), such as a method or a header name.
 pub(crate) fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_token_byte)
 }
@@ -103,17 +103,17 @@ fn is_token_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
-/// A field name in the form that HTTP/2 sends and signature bases use.
+/// Whether the text is a lower-case header name, as HTTP/2 and signature bases require.
 pub(crate) fn is_lower_token(text: &str) -> bool {
     is_token(text) && !text.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
-/// Without the outer blanks (SP and HTAB) that HTTP does not count as part of a value.
+/// Removes the surrounding whitespace (SP and HTAB), which is not part of an HTTP header's value.
 pub(crate) fn trimmed(value: &str) -> &str {
     value.trim_matches([' ', '\t'])
 }
 
-/// ASCII without controls, HTAB aside, and without outer blanks: a value as an exchange holds it.
+/// Whether an exchange can hold this value: trimmed ASCII with no control character except HTAB.
 pub(crate) fn is_covered_value(value: &str) -> bool {
     let is_blank = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let bytes = value.as_bytes();
@@ -122,7 +122,7 @@ pub(crate) fn is_covered_value(value: &str) -> bool {
         && !is_blank(bytes.last())
 }
 
-/// A C2SP key name: not empty, no Unicode blank, no `+`, no control character.
+/// Whether this is a C2SP key name: not empty, with no whitespace, `+` or control character.
 pub(crate) fn is_key_name(name: &str) -> bool {
     !name.is_empty() && !name.chars().any(|c| c.is_whitespace() || c < ' ' || c == '+')
 }

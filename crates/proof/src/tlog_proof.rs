@@ -7,20 +7,20 @@ use crate::{
 use quorate_types::{Digest, Index};
 use thiserror::Error;
 
-/// The most hashes in a path.
+/// The maximum number of hashes in an inclusion path.
 pub const PATH_MOST: usize = 63;
 
-/// The longest proof text, in bytes.
+/// The maximum length of a proof, in bytes.
 pub const PROOF_BYTES_MOST: usize = 64 * 1024;
 
 const FIRST_LINE: &str = "c2sp.org/tlog-proof@v1";
 
-/// An index, an inclusion path and a checkpoint, as parsed: nothing in it is verified.
+/// A parsed proof: an index, an inclusion path and a checkpoint. Parsing does not verify it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TlogProof {
-    /// The entry's place; below the checkpoint's size.
+    /// The entry's index, which is below the checkpoint's size.
     pub index: Index,
-    /// From the leaf's sibling up.
+    /// The inclusion path, from the leaf's sibling up.
     pub path: Vec<Digest>,
     /// The signed head.
     pub checkpoint: Checkpoint,
@@ -29,13 +29,14 @@ pub struct TlogProof {
 /// Why a text is not a proof.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub enum TlogProofError {
-    /// More than [`PROOF_BYTES_MOST`] bytes.
+    /// The text is longer than [`PROOF_BYTES_MOST`] bytes.
     #[error("the proof has more than 64 KiB")]
     TooLong,
-    /// Not the first line, the index, at most 63 hashes and an empty line, canonically spelt.
+    /// The text does not start with the canonical format line, index, at most 63 hashes and an
+    /// empty line.
     #[error("not a tlog-proof of the form used here")]
     Malformed,
-    /// What follows the path is not a checkpoint.
+    /// The text after the path is not a checkpoint.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     /// The index is not below the checkpoint's size.
@@ -44,7 +45,7 @@ pub enum TlogProofError {
 }
 
 impl TlogProofError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -56,7 +57,7 @@ impl TlogProofError {
     }
 }
 
-/// Writes a proof around a checkpoint's text.
+/// Writes a proof from an index, an inclusion path and a checkpoint's text.
 #[must_use]
 pub fn proof_text(index: Index, path: &[Digest], checkpoint: &str) -> String {
     let mut out = String::with_capacity(56 + 45 * path.len() + checkpoint.len());
@@ -74,10 +75,10 @@ pub fn proof_text(index: Index, path: &[Digest], checkpoint: &str) -> String {
 }
 
 impl TlogProof {
-    /// Reads a proof; what this accepts, [`Self::text`] gives back byte for byte.
+    /// Parses a proof. [`Self::text`] reproduces any accepted text byte for byte.
     ///
     /// # Errors
-    /// [`TlogProofError`]; an `extra` line is refused.
+    /// [`TlogProofError`] if the text is not a canonical proof, or has an `extra` line.
     pub fn parse(text: &str) -> Result<Self, TlogProofError> {
         if text.len() > PROOF_BYTES_MOST {
             return Err(TlogProofError::TooLong);
@@ -91,7 +92,7 @@ impl TlogProof {
         Ok(Self { index: Index(index), path, checkpoint })
     }
 
-    /// The proof's text.
+    /// Returns the proof's text.
     #[must_use]
     pub fn text(&self) -> String {
         proof_text(self.index, &self.path, &self.checkpoint.text())

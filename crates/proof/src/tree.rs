@@ -1,10 +1,10 @@
-//! The Merkle tree of RFC 6962: hashes, inclusion paths, and the frontier where a log grows.
+//! The Merkle tree of RFC 6962: hashes, inclusion paths, and the frontier of a growing log.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 
-/// SHA-256.
+/// Returns the SHA-256 of the bytes.
 #[must_use]
 pub fn sha256(bytes: &[u8]) -> Digest {
     Digest(Sha256::digest(bytes).into())
@@ -19,7 +19,7 @@ pub fn leaf_hash(data: &[u8]) -> Digest {
 /// The hash of an inner node: SHA-256(0x01 || left || right). RFC 6962 section 2.1.
 #[must_use]
 pub fn node_hash(left: &Digest, right: &Digest) -> Digest {
-    // In one piece: a hasher that is fed three takes twice as long.
+    // Hashing one buffer takes half as long as feeding the hasher three pieces.
     let mut node = [1; 1 + 2 * Digest::SIZE];
     let (_, digests) = node.split_at_mut(1);
     digests[..Digest::SIZE].copy_from_slice(&left.0);
@@ -27,14 +27,14 @@ pub fn node_hash(left: &Digest, right: &Digest) -> Digest {
     sha256(&node)
 }
 
-/// The root of the tree without leaves: SHA-256 of nothing.
+/// The root of the empty tree: the SHA-256 of the empty string.
 #[must_use]
 pub fn empty_root() -> Digest {
     sha256(&[])
 }
 
-/// The root that a leaf's inclusion path leads to; `None` when the index is not below the size or
-/// the path is longer or shorter than that place in that tree asks for.
+/// Computes the root from a leaf and its inclusion path. Returns `None` if `index` is not below
+/// `size`, or if the path has the wrong length for this index and size.
 ///
 /// RFC 9162 section 2.1.3.2. The path goes from the leaf's sibling up.
 #[must_use]
@@ -50,7 +50,8 @@ pub fn root_from_path(leaf: &Digest, index: u64, size: u64, path: &[Digest]) -> 
         }
         if position & 1 == 1 || position == last {
             root = node_hash(sibling, &root);
-            // A last node without a right sibling is its own parent: climb until it is a right one.
+            // A last node without a right sibling is its own parent. Climb until it is a right
+            // child.
             let climb = if position & 1 == 1 { 0 } else { position.trailing_zeros().min(63) };
             position >>= climb;
             last >>= climb;
@@ -63,9 +64,9 @@ pub fn root_from_path(leaf: &Digest, index: u64, size: u64, path: &[Digest]) -> 
     (last == 0).then_some(root)
 }
 
-/// Where a log grows: the roots of its complete subtrees, largest first.
+/// The right edge of a growing Merkle tree: the roots of its complete subtrees, largest first.
 ///
-/// Holds at most 64 digests, whatever the size, and gives the root and the inclusion paths of the
+/// It holds at most 64 digests. They are enough to compute the root, and the inclusion paths of the
 /// leaves that are appended next.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Default, Eq, PartialEq)]
 pub struct Frontier {
@@ -74,19 +75,20 @@ pub struct Frontier {
 }
 
 impl Frontier {
-    /// The frontier of the empty log.
+    /// Creates the frontier of the empty log.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A frontier from its parts; `None` unless there is one peak for each bit set in `size`.
+    /// Creates a frontier from its parts. Returns `None` unless there is one peak per set bit of
+    /// `size`.
     #[must_use]
     pub fn from_peaks(size: u64, peaks: Vec<Digest>) -> Option<Self> {
         (peaks.len() == size.count_ones() as usize).then_some(Self { size, peaks })
     }
 
-    /// How many leaves there are.
+    /// The number of leaves.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
@@ -98,7 +100,7 @@ impl Frontier {
         &self.peaks
     }
 
-    /// The root over all leaves.
+    /// Computes the root of the tree.
     #[must_use]
     pub fn root(&self) -> Digest {
         let mut smaller = self.peaks.iter().rev();
@@ -117,7 +119,7 @@ impl Frontier {
         self.size += 1;
     }
 
-    /// Appends leaf hashes; gives, for each, its inclusion path at the size that is then reached.
+    /// Appends leaf hashes, and returns the inclusion path of each in the resulting tree.
     ///
     /// Each new node is hashed once, so that a slot of `k` entries costs about `2k` hashes.
     pub fn append(&mut self, leaves: &[Digest]) -> Vec<Vec<Digest>> {
@@ -136,7 +138,8 @@ struct Levels {
     levels: Vec<Level>,
 }
 
-/// One level: complete nodes from `first` on, and the root over the leaves right of all of them.
+/// One level of the tree: its complete nodes from position `first` on, and the root of the leaves
+/// to their right.
 struct Level {
     first: u64,
     nodes: Vec<Digest>,
@@ -150,12 +153,12 @@ impl Level {
 }
 
 impl Levels {
-    /// The nodes of `frontier` grown by `leaves` to `size`, each hashed once.
+    /// Computes the nodes that appending `leaves` to `frontier` creates. `size` is the new size.
     fn new(frontier: &Frontier, leaves: &[Digest], size: u64) -> Self {
         let mut peaks = frontier.peaks.iter().rev();
         let mut levels: Vec<Level> =
             Vec::with_capacity((u64::BITS - size.leading_zeros()) as usize);
-        // A level has room for the peak before it.
+        // Reserve room for the peak that may be inserted at the front.
         let mut nodes = Vec::with_capacity(leaves.len() + 1);
         nodes.extend_from_slice(leaves);
         let mut edge = None;
@@ -185,7 +188,7 @@ impl Levels {
         Self { size, levels }
     }
 
-    /// The inclusion path of a leaf that was appended.
+    /// Returns the inclusion path of an appended leaf.
     fn path(&self, index: u64) -> Vec<Digest> {
         let mut path = Vec::with_capacity(self.levels.len());
         let mut position = index;
@@ -202,7 +205,7 @@ impl Levels {
         path
     }
 
-    /// The peaks at the new size.
+    /// Returns the peaks at the new size.
     fn peaks(&self) -> Vec<Digest> {
         let complete = |(height, level): (usize, &Level)| {
             let count = self.size >> height;
@@ -216,7 +219,7 @@ impl Levels {
 mod tests {
     use super::*;
 
-    /// RFC 6962 section 2.1, word for word.
+    /// A literal implementation of RFC 6962 section 2.1.
     fn root(leaves: &[Digest]) -> Digest {
         match leaves {
             [] => empty_root(),
@@ -228,7 +231,7 @@ mod tests {
         }
     }
 
-    /// RFC 6962 section 2.1.1, word for word.
+    /// A literal implementation of RFC 6962 section 2.1.1.
     fn path(index: usize, leaves: &[Digest]) -> Vec<Digest> {
         if leaves.len() <= 1 {
             return Vec::new();
@@ -303,7 +306,7 @@ mod tests {
     #[test]
     fn a_path_in_the_largest_tree_does_not_overflow() {
         let path = vec![Digest::ZERO; 64];
-        // The last of an odd number of leaves has one sibling less.
+        // With an odd number of leaves, the last leaf has one sibling fewer.
         assert!(root_from_path(&Digest::ZERO, u64::MAX - 1, u64::MAX, &path[..63]).is_some());
         assert!(root_from_path(&Digest::ZERO, u64::MAX - 1, u64::MAX, &path).is_none());
         assert!(root_from_path(&Digest::ZERO, 0, u64::MAX, &path).is_some());

@@ -1,4 +1,4 @@
-//! The verifier: what a response claims, checked against what the policy trusts.
+//! Verifies responses, proofs and stable certificates against a policy.
 
 use crate::{
     certificate::{cosignatures, is_certificate},
@@ -26,144 +26,144 @@ use quorate_types::{
 };
 use thiserror::Error;
 
-/// What a client sent, as it knows it.
+/// A request as the client sent it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct SentRequest {
     /// The method.
     pub method: String,
     /// The raw path, never empty.
     pub path: String,
-    /// `?` and the raw rest; `?` alone where there is none.
+    /// The raw query with its leading `?`, or just `?` if there is no query.
     pub query: String,
-    /// All header fields, names in any case. Uncovered ones do not matter.
+    /// All headers. Names are case-insensitive.
     pub fields: Vec<(String, String)>,
-    /// The content.
+    /// The body.
     pub body: Bytes,
 }
 
-/// What a client received, transfer coding and interim responses removed.
+/// A final response as the client received it, after removing any transfer coding.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ReceivedResponse {
     /// The status code.
     pub status: u16,
-    /// All header fields, names in any case, `Quorate-*` among them.
+    /// All headers, including `Quorate-*`. Names are case-insensitive.
     pub fields: Vec<(String, String)>,
-    /// The content.
+    /// The body.
     pub body: Bytes,
 }
 
-/// A head that the policy's quorum stands behind.
+/// A log head that the policy's quorum has signed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Witnessed {
-    /// The head.
+    /// The log head.
     pub head: Head,
-    /// How many witnesses below the quorum signed: K of "K of N replicas".
+    /// The number of signers that count towards the quorum: K in "K of N replicas".
     pub signers: usize,
-    /// How many witnesses there are below the quorum: N.
+    /// The number of witnesses that can count towards the quorum: N.
     pub replicas: usize,
-    /// The names of those that signed, in the policy's order.
+    /// The names of the signers, in the policy's order.
     pub names: Vec<String>,
 }
 
-/// What a verified response says.
+/// The result of verifying a response.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Verdict {
-    /// How many witnesses below the quorum signed.
+    /// The number of signers that count towards the quorum.
     pub signers: usize,
-    /// How many witnesses there are below the quorum.
+    /// The number of witnesses that can count towards the quorum.
     pub replicas: usize,
-    /// The names of those that signed, in the policy's order.
+    /// The names of the signers, in the policy's order.
     pub names: Vec<String>,
-    /// The entry's facts.
+    /// The values of the response's log entry.
     pub facts: EntryFacts,
-    /// The head that proves it.
+    /// The signed log head that includes the entry.
     pub head: Head,
-    /// Whether the request held a key, so that the answer is to this request and to no older one.
+    /// Whether the request has an idempotency key, which rules out a replay of an older response.
     pub fresh: bool,
     /// Whether the policy's keys are for development only.
     pub development: bool,
 }
 
-/// Why something is not verified.
+/// Why verification failed.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum VerifyError {
-    /// A field that must stand is missing.
+    /// A required header is missing.
     #[error("the field `{0}` is missing")]
     Missing(&'static str),
-    /// A field that may stand once stands more often.
+    /// A header that may appear only once is repeated.
     #[error("the field `{0}` is repeated")]
     Repeated(String),
-    /// One of Quorate's own fields is not in its one form.
+    /// A `Quorate-*` header is malformed or not canonical.
     #[error("the field `{0}` is malformed")]
     Malformed(&'static str),
-    /// The method, path or query is not what an exchange can hold.
+    /// The method, path or query is not valid in an exchange.
     #[error("the request's target: {0}")]
     Target(RequestFault),
-    /// The content has a coding, which no exchange has.
+    /// The message has a `Content-Encoding`, which exchanges do not support.
     #[error("a coded content (`Content-Encoding`) cannot be checked")]
     Coded,
-    /// A part of a content, which no exchange has.
+    /// The message has a `Content-Range` that the exchange does not cover.
     #[error("a part of a content (`Content-Range`) cannot be checked")]
     Partial,
-    /// Content where there can be none.
+    /// A 204, a 304 or a response to HEAD has a body.
     #[error("content where HEAD, 204 and 304 have none")]
     Content,
-    /// The request's `Content-Digest` is not that of its content.
+    /// The request's `Content-Digest` does not match its body.
     #[error("the request's Content-Digest is not that of its content")]
     RequestDigest,
-    /// The response's `Content-Digest` is not that of its content.
+    /// The response's `Content-Digest` does not match its body.
     #[error("the response's Content-Digest is not that of its content")]
     ResponseDigest,
-    /// A request field did not reach the service as it was sent.
+    /// A request header did not reach the service unchanged.
     #[error("the request's field `{0}` did not reach the service as it was sent")]
     Unbound(String),
-    /// `Quorate-Covers` is not one.
+    /// `Quorate-Covers` is invalid.
     #[error("the announcement of covered fields: {0}")]
     Coverage(#[from] CoverageError),
-    /// Request and response make no exchange.
+    /// The request and response do not form an exchange.
     #[error("{0}")]
     Exchange(#[from] ExchangeError),
-    /// The proof is not one.
+    /// The proof is malformed.
     #[error("{0}")]
     Proof(#[from] TlogProofError),
-    /// The entry is not one.
+    /// The entry is malformed.
     #[error("{0}")]
     Entry(#[from] EntryError),
-    /// The header fields and the proof name different entries.
+    /// The headers and the proof name different entries.
     #[error("the proof is for entry {proof}, the answer says {claimed}")]
     Index {
         /// The index in the proof.
         proof: Index,
-        /// The index in the header fields.
+        /// The index in the headers.
         claimed: Index,
     },
-    /// The head is another log's.
+    /// The head belongs to a different log.
     #[error("the head is that of another log")]
     Origin,
-    /// The path does not lead from the entry to the head.
+    /// The inclusion path does not lead from the entry to the head's root.
     #[error("the entry is not in the log: what was answered is not what was agreed")]
     NotInLog,
-    /// A line of a key that the policy knows does not verify.
+    /// A signature by a key in the policy is invalid.
     #[error("the signature of {0} is wrong")]
     Signature(String),
-    /// No log key of the policy signed.
+    /// No log key of the policy signed the head.
     #[error("no log of the policy signed the head")]
     NoLog,
-    /// Too few cosigned.
+    /// The cosigners do not form a quorum.
     #[error("{signers} of {replicas} replicas signed, which is no quorum of the policy")]
     Quorum {
-        /// How many witnesses below the quorum signed.
+        /// The number of signers that count towards the quorum.
         signers: usize,
-        /// How many there are.
+        /// The number of witnesses that can count towards the quorum.
         replicas: usize,
     },
-    /// A stable certificate's parts do not belong together.
+    /// The named part of a stable certificate is inconsistent with the rest.
     #[error("the certificate's {0} does not fit")]
     Certificate(&'static str),
 }
 
 impl VerifyError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -194,7 +194,7 @@ impl VerifyError {
 /// Checks that a quorum of the policy answered this request with this response.
 ///
 /// # Errors
-/// [`VerifyError`], the first thing found wrong.
+/// [`VerifyError`] for the first problem found.
 pub fn verify(
     policy: &Policy,
     check: &impl SignatureCheck,
@@ -228,7 +228,7 @@ pub fn verify(
     Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
 }
 
-/// Checks that the service got the sent fields of which the exchange holds no values.
+/// Checks that the service received the extra request headers, which the exchange binds by digest.
 pub(crate) fn check_bound_headers(
     policy: &Policy,
     coverage: &Coverage,
@@ -236,7 +236,7 @@ pub(crate) fn check_bound_headers(
     salt: &Salt,
     covered_reply: &Response,
 ) -> Result<(), VerifyError> {
-    // Rules of a later build bind them in a way that only that build knows.
+    // Unknown rules may bind headers in a way that this build cannot check, so use version 1.
     let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
     let rules = FieldRules { chain, coverage };
     let bound = covered_reply.field(passing::BOUND);
@@ -246,10 +246,10 @@ pub(crate) fn check_bound_headers(
     }
 }
 
-/// Checks that a proof text places an entry in the policy's log, under a head with its quorum.
+/// Checks that a proof shows an entry to be in the policy's log, under a head that a quorum signed.
 ///
 /// # Errors
-/// [`VerifyError`], the first thing found wrong.
+/// [`VerifyError`] for the first problem found.
 pub fn verify_proof_text(
     policy: &Policy,
     check: &impl SignatureCheck,
@@ -268,13 +268,13 @@ pub fn verify_proof_text(
     verify_checkpoint(policy, check, &proof.checkpoint)
 }
 
-/// Checks that a signed head is the policy's log's, signed by one log key and a quorum.
+/// Checks that a head belongs to the policy's log, and that one log key and a quorum signed it.
 ///
-/// Lines of unknown keys are passed over; a wrong line of a known one condemns the head; several
-/// right ones of one key count once.
+/// Signatures from unknown keys are ignored. One invalid signature from a known key invalidates the
+/// head. Several valid signatures from one key count once.
 ///
 /// # Errors
-/// [`VerifyError`], the first thing found wrong.
+/// [`VerifyError`] for the first problem found.
 pub fn verify_checkpoint(
     policy: &Policy,
     check: &impl SignatureCheck,
@@ -315,7 +315,7 @@ pub fn verify_checkpoint(
     check_quorum(policy, checkpoint.head, &signed)
 }
 
-/// A C2SP `timestamped_signature`: eight bytes of seconds below 2^63, then Ed25519.
+/// Parses a C2SP `timestamped_signature`: eight bytes of seconds below 2^63, then the signature.
 fn parse_timestamped(line: &NoteSignature) -> Option<(u64, Signature)> {
     let (time_s, signature) = line.bytes.split_first_chunk::<8>()?;
     let time_s = u64::from_be_bytes(*time_s);
@@ -341,7 +341,7 @@ fn check_quorum(policy: &Policy, head: Head, signed: &[bool]) -> Result<Witnesse
 /// the state digest in that entry is the hash of the record.
 ///
 /// # Errors
-/// [`VerifyError`], the first thing found wrong.
+/// [`VerifyError`] for the first problem found.
 pub fn verify_stable(
     policy: &Policy,
     check: &impl SignatureCheck,
@@ -385,14 +385,14 @@ pub fn verify_stable(
     check_quorum(policy, *head, &signed).map(|_| ())
 }
 
-/// The state root: SHA-256 over the record's wire form.
+/// Computes the state root: the SHA-256 of the encoded record.
 #[must_use]
 pub fn state_digest(record: &StateRecord) -> Digest {
     sha256(&record.to_wire())
 }
 
-/// What a state's record says of the engine: the hash of the policy, and of the engine's own state
-/// where it has any.
+/// Computes a state record's `engine` digest from the policy's digest and the engine's replicated
+/// state. `state` is empty if the engine has none.
 #[must_use]
 pub fn engine_digest(policy: &Digest, state: &str) -> Digest {
     match state {
@@ -401,7 +401,7 @@ pub fn engine_digest(policy: &Digest, state: &str) -> Digest {
     }
 }
 
-/// The request as the exchange holds it.
+/// Checks a sent request, and reduces it to the parts that the exchange covers.
 pub(crate) fn covered_request(
     sent: &SentRequest,
     coverage: &Coverage,
@@ -430,7 +430,7 @@ pub(crate) fn covered_request(
     })
 }
 
-/// A request's `Content-Digest` has the body's `sha-256`. Other algorithms are ignored (RFC 9530).
+/// Checks the `sha-256` in a request's `Content-Digest`. Other algorithms are ignored (RFC 9530).
 fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
     let mut lines = sent.fields.iter().filter(|(name, _)| is(name, "content-digest")).peekable();
     if lines.peek().is_none() {
@@ -443,7 +443,7 @@ fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
     if is_valid { Ok(()) } else { Err(VerifyError::RequestDigest) }
 }
 
-/// The response as the exchange holds it.
+/// Checks a received response, and reduces it to the parts that the exchange covers.
 pub(crate) fn covered_response(
     method: &str,
     received: &ReceivedResponse,
@@ -464,14 +464,15 @@ pub(crate) fn covered_response(
     }
     let mut fields = Vec::new();
     for name in coverage.response_fields() {
-        // A field that may stand once is refused as repeated where the exchange is formed.
+        // Keep repeated headers here. Building the exchange refuses those that may appear only
+        // once.
         let matching = received.fields.iter().filter(|(field, _)| is(field, name));
         fields.extend(matching.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
     }
     Ok(Response { status: received.status, fields, body: received.body.clone() })
 }
 
-/// The entry's facts from Quorate's own fields, each once and in its one form.
+/// Parses the entry's values from the `Quorate-*` headers. Each must be canonical and appear once.
 pub(crate) fn parse_facts(fields: &[(String, String)]) -> Result<EntryFacts, VerifyError> {
     let number_header =
         |name| number(required_header(fields, name)?).ok_or(VerifyError::Malformed(name));
@@ -489,7 +490,7 @@ fn is(field: &str, name: &str) -> bool {
     field.eq_ignore_ascii_case(name)
 }
 
-/// The trimmed value of a field that stands at most once.
+/// Returns the trimmed value of a header that may appear at most once.
 pub(crate) fn single_header<'a>(
     fields: &'a [(String, String)],
     name: &str,

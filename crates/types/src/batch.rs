@@ -1,4 +1,4 @@
-//! What fills one slot.
+//! The batch: the value that the replicas order in one slot.
 
 use crate::{
     digest::{Digest, Signature},
@@ -11,40 +11,41 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
 
-/// The command of a slot: items in order, at one agreed time.
+/// The items of one slot, with the time at which the primary proposed them.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Batch {
-    /// The primary's clock when it proposed; execution uses max(previous + 1, this).
+    /// The primary's clock at the proposal. Execution uses max(previous slot's time + 1, this).
     pub time: UnixMillis,
-    /// What to execute, in this order.
+    /// The items, in execution order.
     pub items: Vec<Item>,
 }
 
 impl Batch {
-    /// About how many bytes of requests it holds.
+    /// Returns the approximate size of the items, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.items.iter().map(Item::bytes).fold(0, usize::saturating_add)
     }
 }
 
-/// One thing to execute.
+/// One element of a batch.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Item {
     /// A client's request.
     Request(Asked),
-    /// A replica that lost its disk asks to vote again (rule 28a).
+    /// A request to vote again from a replica that lost its disk (rule `rejoin-before-voting`).
     Rejoin(Rejoin),
-    /// What the instances of the service answered to an earlier slot's calls.
+    /// The outcome reports for the calls of an earlier slot.
     Outcome(Outcome),
-    /// What a lane decided, where every replica proposes. The engine puts its items in its place.
+    /// A reference to a batch that a lane decided. The engine replaces it with that batch's items.
     Reference(Reference),
-    /// The same, where the lane is in a higher view than the log knows: its probation begins.
+    /// A reference to a lane whose view is higher than the log has recorded. It starts the lane's
+    /// probation.
     Strike(Reference, crate::View),
 }
 
 impl Item {
-    /// About how many bytes it takes in a batch.
+    /// Returns the item's approximate size in a batch, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -55,56 +56,60 @@ impl Item {
     }
 }
 
-/// A decided place of a lane.
+/// A reference to a decided position in a lane.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Reference {
-    /// The lane's name; see [`crate::lanes`].
+    /// The lane's instance number; see [`crate::lanes`].
     pub instance: u32,
-    /// Its place there.
+    /// The position in the lane.
     pub number: Slot,
-    /// Of what was decided.
+    /// The digest of the decided batch.
     pub digest: Digest,
 }
 
-/// A request, with how old it may be.
+/// A client's request, with the log index that determines when it expires.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Asked {
     /// The request.
     pub request: Arc<Request>,
-    /// The size of the certified log in which its gateway did not find it answered. Nothing is
-    /// executed that comes later than the table of requests reaches back to there (rule 15).
+    /// The size of the certified log in which the gateway found no response to this request.
+    /// Execution skips the request if the replay table no longer reaches back to this index (rule
+    /// `bounded-deduplication`).
     pub since: Index,
 }
 
-/// A replica that lost its disk, with what a quorum of others said about where it may have voted.
+/// A request to vote again from a replica that lost its disk. Its reports bound the slots and views
+/// in which the replica may have voted.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Rejoin {
-    /// Who rejoins.
+    /// The rejoining replica.
     pub replica: ReplicaId,
-    /// A random value drawn at this start; an ordered nonce is never accepted again.
+    /// A random value that the replica drew when it started. Once ordered, a nonce is never
+    /// accepted again.
     pub nonce: Digest,
-    /// Reports of a quorum of others.
+    /// The reports from a quorum of other replicas.
     pub reports: Vec<RejoinReport>,
 }
 
-/// One replica's signed answer to the nonce of a rejoining one.
+/// A replica's signed reply to the nonce of a rejoining replica.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct RejoinReport {
-    /// Who reports.
+    /// The replica that signed the report.
     pub reporter: ReplicaId,
     /// The last slot that the reporter executed.
     pub executed: Slot,
-    /// The highest view that it was in, or on its way to.
+    /// The highest view that the reporter has entered or is changing to.
     pub view: View,
-    /// The newest certificate that it holds, without which its word for a slot is worth nothing;
-    /// absent at genesis.
+    /// The reporter's newest certificate, or `None` at genesis. Without it, the reported slot
+    /// cannot be trusted.
     pub stable: Option<Arc<StableCertificate>>,
-    /// The reporter's vote key over (nonce, replica, executed slot, view, stable slot).
+    /// The signature by the reporter's vote key over (nonce, replica, executed slot, view, stable
+    /// slot).
     pub signature: Signature,
 }
 
 impl RejoinReport {
-    /// The slot that its certificate proves stable.
+    /// Returns the slot that the certificate proves stable, or slot 0 if there is no certificate.
     #[must_use]
     pub fn stable_slot(&self) -> Slot {
         self.stable.as_ref().map_or(Slot(0), |certificate| certificate.slot())

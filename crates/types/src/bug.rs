@@ -1,31 +1,32 @@
-//! Bugs on purpose: each is a mistake that implementations of such protocols really make, at the
-//! very line where it would be made. The simulator switches one on and counts the seeds until a
-//! check notices, which shows what the checks are worth.
+//! Seeded bugs: deliberate mistakes that measure how well the simulator's checks work.
 //!
-//! Only the feature `seeded-bugs` makes a switch of them. Without it [`seeded`] is the constant
-//! `false`, and the compiler leaves nothing of a bug.
+//! Each is a mistake that real implementations of such protocols make, at the line where they would
+//! make it. The simulator enables one bug and counts the seeds until a check fails.
+//!
+//! Bugs can be enabled only with the feature `seeded-bugs`. Without it, [`seeded`] is the constant
+//! `false`, and the compiler removes them.
 
 use std::fmt;
 
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $bug:ident = $name:literal,)+) => {
-        /// One mistake.
+        /// A seeded bug.
         #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
         pub enum Bug {
             $($(#[doc = $what])+ $bug,)+
         }
 
         impl Bug {
-            /// All of them, by room in the order of the pipeline.
+            /// All bugs, grouped by crate in pipeline order.
             pub const ALL: &[Self] = &[$(Self::$bug),+];
 
-            /// Its name, in kebab case.
+            /// Returns the bug's name, in kebab case.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$bug => $name,)+ }
             }
 
-            /// What is wrong, in a sentence.
+            /// Returns a one-sentence description of the bug.
             #[must_use]
             pub fn what(self) -> &'static str {
                 match self { $(Self::$bug => concat!($($what),+).trim_ascii(),)+ }
@@ -35,139 +36,139 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// A quorum is one replica smaller than two quorums need to share a correct one.
+    /// A quorum is one replica too small, so two quorums need not share a correct replica.
     QuorumMinusOne = "quorum-minus-one",
-    /// What f replicas say is believed, as if one of them had to be correct.
+    /// A replica trusts f matching messages, although all of them may be faulty.
     FaultyCountAsCorrect = "faulty-count-as-correct",
-    /// A replica whose vote comes twice is counted twice.
+    /// A duplicate vote from the same replica is counted twice.
     DuplicateSignerCounted = "duplicate-signer-counted",
-    /// Where a client's proof leads is not compared with the signed root.
+    /// A client does not compare the result of the inclusion path with the signed root.
     PathUnchecked = "path-unchecked",
-    /// Nobody checks what clients sign.
+    /// Replicas do not verify client signatures.
     ClientSignatureUnchecked = "client-signature-unchecked",
-    /// A command is taken for the one that a digest names.
+    /// A replica accepts a payload without checking it against its digest.
     DigestUnchecked = "digest-unchecked",
-    /// Votes do not sign the view in which they were cast.
+    /// A vote's signature does not cover its view.
     ViewNotSigned = "view-not-signed",
     /// Votes for different digests in one slot count together.
     VotesOfAnyDigest = "votes-of-any-digest",
-    /// The votes of a view count in the next one, too.
+    /// Votes from one view also count in the next view.
     VotesAcrossViews = "votes-across-views",
-    /// Whoever proposes is taken for the primary.
+    /// A replica accepts a proposal from a replica that is not the primary.
     ProposalFromAnybody = "proposal-from-anybody",
-    /// A primary's second proposal for a slot replaces the first, and is voted for as well.
+    /// A primary's second proposal for a slot replaces the first, and also gets a vote.
     SecondProposalOverwrites = "second-proposal-overwrites",
-    /// A verdict on another proposal counts for the one that is there.
+    /// A verdict on a different proposal is applied to the current one.
     StaleVerdictAccepted = "stale-verdict-accepted",
-    /// A prepare, or a proposal, leaves before it is durable.
+    /// A replica sends a prepare or a proposal before it is durable.
     PrepareBeforeFsync = "prepare-before-fsync",
-    /// A commit leaves before the prepared certificate is durable.
+    /// A replica sends a commit before the prepared certificate is durable.
     CommitBeforeFsync = "commit-before-fsync",
-    /// A decision that is passed on is believed whatever signatures come with it.
+    /// A replica accepts a forwarded decision without verifying its signatures.
     DecisionUnchecked = "decision-unchecked",
-    /// A decided slot is passed on although the one before is not decided.
+    /// The engine delivers a decided slot although the previous slot is undecided.
     GapSkipped = "gap-skipped",
-    /// A replica leaves a view without writing down that it did.
+    /// A replica leaves a view without persisting the view change.
     ViewChangeNotPersisted = "view-change-not-persisted",
-    /// A view change proposes the no-op everywhere, whatever the reports say was prepared.
+    /// A new view proposes no-ops everywhere and ignores the prepared values.
     NewViewForgetsPrepared = "new-view-forgets-prepared",
-    /// A new primary that lacks a payload proposes the no-op over the value that was prepared.
+    /// A new primary proposes a no-op instead of a prepared value whose payload it lacks.
     NoopForMissingPayload = "noop-for-missing-payload",
-    /// A new primary numbers its proposals from the stable slot on.
+    /// A new primary numbers its proposals from the stable slot, and so reuses slots.
     NewPrimaryReusesSlots = "new-primary-reuses-slots",
-    /// Who waits for the next view waits for its primary without end.
+    /// A replica waits forever for the next view's primary.
     NextPrimaryNotAwaited = "next-primary-not-awaited",
-    /// A replica that starts again does not know what it voted for in this view.
+    /// A restarted replica forgets its votes in the current view.
     VotesForgottenAtRestart = "votes-forgotten-at-restart",
-    /// A new view takes over whatever one replica says that it proposed.
+    /// A new view adopts any proposal that a single replica claims to have made.
     ReportedProposalUnvetted = "reported-proposal-unvetted",
     /// A slot is filled with what a lane proposed, before the lane has decided.
     LaneDecisionNotAwaited = "lane-decision-not-awaited",
-    /// What the order's new view implies is judged like a fresh proposal.
+    /// A slot that the ordering instance's new view implies is judged like a new proposal.
     ImpliedSlotJudged = "implied-slot-judged",
-    /// A backup does not ask the order's primary for a proposal that it lacks.
+    /// A backup does not fetch a missing proposal from the ordering instance's primary.
     ProposalNotPulled = "proposal-not-pulled",
-    /// A backup votes for a reference only if its lane took that very proposal.
+    /// A backup votes for a reference only if it accepted the same proposal in the lane.
     ReferenceNeedsLaneVote = "reference-needs-lane-vote",
-    /// A lane's new leader leaves a place empty that the order has named.
+    /// A lane's new leader does not fill a position that the ordering instance refers to.
     NamedPlaceNotFilled = "named-place-not-filled",
-    /// Nobody suspects a primary of the order that leaves out a lane.
+    /// No replica suspects an ordering primary that ignores a lane.
     IgnoredLaneUnnoticed = "ignored-lane-unnoticed",
-    /// A reference counts whichever place of its lane it names.
+    /// A reference counts even if it does not name the next position of its lane.
     ReferenceOutOfTurn = "reference-out-of-turn",
-    /// When the order forgets its old records, those of the lanes go with them.
+    /// Pruning the ordering instance's old records also deletes the records of the lanes.
     LaneRecordsForgotten = "lane-records-forgotten",
-    /// The lanes go on under their names after a replica lost its disk.
+    /// The lanes keep their instance numbers after a replica has lost its disk.
     LanesOutliveLostDisk = "lanes-outlive-lost-disk",
-    /// Requests that came before a replica leads are not proposed when it does.
+    /// A new primary does not propose the requests that it received as a backup.
     RequestsLostOnViewChange = "requests-lost-on-view-change",
-    /// The primary drops what other gateways hand on to it.
+    /// The primary drops the requests that other gateways forward to it.
     ForwardsDropped = "forwards-dropped",
-    /// A waiting request is known by its salt, whatever it asks.
+    /// A pending request is identified by its salt alone.
     AnswersBySalt = "answers-by-salt",
-    /// Half of the replicas execute a batch from its end.
+    /// Half of the replicas execute a batch in reverse order.
     BatchOrderDiffers = "batch-order-differs",
     /// Two slots may have the same agreed time.
     TimeStandsStill = "time-stands-still",
-    /// A request that was executed is executed again when it is retried.
+    /// A retry of an executed request is executed again.
     RetryExecutesAgain = "retry-executes-again",
-    /// Another request under a used key is executed.
+    /// A different request with a used idempotency key is executed.
     ReusedKeyExecutes = "reused-key-executes",
-    /// A client's signature holds for ever.
+    /// A client's signature never expires.
     OldSignatureAccepted = "old-signature-accepted",
     /// The replay table forgets a request one entry too early.
     ReplayForgetsEarly = "replay-forgets-early",
-    /// The replay table forgets signed requests as soon as any others.
+    /// The replay table forgets signed requests as early as unsigned ones.
     SignedForgottenEarly = "signed-forgotten-early",
-    /// A replay table that came with a snapshot forgets nothing.
+    /// A replay table that was restored from a snapshot never forgets a request.
     RestoredTableNeverForgets = "restored-table-never-forgets",
-    /// A read does not see the write right before it.
+    /// A read does not see the write that directly precedes it.
     StaleRead = "stale-read",
     /// A compare-and-set does not compare.
     CasWithoutCompare = "cas-without-compare",
-    /// A head is called certified with one cosignature too few.
+    /// A head counts as certified with one cosignature too few.
     StableTooEarly = "stable-too-early",
-    /// What a collector shows is believed unverified.
+    /// A replica accepts a collector's proof without verifying it.
     ExecProofUnchecked = "exec-proof-unchecked",
-    /// A repeated request is answered with an entry that is not certified yet.
+    /// A retry is answered with an entry that is not certified yet.
     AnswersUncertified = "answers-uncertified",
     /// A snapshot holds an empty replay table.
     SnapshotWithoutReplayTable = "snapshot-without-replay-table",
-    /// A snapshot is kept under the certificate of a later slot.
+    /// A snapshot is stored with the certificate of a later slot.
     SnapshotOfAnotherSlot = "snapshot-of-another-slot",
-    /// A certificate that a peer offers is believed unverified.
+    /// A replica accepts a peer's certificate without verifying it.
     CertificateUnchecked = "certificate-unchecked",
-    /// Slots are stored in state transfer whoever is said to have signed their requests.
+    /// State transfer stores slots without checking their client signatures against the state.
     StoreUnopened = "store-unopened",
-    /// A piece of a state is not held against the certified root.
+    /// State transfer does not check a piece of the state against the certified root.
     PieceUnchecked = "piece-unchecked",
-    /// A transfer asks the same peer for ever.
+    /// State transfer never switches to another peer.
     TransferNeverTurns = "transfer-never-turns",
-    /// Who answers a question of state transfer late is called a Byzantine replica.
+    /// A peer that replies late during state transfer is accused of being Byzantine.
     LateAnswerAccused = "late-answer-accused",
-    /// A replica that lost its disk votes as soon as others have reported.
+    /// A replica that lost its disk votes as soon as it has the rejoin reports.
     RejoinWithoutBound = "rejoin-without-bound",
-    /// The last slot on disk counts as whole, although a crash may have torn it.
+    /// The last slot on disk counts as complete, although a crash may have torn it.
     LastSlotNotCut = "last-slot-not-cut",
-    /// A torn last slot is executed anew behind what is left of it.
+    /// A torn last slot is executed again without truncating its remains.
     TruncationForgotten = "truncation-forgotten",
-    /// A vote log that is gone counts as new, and the replica votes at once.
+    /// A replica treats a missing vote log as a new one, and votes immediately.
     LostDiskUnnoticed = "lost-disk-unnoticed",
     /// The log is not made durable before a snapshot relies on it.
     LogSyncSkipped = "log-sync-skipped",
-    /// One replica's report of an answer is enough to agree on it.
+    /// A single outcome report is enough to agree on a response.
     OneReportIsEnough = "one-report-is-enough",
-    /// Reports of all count as alike without a look at them.
+    /// Outcome reports from all replicas count as unanimous without being compared.
     UnanimousUnchecked = "unanimous-unchecked",
-    /// A replica records its own instance's answer, whatever was agreed on.
+    /// A replica records its own instance's response instead of the agreed one.
     OwnAnswerKept = "own-answer-kept",
-    /// A fetched answer is not held against its digest.
+    /// A replica does not check a fetched response against its digest.
     AnswerUnchecked = "answer-unchecked",
-    /// A report is sent without being kept.
+    /// A replica sends an outcome report without persisting it.
     ReportNotKept = "report-not-kept",
-    /// A primary never has an outcome ordered.
+    /// A primary never proposes an outcome.
     OutcomeWithheld = "outcome-withheld",
-    /// Nobody checks that an outcome rests on a quorum.
+    /// Replicas do not check that an outcome has reports from a quorum.
     OutcomeUnchecked = "outcome-unchecked",
 }
 
@@ -177,7 +178,7 @@ impl fmt::Display for Bug {
     }
 }
 
-/// Whether this mistake is to be made: never, in anything that is not built to look for bugs.
+/// Whether this bug is enabled. Always `false` without the feature `seeded-bugs`.
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline]
 #[must_use]
@@ -185,7 +186,7 @@ pub const fn seeded(_: Bug) -> bool {
     false
 }
 
-/// Whether any bug is seeded on this thread.
+/// Whether any bug is enabled. Always `false` without the feature `seeded-bugs`.
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline]
 #[must_use]
@@ -205,25 +206,25 @@ mod switch {
         static SEEDED: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Whether this mistake is to be made, on this thread.
+    /// Whether this bug is enabled on this thread.
     #[must_use]
     pub fn seeded(bug: Bug) -> bool {
         SEEDED.get() == Some(bug)
     }
 
-    /// Whether any bug is seeded on this thread.
+    /// Whether any bug is enabled on this thread.
     #[must_use]
     pub fn is_any_seeded() -> bool {
         SEEDED.get().is_some()
     }
 
-    /// Has this thread make a mistake, or none, until what this gives is dropped.
+    /// Enables one bug, or none, on this thread until the returned guard is dropped.
     #[must_use = "the mistake is made as long as this lives"]
     pub fn seed(bug: Option<Bug>) -> Seeded {
         Seeded { previous: SEEDED.replace(bug) }
     }
 
-    /// While it lives, its thread makes a mistake; then what it made before.
+    /// A guard that keeps a bug enabled on its thread. Dropping it restores the previous setting.
     #[derive(Debug)]
     pub struct Seeded {
         previous: Option<Bug>,

@@ -1,21 +1,21 @@
-//! How many replicas there are, how many may fail, and what therefore is a quorum.
+//! The committee: the number of replicas, the faults that it tolerates, and its quorum size.
 
 use crate::ids::{ReplicaId, View};
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{fmt, io};
 
-/// What a faulty replica may do, and so how many replicas it takes.
+/// What a faulty replica may do. It determines how many replicas are needed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 #[borsh(use_discriminant = false)]
 pub enum FaultModel {
-    /// Anything: n = 3f + 1.
+    /// A faulty replica may do anything: n = 3f + 1.
     Bft,
-    /// Anything except what its trusted counter forbids: n = 2f + 1.
+    /// A faulty replica may do anything that its trusted counter allows: n = 2f + 1.
     Hybrid,
 }
 
 impl FaultModel {
-    /// The word that stands in an origin: `bft` or `hybrid`.
+    /// Returns the model's name in a log's origin: `bft` or `hybrid`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -30,7 +30,7 @@ impl FaultModel {
 pub struct Committee {
     n: u16,
     model: FaultModel,
-    /// Who leads view 0. Not in the wire form: it follows from what the views are of.
+    /// The primary of view 0. It is not encoded, because it follows from the engine instance.
     #[borsh(skip)]
     first_primary: ReplicaId,
 }
@@ -38,14 +38,14 @@ pub struct Committee {
 /// Why a committee cannot be formed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CommitteeError {
-    /// Too few replicas to survive one fault: 4 for `bft`, 3 for `hybrid`.
+    /// Too few replicas to tolerate one fault: `bft` needs 4, and `hybrid` needs 3.
     TooFew {
-        /// How many were asked for.
+        /// The requested number of replicas.
         n: u16,
-        /// How many it takes.
+        /// The minimum number of replicas.
         least: u16,
     },
-    /// More than [`Committee::MOST`] replicas.
+    /// There are more than [`Committee::MOST`] replicas.
     TooMany(u16),
 }
 
@@ -63,7 +63,7 @@ impl fmt::Display for CommitteeError {
 impl std::error::Error for CommitteeError {}
 
 impl BorshDeserialize for Committee {
-    /// By [`Committee::new`]: what is decoded survives a fault, too.
+    /// Applies the checks of [`Committee::new`], so a decoded committee also tolerates a fault.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let n = u16::deserialize_reader(reader)?;
         let model = FaultModel::deserialize_reader(reader)?;
@@ -72,13 +72,13 @@ impl BorshDeserialize for Committee {
 }
 
 impl Committee {
-    /// The largest committee that the tables here are made for.
+    /// The maximum number of replicas.
     pub const MOST: u16 = 1024;
 
-    /// A committee of `n` replicas.
+    /// Creates a committee of `n` replicas.
     ///
     /// # Errors
-    /// [`CommitteeError`] when `n` survives no fault, or is above [`Self::MOST`].
+    /// [`CommitteeError`] if `n` replicas tolerate no fault, or if `n` is above [`Self::MOST`].
     pub fn new(n: u16, model: FaultModel) -> Result<Self, CommitteeError> {
         let least = match model {
             FaultModel::Bft => 4,
@@ -91,13 +91,13 @@ impl Committee {
         }
     }
 
-    /// How many replicas there are.
+    /// The number of replicas.
     #[must_use]
     pub fn n(&self) -> usize {
         usize::from(self.n)
     }
 
-    /// How many may be faulty: floor((n-1)/3) in `bft`, floor((n-1)/2) in `hybrid`.
+    /// The number of faults tolerated: floor((n-1)/3) in `bft`, floor((n-1)/2) in `hybrid`.
     #[must_use]
     pub fn f(&self) -> usize {
         match self.model {
@@ -106,8 +106,10 @@ impl Committee {
         }
     }
 
-    /// Votes that make a decision: any two such sets share a correct replica (`bft`) or a
-    /// replica (`hybrid`). floor((n+f)/2)+1, or floor(n/2)+1.
+    /// The number of votes that a decision needs.
+    ///
+    /// In `bft` it is floor((n+f)/2)+1, so any two quorums share a correct replica. In `hybrid` it
+    /// is floor(n/2)+1, so any two quorums share a replica.
     #[must_use]
     pub fn quorum(&self) -> usize {
         match self.model {
@@ -116,7 +118,7 @@ impl Committee {
         }
     }
 
-    /// Votes of which at least one is from a correct replica: f + 1.
+    /// The number of votes that must include a correct replica's vote: f + 1.
     #[must_use]
     pub fn one_correct(&self) -> usize {
         self.f() + 1
@@ -128,24 +130,24 @@ impl Committee {
         self.model
     }
 
-    /// Whether the replica belongs to it.
+    /// Whether the replica is a member.
     #[must_use]
     pub fn contains(&self, replica: ReplicaId) -> bool {
         replica.0 < self.n
     }
 
-    /// All replicas, in order.
+    /// Returns all replicas, in ascending order.
     pub fn replicas(&self) -> impl DoubleEndedIterator<Item = ReplicaId> + use<> {
         (0..self.n).map(ReplicaId)
     }
 
-    /// The same replicas, of whom this one leads view 0.
+    /// Returns the same committee with `first` as the primary of view 0.
     #[must_use]
     pub fn led_first_by(self, first: ReplicaId) -> Self {
         Self { first_primary: first, ..self }
     }
 
-    /// Who leads a view: replica `view mod n`, counted from the one that leads view 0.
+    /// Returns the primary of a view: replica `view mod n`, counted from the primary of view 0.
     #[must_use]
     pub fn primary(&self, view: View) -> ReplicaId {
         let position = (view.0 % u64::from(self.n)).saturating_add(self.first_primary.0.into());

@@ -1,4 +1,4 @@
-//! An operator's word for a new version of the service's program.
+//! An operator's approval of a new version of the service's program.
 
 use crate::{
     digest::{Digest, Salt, Signature},
@@ -8,38 +8,38 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 
-/// The path of requests that hold an [`Acceptance`]. Gateways take none there: they come from
-/// replicas alone, whose operators asked for it.
+/// The path of requests that carry an [`Acceptance`]. Gateways refuse requests to this path: only a
+/// replica submits one, when its operator asks it to.
 pub const DEPLOY_PATH: &str = "/.well-known/quorate/deploy";
 
-/// More than any acceptance takes.
+/// An upper bound on the size of an encoded acceptance.
 const BYTES_MAX: usize = 256;
 
-/// A replica's operator accepts a version. An ordered request holds it.
+/// An operator's signed approval of a version. It is ordered as the body of a request.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Acceptance {
-    /// Whose operator.
+    /// The replica whose operator approves.
     pub replica: ReplicaId,
-    /// Which deployment of the chain it is for, from 1.
+    /// The number of the deployment on this chain, counted from 1.
     pub deployment: u64,
-    /// The version, by the digest of its command line and files.
+    /// The digest of the version's command line and files.
     pub version: Digest,
-    /// Grows with each word of the same replica, so that nobody puts an old one in a new one's
-    /// place.
+    /// A number that grows with each approval by the same replica, so that an old approval cannot
+    /// be replayed over a newer one.
     pub serial: u64,
-    /// By the replica's vote key, over all of the above.
+    /// The signature by the replica's vote key over the other fields.
     pub signature: Signature,
 }
 
 impl Acceptance {
-    /// What a request to [`DEPLOY_PATH`] holds, if it is one.
+    /// Decodes the acceptance in a POST to [`DEPLOY_PATH`]. Returns `None` for any other request.
     #[must_use]
     pub fn in_request(request: &Request) -> Option<Self> {
         let is_deploy = request.path == DEPLOY_PATH && request.method == "POST";
         is_deploy.then(|| Self::from_wire(&request.body, BYTES_MAX).ok()).flatten()
     }
 
-    /// The request that holds it.
+    /// Builds the request that carries this acceptance.
     #[must_use]
     pub fn into_request(self, salt: Salt) -> Request {
         Request {

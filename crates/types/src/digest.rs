@@ -12,7 +12,7 @@ macro_rules! byte_array {
         pub struct $name(pub [u8; $size]);
 
         impl $name {
-            /// How many bytes it has.
+            /// The size in bytes.
             pub const SIZE: usize = $size;
         }
 
@@ -41,7 +41,7 @@ byte_array!(
     /// A SHA-256 hash.
     Digest, 32);
 byte_array!(
-    /// Sixteen random bytes that keep an exchange from being guessed from its entry.
+    /// Sixteen random bytes that prevent guessing an exchange from its log entry.
     Salt, 16);
 byte_array!(
     /// An Ed25519 public key.
@@ -51,6 +51,6 @@ byte_array!(
     Signature, 64);
 
 impl Digest {
-    /// All zero bytes: the digest of nothing, never of a value.
+    /// All zero bytes: a placeholder that is never the digest of a value.
     pub const ZERO: Self = Self([0; 32]);
 }

@@ -1,4 +1,4 @@
-//! A tree head, its cosignatures, and the certificate that makes a slot stable.
+//! The log head, its cosignatures, and the certificate that makes a slot stable.
 
 use crate::{
     digest::{Digest, Signature},
@@ -11,35 +11,35 @@ use borsh::{BorshDeserialize, BorshSerialize};
 /// The log's size and Merkle root after a slot.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Head {
-    /// How many entries the log has.
+    /// The number of entries in the log.
     pub size: u64,
-    /// The RFC 6962 root over them.
+    /// The RFC 6962 Merkle root of the entries.
     pub root: Digest,
 }
 
 /// One replica's C2SP cosignature over a head.
 ///
-/// The timestamp is not here: it is the head's agreed time in whole seconds, the same for all.
+/// The timestamp is not stored here. All replicas use the head's agreed time, in whole seconds.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Cosignature {
-    /// Who signed.
+    /// The replica that signed.
     pub replica: ReplicaId,
-    /// Ed25519 by its cosigner key, checked strictly.
+    /// The Ed25519 signature by the replica's cosigner key. It is verified strictly.
     pub signature: Signature,
 }
 
-/// What the state root is the hash of: everything replicated that later decisions read, in short.
+/// A summary of all replicated state that later decisions read. Its hash is the state root.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StateRecord {
-    /// The slot after which this is the state.
+    /// The last executed slot.
     pub slot: Slot,
-    /// The index that the next entry will have: the log's size.
+    /// The index of the next entry, which equals the log's size.
     pub next_index: Index,
     /// The policy's epoch.
     pub epoch: Epoch,
     /// The slot's agreed time.
     pub time: UnixMillis,
-    /// The service's own root.
+    /// The root of the service's state.
     pub service: Digest,
     /// The hash of the replay table's root and of all clients' signatures so far.
     pub replay: Digest,
@@ -47,52 +47,54 @@ pub struct StateRecord {
     pub engine: Digest,
 }
 
-/// A certified head with what ties it to a slot: proves the slot to one who executed nothing.
+/// A certified log head, linked to a slot. It proves the slot to a replica that has not executed
+/// it.
 ///
-/// Holds when a quorum cosigned the head, `last_entry` is the head's last leaf by `path`, and the
-/// state digest in it is the hash of `record`.
+/// It is valid if a quorum cosigned the head, `path` proves that `last_entry` is the head's last
+/// leaf, and the state digest in that entry is the hash of `record`.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct StableCertificate {
-    /// The head.
+    /// The log head.
     pub head: Head,
-    /// A smallest quorum of cosignatures, by ascending replica.
+    /// The cosignatures of a minimal quorum, sorted by replica.
     pub cosignatures: Vec<Cosignature>,
-    /// The text of the entry at `head.size - 1`. Where the engine has a state of its own, an empty
-    /// line and that state follow: what the record's `engine` is the hash of.
+    /// The text of the entry at `head.size - 1`. If the engine has replicated state, an empty line
+    /// and that state follow. The record's `engine` digest covers that state.
     pub last_entry: String,
-    /// Its inclusion path, from the leaf up.
+    /// The last entry's inclusion path, from the leaf up.
     pub path: Vec<Digest>,
-    /// The state's short record.
+    /// The state record after the slot.
     pub record: StateRecord,
 }
 
 impl StableCertificate {
-    /// The slot that it makes stable.
+    /// The slot that this certificate makes stable.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.record.slot
     }
 
-    /// The last entry, and the engine's state, which is empty where it has none.
+    /// Returns the last entry's text and the engine's state. The state is empty if there is none.
     #[must_use]
     pub fn entry_and_engine(&self) -> (&str, &str) {
         match self.last_entry.split_once("\n\n") {
             Some((entry, engine)) if !engine.is_empty() => {
-                // The entry ends with a line end of its own.
+                // The first of the two newlines belongs to the entry.
                 (self.last_entry.get(..=entry.len()).unwrap_or(entry), engine)
             }
             _ => (&self.last_entry, ""),
         }
     }
 
-    /// Where the lanes stand after its slot, in an engine that has any.
+    /// Returns the state of the lanes after this slot, if the engine has lanes.
     #[must_use]
     pub fn lanes(&self) -> Option<Lanes> {
         self.entry_and_engine().1.parse().ok()
     }
 
-    /// The last place of an instance of the engine that it proves to be passed: the slot itself for
-    /// instance 0, which orders the log, and else the place in a lane.
+    /// Returns the last position of an engine instance that this certificate covers. For instance
+    /// 0, which orders the log, that is the slot. For any other instance, it is a position in a
+    /// lane.
     #[must_use]
     pub fn position(&self, instance: u32) -> Option<Slot> {
         match instance {

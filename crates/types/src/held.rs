@@ -1,13 +1,13 @@
-//! How full what is bounded is.
+//! The usage of a replica's bounded collections.
 
-/// One queue, map or set of a replica: how much it holds, and how much it may.
+/// The current size and the bound of one queue, map or set in a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct QueueUsage {
-    /// Its name, as `stage.what`; in bytes where it ends in `-bytes`.
+    /// The name, as `stage.collection`. If it ends in `-bytes`, the sizes are in bytes.
     pub name: &'static str,
-    /// Items in it, or bytes.
+    /// The current size.
     pub count: u64,
-    /// How many it may hold, by construction.
+    /// The maximum size that the design allows.
     pub bound: u64,
 }
 
@@ -15,13 +15,13 @@ pub struct QueueUsage {
 pub type Held = QueueUsage;
 
 impl QueueUsage {
-    /// So many items, of at most so many.
+    /// Creates a reading of `count` items out of at most `bound`.
     #[must_use]
     pub fn new(name: &'static str, count: usize, bound: u64) -> Self {
         Self { name, count: u64::try_from(count).unwrap_or(u64::MAX), bound }
     }
 
-    /// Whether it holds more than it may: then something is not bounded as it should be.
+    /// Whether the size exceeds the bound, which indicates a bug.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.count > self.bound

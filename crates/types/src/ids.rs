@@ -1,4 +1,4 @@
-//! Identifiers. Each is a newtype, so that a view cannot stand where a slot is meant.
+//! Identifiers. Each is a newtype, so that a view cannot be passed where a slot is expected.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{fmt, io};
@@ -13,7 +13,7 @@ macro_rules! numeric_id {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// The one after this, or this one at the end of the range.
+            /// Returns the next value, saturating at the maximum.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
@@ -29,30 +29,30 @@ macro_rules! numeric_id {
 }
 
 numeric_id!(
-    /// A replica of a committee, by its position; shown as `r0`, `r1`, ...
+    /// A replica's position in its committee. It is displayed as `r0`, `r1` and so on.
     ReplicaId, u16, "r");
 numeric_id!(
-    /// A term of one primary. View `v` is led by replica `v mod n`.
+    /// A period with one primary. Replica `v mod n` is the primary of view `v`.
     View, u64, "");
 numeric_id!(
     /// A position in the order of batches. Slot 0 is genesis; the first batch fills slot 1.
     Slot, u64, "");
 numeric_id!(
-    /// A place in the log of entries, from 0 (genesis). Below 2^63.
+    /// The position of an entry in the log. Entry 0 is genesis. An index is below 2^63.
     Index, u64, "");
 numeric_id!(
-    /// A term of one policy. Always 0 while membership is fixed.
+    /// The period of one policy. It is always 0 while membership is fixed.
     Epoch, u64, "");
 
 impl ReplicaId {
-    /// The position as an index into per-replica tables.
+    /// Returns the id as an index into per-replica tables.
     #[must_use]
     pub fn position(self) -> usize {
         usize::from(self.0)
     }
 }
 
-/// The sixteen lower-case hex digits that name one chain for its whole life.
+/// A chain's permanent identifier: sixteen lower-case hex digits.
 #[derive(BorshSerialize, Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Chain([u8; 16]);
 
@@ -69,7 +69,7 @@ impl fmt::Display for ChainError {
 impl std::error::Error for ChainError {}
 
 impl BorshDeserialize for Chain {
-    /// Sixteen bytes that are what [`Chain::parse`] takes.
+    /// Accepts only the digits that [`Chain::parse`] accepts.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let digits = <[u8; 16]>::deserialize_reader(reader)?;
         Self::from_digits(digits).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -77,7 +77,7 @@ impl BorshDeserialize for Chain {
 }
 
 impl Chain {
-    /// Names a chain by the first eight bytes of a digest.
+    /// Derives a chain id from the first eight bytes of a digest.
     #[must_use]
     pub fn of(digest: &crate::Digest) -> Self {
         const HEX: &[u8; 16] = b"0123456789abcdef";
@@ -89,7 +89,7 @@ impl Chain {
         Self(digits)
     }
 
-    /// Reads sixteen lower-case hex digits.
+    /// Parses sixteen lower-case hex digits.
     ///
     /// # Errors
     /// [`ChainError`] for any other text.

@@ -1,17 +1,17 @@
-//! Where the lanes of an engine stand in which every replica proposes.
+//! The replicated state of the lanes, in an engine in which every replica proposes.
 //!
-//! Such an engine is many instances of one protocol: instance 0 orders the slots of the log, and
-//! each replica has one in which it proposes, its *lane*. How many places of each lane the log has
-//! passed is replicated state, and stands in every certificate behind the last entry:
+//! Such an engine runs many instances of one protocol. Instance 0 orders the slots of the log. Each
+//! replica proposes in its own instance, its *lane*. The last position of each lane that the log
+//! includes is replicated state, and follows the last entry in every certificate:
 //!
 //! ```text
 //! lanes 1 17 3 0 12 r2=1f2e3d4c5b6a7988 p1=4,2,130
 //! ```
 //!
-//! The first number is the lanes' generation. All begin anew, under other names, when a replica
-//! that lost its disk is to vote again: so none of its earlier votes counts in any lane. It is
-//! named after the positions, with the value that it drew at its start. Last come the lanes that
-//! changed their views, each with its [`Probation`].
+//! The first number is the generation of the lanes. When a replica that lost its disk rejoins, all
+//! lanes restart with new instance numbers, so none of its earlier votes counts in any lane. The
+//! positions follow, then each rejoined replica with a prefix of its nonce. Last come the lanes
+//! that have changed their view, each with its [`Probation`].
 
 use crate::{
     batch::Reference,
@@ -25,38 +25,38 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 /// The positions of all lanes after a slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Lanes {
-    /// How often the lanes began anew.
+    /// The number of times that the lanes have restarted.
     pub generation: u32,
-    /// By replica: the last place of its lane that the log has passed.
+    /// For each replica, the last position of its lane that the log includes.
     pub positions: Vec<Slot>,
-    /// Who lost its disk, and how its last start began.
+    /// For each rejoined replica, the first eight bytes of its latest nonce.
     pub rejoined: BTreeMap<ReplicaId, u64>,
-    /// By owner: the lanes of which the log knows that they changed their views.
+    /// For each lane with a view change in the log, its probation. The key is the lane's owner.
     pub probation: BTreeMap<ReplicaId, Probation>,
 }
 
-/// For how long a lane's places are ordered only after the lane has decided them.
+/// The period during which a lane's positions are ordered only after the lane has decided them.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Probation {
-    /// The highest view of the lane that the log names.
+    /// The lane's highest view that the log has recorded.
     pub view: View,
-    /// How often the owner was replaced, less what was forgiven.
+    /// The number of times that the owner was replaced, minus the forgiven ones.
     pub strikes: u8,
-    /// The last place on probation.
+    /// The last position of the probation.
     pub through: Slot,
 }
 
 impl Probation {
-    /// With so many it lasts for 4,096 places.
+    /// With this many strikes, a probation lasts 4,096 positions.
     const STRIKES_MAX: u8 = 7;
 
-    /// 64 places after the first strike, and twice as many after each further one.
+    /// Returns a probation's length: 64 positions after one strike, doubled by each further strike.
     fn length(strikes: u8) -> u64 {
         32 << strikes.min(Self::STRIKES_MAX)
     }
 
-    /// The log learns of a fault at this place. A strike is forgiven each time that the lane has
-    /// worked for as many places again.
+    /// Records a fault at position `number`. One strike is forgiven for each probation length that
+    /// the lane has worked without a fault since its last probation.
     fn strike(&mut self, number: Slot) {
         let clean_positions = number.0.saturating_sub(self.through.next().0);
         let forgiven =
@@ -67,7 +67,7 @@ impl Probation {
     }
 }
 
-/// The text does not tell where lanes stand.
+/// The text is not a valid encoding of [`Lanes`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LanesError;
 
@@ -80,15 +80,15 @@ impl fmt::Display for LanesError {
 impl std::error::Error for LanesError {}
 
 impl Lanes {
-    /// Before the first slot.
+    /// Creates the state before the first slot.
     #[must_use]
     pub fn new(committee: Committee) -> Self {
         let (rejoined, probation) = (BTreeMap::new(), BTreeMap::new());
         Self { generation: 0, positions: vec![Slot(0); committee.n()], rejoined, probation }
     }
 
-    /// Counts a reference that names this view of its lane, and gives the lane's owner. `None`
-    /// where it is void: only the place right after the lane's position counts.
+    /// Advances a lane to a reference that was made in `view`, and returns the lane's owner.
+    /// Returns `None` and changes nothing unless the reference names the lane's next position.
     pub fn pass(&mut self, reference: &Reference, view: View) -> Option<ReplicaId> {
         let owner = self.owner(reference.instance)?;
         let position = self.positions.get_mut(owner.position())?;
@@ -97,7 +97,7 @@ impl Lanes {
         }
         *position = reference.number;
         if view > self.probation_of(owner).view {
-            // All views up to the owner's next one are the price of one fault.
+            // All views until the owner leads again count as one fault.
             let round = |view: View| view.0.div_ceil(self.positions.len() as u64);
             let probation = self.probation.entry(owner).or_default();
             if round(view) > round(std::mem::replace(&mut probation.view, view)) {
@@ -107,13 +107,13 @@ impl Lanes {
         Some(owner)
     }
 
-    /// The probation of a replica's lane; one through place 0 where it never had any.
+    /// Returns the probation of a replica's lane. It ends at position 0 if the lane never had one.
     #[must_use]
     pub fn probation_of(&self, owner: ReplicaId) -> Probation {
         self.probation.get(&owner).copied().unwrap_or_default()
     }
 
-    /// A replica that lost its disk is to vote again: all lanes begin anew.
+    /// Restarts all lanes in a new generation, because a replica that lost its disk rejoins.
     pub fn begin_anew(&mut self, replica: ReplicaId, nonce: &Digest) {
         self.generation = self.generation.saturating_add(1);
         self.positions.fill(Slot(0));
@@ -121,26 +121,26 @@ impl Lanes {
         self.rejoined.insert(replica, nonce_prefix(nonce));
     }
 
-    /// A replica that lost its disk is to vote again, in lanes that go on: something else keeps it
-    /// from voting twice.
+    /// Records a rejoin without restarting the lanes. Another mechanism must then prevent the
+    /// replica from voting twice.
     pub fn let_in(&mut self, replica: ReplicaId, nonce: &Digest) {
         self.rejoined.insert(replica, nonce_prefix(nonce));
     }
 
-    /// Whether the lanes began anew for this start of a replica.
+    /// Whether the replica's latest recorded rejoin used this nonce.
     #[must_use]
     pub fn knows(&self, replica: ReplicaId, nonce: &Digest) -> bool {
         self.rejoined.get(&replica) == Some(&nonce_prefix(nonce))
     }
 
-    /// The name of a replica's lane, which is signed with every vote in it.
+    /// Returns the instance number of a replica's lane. Every vote in the lane signs this number.
     #[must_use]
     pub fn instance(&self, owner: ReplicaId) -> u32 {
         let stride = u32::from(Committee::MOST);
         self.generation.saturating_mul(stride).saturating_add(u32::from(owner.0)).saturating_add(1)
     }
 
-    /// Whose lane has this name, if it is one of this generation.
+    /// Returns the owner of a lane, if the instance number belongs to the current generation.
     #[must_use]
     pub fn owner(&self, instance: u32) -> Option<ReplicaId> {
         let stride = u32::from(Committee::MOST);
@@ -150,7 +150,7 @@ impl Lanes {
         known.then_some(owner)
     }
 
-    /// The last place that the log has passed of the lane with this name.
+    /// Returns the last position of a lane that the log includes.
     #[must_use]
     pub fn position(&self, instance: u32) -> Option<Slot> {
         self.positions.get(self.owner(instance)?.position()).copied()
@@ -161,13 +161,13 @@ fn nonce_prefix(nonce: &Digest) -> u64 {
     nonce.0.iter().take(8).fold(0, |prefix, byte| prefix << 8 | u64::from(*byte))
 }
 
-/// Of which generation the lane with this name is.
+/// Returns the generation to which a lane's instance number belongs.
 #[must_use]
 pub fn generation_of(instance: u32) -> u32 {
     instance.saturating_sub(1) / u32::from(Committee::MOST)
 }
 
-/// Whose lane has this name, of whatever generation; `None` for the order of the log itself.
+/// Returns the owner of a lane of any generation, or `None` for instance 0, which orders the log.
 #[must_use]
 pub fn owner_of(instance: u32) -> Option<ReplicaId> {
     let lane = instance.checked_sub(1)? % u32::from(Committee::MOST);
@@ -190,7 +190,7 @@ impl fmt::Display for Lanes {
 impl FromStr for Lanes {
     type Err = LanesError;
 
-    /// Reads what [`fmt::Display`] writes, and nothing else.
+    /// Accepts only the text that [`fmt::Display`] writes.
     fn from_str(text: &str) -> Result<Self, LanesError> {
         let mut words = text.strip_prefix("lanes ").ok_or(LanesError)?.split(' ');
         let generation = words.next().and_then(|it| it.parse().ok()).ok_or(LanesError)?;

@@ -1,28 +1,29 @@
-//! The vocabulary that every crate of Quorate shares.
+//! The basic types that all crates of Quorate share.
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`ids`] | replicas, views, slots, log indices, epochs, chains, as newtypes |
+//! | [`ids`] | newtypes for replicas, views, slots, log indices, epochs and chains |
 //! | [`time`] | local [`Time`] in nanoseconds and agreed [`UnixMillis`] |
 //! | [`digest`] | 32-byte [`Digest`], 16-byte [`Salt`], raw signatures and keys |
-//! | [`committee`] | how many replicas there are, how many may fail, what a quorum is |
+//! | [`committee`] | the number of replicas, the fault model and the quorum size |
 //! | [`tally`] | the one type that counts votes |
-//! | [`multisignature`] | signatures of several replicas over one text |
-//! | [`wire`] | the frozen binary form of everything that leaves a process |
-//! | [`request`] | an HTTP request as it is ordered |
-//! | [`response`] | an HTTP response as a service gives it |
-//! | [`batch`] | what fills one slot |
-//! | [`outcome`] | what the instances of a service answered, and what is agreed about it |
-//! | [`deploy`] | an operator's word for a new version of the service's program |
-//! | [`head`] | a signed tree head and the stable certificate built on it |
-//! | [`lanes`] | where the lanes of an engine stand in which every replica proposes |
-//! | [`held`] | how full what is bounded is |
-//! | [`log`] | one place of the log: an entry and its exchange |
-//! | [`proven`] | a certified answer, and a gateway's refusal |
-//! | [`text`] | text files as editors leave them |
-//! | [`bug`] | mistakes that the simulator has the code make, to see whether it notices |
+//! | [`multisignature`] | signatures of several replicas over one message |
+//! | [`wire`] | the frozen binary encoding of everything that leaves a process |
+//! | [`request`] | an HTTP request in the form in which it is ordered |
+//! | [`response`] | a service's HTTP response |
+//! | [`batch`] | the value that is ordered in one slot |
+//! | [`outcome`] | calls to service instances, and reports of their responses |
+//! | [`deploy`] | an operator's approval of a new version of the service's program |
+//! | [`head`] | the log head and its stable certificate |
+//! | [`lanes`] | the state of the lanes, in an engine in which every replica proposes |
+//! | [`held`] | the usage of bounded collections |
+//! | [`log`] | a log entry with its exchange |
+//! | [`proven`] | a certified response, and a gateway's refusal |
+//! | [`text`] | the normalization of text files that an editor has saved |
+//! | [`bug`] | seeded bugs, which test the simulator's checks |
 //!
-//! Nothing here signs, hashes, reads a clock or touches a file.
+//! This crate does not sign, hash, read a clock or access files. The rules that comments cite by
+//! name are in `docs/internals/rules.md`.
 
 pub mod batch;
 pub mod bug;

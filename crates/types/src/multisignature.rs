@@ -1,30 +1,30 @@
-//! Signatures of several replicas over one text, with a bitmap of who signed.
+//! Signatures of several replicas over one message, with a bitmap of the signers.
 
 use crate::{committee::Committee, digest::Signature, ids::ReplicaId};
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{collections::BTreeMap, io};
 
-/// Signatures over one text, one a replica at most. Nothing in it is verified.
+/// Signatures over one message, at most one per replica. This type does not verify them.
 ///
-/// On the wire: one byte for the length of the bitmap; the bitmap, in which bit `i % 8` of byte
-/// `i / 8` stands for replica `i` and the last byte is not zero; 64 bytes for each bit that is set.
+/// The encoding is one byte for the bitmap's length, the bitmap, and 64 bytes for each set bit. Bit
+/// `i % 8` of byte `i / 8` represents replica `i`, and the bitmap's last byte is never zero.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Multisignature(BTreeMap<ReplicaId, Signature>);
 
 impl Multisignature {
-    /// Who signed, in ascending order, with the signatures.
+    /// Returns the signers with their signatures, in ascending order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (ReplicaId, Signature)> + '_ {
         self.0.iter().map(|(replica, signature)| (*replica, *signature))
     }
 
-    /// Who signed, in ascending order.
+    /// Returns the signers, in ascending order.
     pub fn signers(&self) -> impl ExactSizeIterator<Item = ReplicaId> + '_ {
         self.0.keys().copied()
     }
 }
 
 impl FromIterator<(ReplicaId, Signature)> for Multisignature {
-    /// Leaves out replicas that no committee has.
+    /// Skips replica ids that are too large for any committee.
     fn from_iter<I: IntoIterator<Item = (ReplicaId, Signature)>>(signatures: I) -> Self {
         Self(signatures.into_iter().filter(|(replica, _)| replica.0 < Committee::MOST).collect())
     }

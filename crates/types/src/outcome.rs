@@ -1,5 +1,5 @@
-//! What the instances of a service answered: an upstream's answers are agreed on, not trusted to be
-//! equal.
+//! Calls to service instances, and reports of their responses. The replicas agree on each response,
+//! because they cannot assume that all instances respond equally.
 
 use crate::{
     digest::{Digest, Signature},
@@ -10,45 +10,48 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
 
-/// A request that every replica has its own instance of the service execute.
+/// A request that each replica passes to its own service instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Call {
-    /// The entry that the answer will stand in.
+    /// The index of the log entry that will record the response.
     pub index: Index,
     /// The slot's agreed time.
     pub time: UnixMillis,
-    /// The entry's seed, the same at all replicas.
+    /// The entry's random seed, which is equal at all replicas.
     pub seed: Digest,
     /// The request, reduced to what the exchange covers.
     pub request: Arc<Request>,
 }
 
-/// One replica's signed word on what its instance answered to the calls of a slot. A vote: one a
-/// slot, durable before it is sent, and repeated unchanged after a restart.
+/// An outcome report: a replica's signed digests of its instance's responses to a slot's calls.
+///
+/// A report is a vote. A replica makes one per slot, persists it before sending it, and repeats it
+/// unchanged after a restart.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Report {
-    /// Whose instance.
+    /// The replica whose instance responded.
     pub reporter: ReplicaId,
-    /// Which slot.
+    /// The slot of the calls.
     pub slot: Slot,
-    /// A digest for each call, in order; `None` where the instance gave no answer in time.
+    /// The digest of each call's response, in order. `None` means that the instance did not respond
+    /// in time.
     pub answers: Vec<Option<Digest>>,
-    /// By the reporter's vote key, over the slot and the answers.
+    /// The signature by the reporter's vote key over the slot and the digests.
     pub signature: Signature,
 }
 
-/// The reports from which everybody computes what a slot's answers are. Ordered like a request; of
-/// several for one slot the first counts.
+/// The outcome reports from which every replica computes a slot's responses. It is ordered like a
+/// request. If a slot has several outcomes, the first one counts.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Outcome {
-    /// The slot whose calls they are about.
+    /// The slot of the calls.
     pub slot: Slot,
-    /// Reports of a quorum at least, one a replica, in ascending order of reporters.
+    /// The reports of at least a quorum, one per replica, sorted by reporter.
     pub reports: Vec<Report>,
 }
 
 impl Outcome {
-    /// About how many bytes it takes in a batch.
+    /// Returns the outcome's approximate size in a batch, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.reports.iter().map(|report| report.answers.len() * 33 + 80).sum()

@@ -1,4 +1,4 @@
-//! The two kinds of answer: one that a quorum stands behind, and one that nobody does.
+//! The two kinds of response: one that a quorum has certified, and a gateway's unproven refusal.
 
 use crate::{
     digest::{Digest, Salt},
@@ -8,10 +8,10 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 
-/// What the headers of an answer say about its entry.
+/// The values of a log entry that a response carries in its `Quorate-*` headers.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct EntryFacts {
-    /// The place in the log.
+    /// The entry's index in the log.
     pub index: Index,
     /// The policy's epoch.
     pub epoch: Epoch,
@@ -26,35 +26,35 @@ pub struct EntryFacts {
 /// A response with its proof, ready to be written as HTTP.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Proven {
-    /// The response, defaults and all covered fields included.
+    /// The response, with its default headers and all covered headers.
     pub response: Response,
-    /// The entry's facts.
+    /// The values of the response's log entry.
     pub facts: EntryFacts,
     /// The whole C2SP tlog-proof text.
     pub proof: String,
 }
 
-/// An answer that a gateway gives by itself: not ordered, not proven.
+/// An error response from the gateway itself. It is neither ordered nor proven.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Refusal {
     /// The status: 400, 401, 408, 409, 413, 414, 415, 421, 429, 431, 501, 503 or 504.
     pub status: u16,
     /// A stable code that `quorate explain` knows.
     pub code: &'static str,
-    /// One sentence for a person.
+    /// A one-sentence explanation for a human reader.
     pub detail: String,
-    /// Seconds after which another try makes sense, for 429 and 503.
+    /// The number of seconds to wait before a retry, for 429 and 503.
     pub retry_after_s: Option<u32>,
 }
 
 impl Refusal {
-    /// A refusal without `Retry-After`.
+    /// Creates a refusal without `Retry-After`.
     #[must_use]
     pub fn new(status: u16, code: &'static str, detail: impl Into<String>) -> Self {
         Self { status, code, detail: detail.into(), retry_after_s: None }
     }
 
-    /// Says when another try makes sense.
+    /// Sets `Retry-After`.
     #[must_use]
     pub fn retry_after(mut self, seconds: u32) -> Self {
         self.retry_after_s = Some(seconds);

@@ -1,34 +1,34 @@
-//! An HTTP response as a service gives it.
+//! A service's HTTP response.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 
-/// A status, the fields that the exchange covers, and the content.
+/// An HTTP response: a status, the headers that the exchange covers, and a body.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Response {
     /// The status code, 200 to 599.
     pub status: u16,
-    /// Fields, names in lower case, values trimmed ASCII. `set-cookie` may stand more than once.
+    /// The headers, with lower-case names and trimmed ASCII values. `set-cookie` may be repeated.
     pub fields: Vec<(String, String)>,
-    /// The content.
+    /// The body.
     pub body: Bytes,
 }
 
 impl Response {
-    /// A response without fields or content.
+    /// Creates a response with no headers and an empty body.
     #[must_use]
     pub fn new(status: u16) -> Self {
         Self { status, fields: Vec::new(), body: Bytes::new() }
     }
 
-    /// Adds a field; `name` in lower case.
+    /// Adds a header. `name` must be in lower case.
     #[must_use]
     pub fn with_field(mut self, name: &str, value: impl Into<String>) -> Self {
         self.fields.push((name.to_owned(), value.into()));
         self
     }
 
-    /// Sets the content and its type.
+    /// Sets the body and adds its `content-type` header.
     #[must_use]
     pub fn with_body(self, content_type: &str, body: impl Into<Bytes>) -> Self {
         let mut response = self.with_field("content-type", content_type);
@@ -36,9 +36,9 @@ impl Response {
         response
     }
 
-    /// An RFC 9457 problem document with a stable `code`.
+    /// Creates an RFC 9457 problem document with a stable `code`.
     ///
-    /// `code` and `detail` are plain text; quotes, backslashes and controls are escaped.
+    /// `code` and `detail` are plain text. Quotes, backslashes and control characters are escaped.
     #[must_use]
     pub fn problem(status: u16, code: &str, detail: &str) -> Self {
         let body = format!(
@@ -49,14 +49,14 @@ impl Response {
         Self::new(status).with_body("application/problem+json", body)
     }
 
-    /// The value of the first field of that lower-case name.
+    /// Returns the value of the first header with this name. `name` must be in lower case.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 }
 
-/// JSON string content.
+/// Escapes text for use inside a JSON string.
 fn escape_json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {

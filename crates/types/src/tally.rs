@@ -1,4 +1,4 @@
-//! The one type that counts: votes, cosignatures, reports, acknowledgements.
+//! The one type that counts votes, cosignatures, reports and acknowledgements.
 
 use crate::{
     bug::{Bug, seeded},
@@ -6,28 +6,28 @@ use crate::{
     ids::ReplicaId,
 };
 
-/// A set of replicas of one committee, with its thresholds.
+/// A set of replicas of one committee, which can be compared with the committee's thresholds.
 ///
-/// A replica counts once, however often it is added, and not at all if it is no member.
+/// A member counts once, however often it is added. A non-member never counts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Tally {
     committee: Committee,
-    /// A bit for each of the first 64 replicas: most committees need no more.
+    /// One bit for each of the first 64 replicas, which is enough for most committees.
     low: u64,
-    /// The bits of the others.
+    /// The bits of the remaining replicas.
     high: Vec<u64>,
     count: usize,
 }
 
 impl Tally {
-    /// An empty set over `committee`.
+    /// Creates an empty tally for `committee`.
     #[must_use]
     pub fn new(committee: Committee) -> Self {
         let high = vec![0; committee.n().saturating_sub(1) / 64];
         Self { committee, low: 0, high, count: 0 }
     }
 
-    /// Adds a replica; `true` if it is a member that was not in the set.
+    /// Adds a replica. Returns `true` if it is a member and was not in the set yet.
     pub fn add(&mut self, replica: ReplicaId) -> bool {
         let known = self.contains(replica) && !seeded(Bug::DuplicateSignerCounted);
         if !self.committee.contains(replica) || known {
@@ -54,13 +54,13 @@ impl Tally {
         word & (1 << (replica.position() % 64)) != 0
     }
 
-    /// How many replicas are in the set.
+    /// The number of replicas in the set.
     #[must_use]
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Whether it holds a quorum ([`Committee::quorum`]).
+    /// Whether the set is a quorum ([`Committee::quorum`]).
     #[must_use]
     pub fn is_quorum(&self) -> bool {
         if seeded(Bug::QuorumMinusOne) {
@@ -69,7 +69,7 @@ impl Tally {
         self.count >= self.committee.quorum()
     }
 
-    /// Whether it holds at least one correct replica ([`Committee::one_correct`]).
+    /// Whether the set must contain a correct replica ([`Committee::one_correct`]).
     #[must_use]
     pub fn has_one_correct(&self) -> bool {
         if seeded(Bug::FaultyCountAsCorrect) {
@@ -78,7 +78,7 @@ impl Tally {
         self.count >= self.committee.one_correct()
     }
 
-    /// The replicas in the set, in order.
+    /// Returns the replicas in the set, in ascending order.
     pub fn members(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.committee.replicas().filter(|&replica| self.contains(replica))
     }

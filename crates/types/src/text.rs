@@ -1,25 +1,25 @@
-//! Text files as editors leave them.
+//! Normalizes text files that an editor has saved.
 //!
-//! Keys, policies and configurations are read, mailed and saved again by people. An editor may put
-//! a byte-order mark before a text, save it as UTF-16, end its lines as Windows does, or add and
-//! drop empty lines at its end. None of that changes what the text says, but the bytes are others,
-//! and so is their hash. [`plain_text`] gives back the text as Quorate wrote it.
+//! People open, mail and save keys, policies and configuration files. An editor may add a
+//! byte-order mark (BOM), convert the file to UTF-16 or to CRLF line endings, or add and remove
+//! empty lines at the end. The meaning stays the same, but the bytes and their hash change.
+//! [`plain_text`] restores the text that Quorate wrote.
 
 use std::fmt;
 
-/// Why bytes are no text.
+/// Why bytes cannot be decoded as text.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TextError {
-    /// Neither UTF-8 nor marked as UTF-16.
+    /// The bytes are not UTF-8, and have no UTF-16 byte-order mark.
     Encoding {
-        /// The first byte that is none of UTF-8.
+        /// The offset of the first invalid byte.
         at: usize,
     },
-    /// UTF-16 that breaks off, or has half a character.
+    /// The UTF-16 is truncated, or has an unpaired surrogate.
     Utf16,
-    /// Zero bytes, which UTF-16 without a mark has.
+    /// The text contains zero bytes, as UTF-16 without a byte-order mark does.
     Zeros,
-    /// DER, the binary form of certificates and keys.
+    /// The bytes are DER, the binary form of certificates and keys.
     Der,
 }
 
@@ -42,13 +42,13 @@ impl fmt::Display for TextError {
 
 impl std::error::Error for TextError {}
 
-/// The text of a file in UTF-8, or in UTF-16 with its mark: without a byte-order mark, with `\n` as
-/// the end of each line and with one at the end of the last.
+/// Decodes a file in UTF-8, or in UTF-16 with a byte-order mark. The result has no byte-order mark
+/// and no trailing empty lines, and every line ends in `\n`.
 ///
-/// The text is built in one allocation, so that no half-grown copy of a secret stays behind.
+/// The text is built in one allocation, so that no partial copy of a secret stays in memory.
 ///
 /// # Errors
-/// [`TextError`].
+/// [`TextError`] if the bytes are not text in one of these encodings.
 pub fn plain_text(bytes: &[u8]) -> Result<String, TextError> {
     let mut lines = LineNormalizer::new(bytes.len() + bytes.len() / 2 + 1);
     match bytes {
@@ -66,11 +66,11 @@ pub fn plain_text(bytes: &[u8]) -> Result<String, TextError> {
     lines.finish()
 }
 
-/// A PEM file as its readers take it. Lists of authorities may have comments in any encoding, which
-/// are no matter.
+/// Normalizes a PEM file like [`plain_text`]. A file that is not valid text is returned unchanged,
+/// because CA bundles may have comments in any encoding.
 ///
 /// # Errors
-/// [`TextError::Der`].
+/// [`TextError::Der`] if the file is DER instead of PEM.
 pub fn pem_text(bytes: &[u8]) -> Result<Vec<u8>, TextError> {
     match plain_text(bytes) {
         Ok(text) => Ok(text.into_bytes()),
@@ -79,11 +79,11 @@ pub fn pem_text(bytes: &[u8]) -> Result<Vec<u8>, TextError> {
     }
 }
 
-/// A text whose line ends become `\n`.
+/// Builds a text and converts its line endings to `\n`.
 struct LineNormalizer {
     text: String,
-    /// Carriage returns that were read and may belong to a line feed. A file that was converted
-    /// twice has two before it.
+    /// The carriage returns just read, which may belong to a line feed. A file that was converted
+    /// twice has two before each line feed.
     pending_returns: usize,
 }
 
@@ -115,7 +115,7 @@ impl LineNormalizer {
         self.text.push(character);
     }
 
-    /// Carriage returns without a line feed ended lines once, on machines long gone.
+    /// Treats each carriage return without a line feed as a line ending, as old systems did.
     fn flush_returns(&mut self) {
         (0..self.pending_returns).for_each(|_| self.text.push('\n'));
     }

@@ -1,23 +1,23 @@
-//! The binary form of everything that leaves a process: borsh, strict, without trailing bytes.
+//! The binary encoding of everything that leaves a process: strict Borsh, without trailing bytes.
 //!
-//! Borsh is canonical: a value has one encoding, and a decoder accepts that one only. So a digest
-//! of the bytes is a digest of the value, and a message that was changed on its way is either
-//! refused here or another message.
+//! Borsh is canonical: a value has one encoding, and the decoder accepts no other. So a digest of
+//! the bytes identifies the value, and a message that was modified in transit is either refused or
+//! decodes to a different message.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 
-/// Why bytes are not a value.
+/// Why bytes cannot be decoded.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum WireError {
-    /// The bytes are more than the caller allows.
+    /// The input is longer than the caller's limit.
     TooLong {
-        /// How many there are.
+        /// The length of the input, in bytes.
         bytes: usize,
-        /// How many are allowed.
+        /// The limit, in bytes.
         most: usize,
     },
-    /// The bytes end early, go on after the value, or are not canonical.
+    /// The input is truncated, has trailing bytes, or is not canonical.
     Malformed(String),
 }
 
@@ -32,25 +32,25 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// What most values take at most.
 const INITIAL_CAPACITY_BYTES: usize = 256;
 
-/// A value with a frozen binary form.
+/// A value with a frozen binary encoding.
 pub trait Wire: BorshSerialize + BorshDeserialize {
-    /// The value's bytes.
+    /// Encodes the value.
     fn to_wire(&self) -> Vec<u8> {
-        // Most messages and records fit; growing from nothing would allocate half a dozen times.
+        // Most messages and records fit. Growing from zero would take about six allocations.
         let mut bytes = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
-        // Writing into a Vec fails only for a collection of 2^32 elements, which no bound here
-        // allows to exist; the bytes would then be refused by every decoder.
+        // Writing to a Vec fails only for a collection of 2^32 elements, which the limits rule out.
+        // Every decoder would refuse the resulting bytes.
         let _ = self.serialize(&mut bytes);
         bytes
     }
 
-    /// Reads a value that fills `bytes` exactly.
+    /// Decodes a value that fills `bytes` exactly.
     ///
     /// # Errors
-    /// [`WireError`] when the bytes are truncated, trailing, not canonical, or more than `most`.
+    /// [`WireError`] if the input is truncated, has trailing bytes, is not canonical, or is longer
+    /// than `bytes_max`.
     fn from_wire(bytes: &[u8], bytes_max: usize) -> Result<Self, WireError> {
         if bytes.len() > bytes_max {
             return Err(WireError::TooLong { bytes: bytes.len(), most: bytes_max });

@@ -1,5 +1,5 @@
-//! The wire is frozen: every type has one fixed sample whose bytes have the hash written here. A
-//! change of a hash is a change of the protocol, and needs a new version of it.
+//! Checks that the wire format is frozen. Every type has a fixed sample, whose hash is recorded
+//! here. A changed hash is a protocol change, and needs a new protocol version.
 
 mod oracles;
 
@@ -77,7 +77,7 @@ fn numbers_are_little_endian_and_lengths_are_four_bytes() {
     );
 }
 
-/// Every type's sample with its decoder; fails when a type has none.
+/// Calls `check` with each type's name, decoder and sample. Fails if a type has no sample.
 fn each_sample(mut check: impl FnMut(&str, fn(&[u8]) -> bool, Vec<u8>)) {
     let samples = samples();
     assert_eq!(samples.len(), DECODERS.len());
@@ -104,7 +104,7 @@ fn a_truncated_value_or_a_trailing_byte_is_refused() {
 
 #[test]
 fn a_changed_byte_is_refused_or_is_another_value() {
-    // The oracle inside fails when two byte strings are one value.
+    // The oracle in the decoder panics if two byte strings decode to the same value.
     each_sample(|_, decode, mut bytes| {
         for index in 0..bytes.len() {
             for flip in [1, 2, 0x10, 0x80, 0xff] {
@@ -129,7 +129,7 @@ fn input_above_the_limit_is_refused_before_decoding() {
 
 #[test]
 fn a_length_prefix_beyond_the_input_allocates_nothing() {
-    // Were the four billion elements allocated first, this test would not end well.
+    // A decoder that allocated four billion elements in advance would run out of memory.
     for decode in DECODERS.iter().map(|(_, decode)| decode) {
         for prefix in 0..24 {
             let mut bytes = vec![0; prefix];
@@ -347,7 +347,7 @@ prop_compose! {
     }
 }
 
-/// Whole, cut, followed by more, and with one byte changed.
+/// Decodes a value's encoding unchanged, truncated, with trailing bytes, and with one byte changed.
 fn check_codec<T: Wire + Debug + PartialEq>(
     value: &T,
     index: prop::sample::Index,

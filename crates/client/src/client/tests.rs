@@ -1,4 +1,4 @@
-//! How long a client waits for large contents.
+//! Tests how long a client waits for large bodies.
 
 use super::*;
 use crate::Url;
@@ -32,7 +32,7 @@ fn a_large_request_has_more_time_but_not_past_the_deadline() {
     assert_eq!((slow_response(1), slow_response(2)), (seconds(60), seconds(30)));
 }
 
-/// Reads from a server that sends a MiB, and one more byte after the client's usual time.
+/// Fetches from a server that sends one MiB at once, and the last byte after the attempt timeout.
 async fn fetch_slow_response(per_mebibyte: Duration) -> Result<usize, TransportError> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();

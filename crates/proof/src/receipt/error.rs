@@ -1,40 +1,40 @@
-//! Why a receipt is not believed.
+//! The errors of receipt verification.
 
 use super::members::MembersError;
 use crate::verify::VerifyError;
 use thiserror::Error;
 
-/// The first thing found wrong.
+/// Why a receipt is invalid. Verification stops at the first problem.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ReceiptError {
-    /// The policy names no sequencer, so that nobody's receipt counts.
+    /// The policy names no sequencer, so no receipt can be valid.
     #[error("the policy names no sequencer: this chain has no layer 2")]
     NoLayer,
-    /// The policy's lines about layer 2 cannot be read.
+    /// The policy's layer 2 lines are invalid.
     #[error("{0}")]
     Members(#[from] MembersError),
-    /// The receipt is not in its one form.
+    /// The named part of the receipt is malformed or not canonical.
     #[error("the receipt is malformed: {0}")]
     Malformed(&'static str),
-    /// It names a signer that the policy does not know, or one signer twice.
+    /// The receipt names a signer that is not in the policy, or names the same signer twice.
     #[error("{0} is no sequencer of the policy, or signed twice")]
     Stranger(String),
-    /// A signature is not that signer's.
+    /// This signer's signature is invalid.
     #[error("the signature of {0} is wrong")]
     Signature(String),
-    /// The exchange is not the one that the receipt is about.
+    /// The receipt is for a different exchange.
     #[error("the receipt is not about this request and this response")]
     Other,
-    /// The batch was not executed by the quorum, or the place is not in it.
+    /// The quorum did not execute the batch, or the position is not in the batch.
     #[error("the quorum did not execute this place in that batch")]
     NotExecuted,
-    /// Request, response or the replicas' proof are wrong.
+    /// The request, the response or the replicas' proof is invalid.
     #[error("{0}")]
     Verify(#[from] VerifyError),
 }
 
 impl ReceiptError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

@@ -1,13 +1,13 @@
-//! The members of layer 2, which may lead as sequencers, as the policy names them.
+//! The sequencers of layer 2, as the policy names them.
 //!
-//! They stand in comments, which the policy's own grammar passes over:
+//! Each is a comment line, which a C2SP policy parser ignores:
 //!
 //! ```text
 //! # quorate-layer2/1 s0 BASE64 OF THE 32-BYTE PUBLIC KEY
 //! ```
 //!
-//! The policy's hash is entry 0 of the log, so a chain keeps the members that it began with, and
-//! one without such a line has no layer 2.
+//! The policy's hash is in entry 0 of the log, so a chain keeps its initial sequencers. A chain
+//! without such a line has no layer 2.
 
 use crate::{
     strict::is_sound_key,
@@ -16,47 +16,47 @@ use crate::{
 use quorate_types::PublicKey;
 use thiserror::Error;
 
-/// What a line about layer 2 begins with, in whatever version.
+/// The start of a layer 2 line, in any version.
 const LINE_PREFIX: &str = "# quorate-layer2/";
 
-/// The most members: a pair, and others who may take over from it.
+/// The maximum number of sequencers: a leader, its standby, and others that can take over.
 pub const MEMBERS_MAX: usize = 8;
 
-/// Who may lead as sequencer.
+/// A sequencer of layer 2.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LayerMember {
-    /// Its name in receipts: 1 to 32 of a-z, 0-9 and hyphens, a letter first.
+    /// The name in receipts: 1 to 32 characters from a-z, 0-9 and `-`, starting with a letter.
     pub name: String,
-    /// Its Ed25519 key.
+    /// The sequencer's Ed25519 key.
     pub key: PublicKey,
 }
 
-/// The policy's lines about layer 2 cannot be kept.
+/// Why the policy's layer 2 lines are invalid.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum MembersError {
-    /// A line in none of the forms that this build knows.
+    /// The line with this number is not in a form that this build knows.
     #[error("line {0} begins as one about layer 2, and is none that this build knows")]
     Line(usize),
-    /// A name or a key that stood before.
+    /// This sequencer has the same name or key as an earlier one.
     #[error("the member {0} of layer 2 has the name or the key of another")]
     Twice(String),
-    /// More than [`MEMBERS_MAX`], or one alone.
+    /// There is only one sequencer, or there are more than [`MEMBERS_MAX`].
     #[error("{0} members of layer 2; there are 2 to {MEMBERS_MAX}, or none")]
     Count(usize),
 }
 
 impl MembersError {
-    /// The stable word for programs.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "policy-layer2"
     }
 }
 
-/// The members that a policy names, in their order; none where the chain has no layer 2.
+/// Returns the sequencers that a policy names, in order. A chain without layer 2 has none.
 ///
 /// # Errors
-/// [`MembersError`]. A line that is not understood is never passed over.
+/// [`MembersError`] if the lines are invalid. An unrecognized layer 2 line is never ignored.
 pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
     let mut members: Vec<LayerMember> = Vec::new();
     for (number, line) in (1..).zip(policy.lines()) {
@@ -76,7 +76,7 @@ pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
     Ok(members)
 }
 
-/// The policy's lines for these members.
+/// Writes the policy lines for these sequencers.
 #[must_use]
 pub fn layer_lines(members: &[LayerMember]) -> String {
     let mut lines = String::new();
@@ -97,7 +97,7 @@ fn parse_member(rest: &str) -> Option<LayerMember> {
     (is_name(name) && is_sound_key(&key)).then(|| LayerMember { name: name.to_owned(), key })
 }
 
-/// Whether a text can name a member.
+/// Whether the text is a valid name for a sequencer.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';

@@ -1,4 +1,4 @@
-//! One exchange of layer 2, as it stands below a seal and in a batch.
+//! The Merkle leaf that represents one layer 2 exchange in a seal or a batch.
 
 use super::error::ReceiptError;
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Salt, UnixMillis};
 
-/// What was executed at a place. Its text is a leaf of the tree that seals and batches have.
+/// The result of executing one position. Its text is a leaf in the trees of seals and batches.
 ///
 /// ```text
 /// quorate-outcome/1
@@ -25,11 +25,11 @@ use quorate_types::{Digest, Salt, UnixMillis};
 /// ```
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Outcome {
-    /// The place in the order of layer 2.
+    /// The position in the layer 2 order.
     pub place: u64,
     /// The time that the service saw.
     pub time: UnixMillis,
-    /// What stands for request and response: [`exchange_digest`].
+    /// The salted hash of the request and response, from [`exchange_digest`].
     pub exchange: Digest,
 }
 
@@ -49,11 +49,11 @@ impl Outcome {
     }
 }
 
-/// What must have been executed at a place for this response to be right, and whether the request
-/// held a key, so that no older answer fits it.
+/// Computes the outcome that a request and its response imply at a position. Also returns whether
+/// the request has an idempotency key, which rules out a replay of an older response.
 ///
 /// # Errors
-/// [`ReceiptError::Verify`] where request and response make no exchange.
+/// [`ReceiptError::Verify`] if the request and response do not form a valid exchange.
 pub fn outcome_of(
     policy: &Policy,
     (sent, received): (&SentRequest, &ReceivedResponse),

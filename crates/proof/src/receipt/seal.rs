@@ -1,20 +1,20 @@
-//! What sequencer and standby sign: the order through a place, and what came of its last part.
+//! The seal that the sequencer and its standby sign: the order so far, and its latest outcomes.
 
 use crate::text::push_base64;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::Digest;
 
-/// As what a seal's text is signed. A seal alone says that its signer has the records; a promise,
-/// that they are on its disk and were answered.
+/// The kind of signature over a seal, which selects the first line of the signed text.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Word {
-    /// `quorate-seal/1`.
+    /// `quorate-seal/1`: the signer has the records.
     Seal,
-    /// `quorate-promise/1`.
+    /// `quorate-promise/1`: the records are on the signer's disk, and the signer has answered them.
     Promise,
 }
 
-/// One statement about the places `first` to `next - 1`, and by the chain digest about all before.
+/// A statement about positions `first` to `next - 1`. Its chain digest also covers all earlier
+/// ones.
 ///
 /// ```text
 /// quorate-seal/1
@@ -31,29 +31,29 @@ pub enum Word {
 /// ```
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Seal {
-    /// The leader's unbroken run in which it was made.
+    /// The leader's term in which the seal was made.
     pub epoch: u64,
-    /// The first place whose outcome it holds.
+    /// The first position whose outcome the seal covers.
     pub first: u64,
-    /// The place behind the last.
+    /// The position after the last covered one.
     pub next: u64,
     /// The digest over all records before `next`.
     pub chain: Digest,
-    /// The Merkle root over the outcomes.
+    /// The Merkle root of the outcomes.
     pub outcomes: Digest,
-    /// The layer's clock when it was made, in milliseconds.
+    /// The layer 2 clock when the seal was made, in milliseconds.
     pub clock: u64,
-    /// The layer's clock by which the records are final, or void for ever.
+    /// The deadline on the layer 2 clock. By then the records are either final or permanently void.
     pub end: u64,
-    /// The same of the first record that was not final when it was made. Its signer signs no other
-    /// record for these places before.
+    /// The deadline of the first record that was not final when the seal was made. Until then, the
+    /// signer signs no other record for these positions.
     pub hold: u64,
     /// Whether the records were synced to disk before they were answered, or only written.
     pub synced: bool,
 }
 
 impl Seal {
-    /// The text that is signed.
+    /// Returns the text that is signed.
     #[must_use]
     pub fn text(&self, word: Word, origin: &str) -> String {
         let Self { epoch, first, next, chain, outcomes, clock, end, hold, synced } = self;

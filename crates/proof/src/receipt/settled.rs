@@ -1,4 +1,4 @@
-//! The final receipt: the replicas' proof of a batch, and the way from one exchange to it.
+//! The final receipt: the replicas' proof of a batch, with the Merkle path from one exchange to it.
 //!
 //! ```text
 //! quorate-final/1
@@ -8,9 +8,9 @@
 //! path BASE64 BASE64
 //! entry INDEX EPOCH TIME STATE SALT
 //! exchange 14
-//! (so many lines: the exchange in which the replicas took the batch)
+//! (that many lines: the exchange that posted the batch)
 //! answer 12
-//! (so many lines: what they answered)
+//! (that many lines: the body of the replicas' response)
 //! (the proof of that exchange, to the end)
 //! ```
 
@@ -30,64 +30,64 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, EntryFacts, Epoch, Index, Salt, UnixMillis};
 
-/// Where the replicas take batches.
+/// The path to which sequencers post batches.
 pub const BATCH_PATH: &str = "/.well-known/quorate-layer2/batch";
 
-/// The most hashes that lead to the root of a batch.
+/// The maximum number of hashes in the path to a batch's root.
 const PATH_MAX: usize = 32;
 
-/// How the replicas took a batch: all that a final receipt needs beside its own place.
+/// The proof that the replicas executed a batch. All final receipts of the batch share it.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct BatchProof {
-    /// The entry of the log.
+    /// The values of the batch's log entry.
     pub facts: EntryFacts,
-    /// The exchange as a signature base, in which contents are digests.
+    /// The exchange that posted the batch, as a signature base. It has only digests of the bodies.
     pub exchange: String,
-    /// The content of the response.
+    /// The body of the replicas' response.
     pub answer: String,
-    /// The proof of the entry.
+    /// The C2SP proof text for the entry.
     pub proof: String,
 }
 
-/// What the replicas answered to a batch that they executed.
+/// The replicas' response to a batch that they executed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct BatchAnswer {
-    /// The first place.
+    /// The batch's first position.
     pub first: u64,
-    /// How many places.
+    /// The number of positions in the batch.
     pub count: u64,
-    /// The Merkle root over their outcomes.
+    /// The Merkle root of the batch's outcomes.
     pub outcomes: Digest,
 }
 
-/// See the module.
+/// A receipt that proves that a quorum executed one layer 2 exchange.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FinalReceipt {
-    /// The place in the order of layer 2.
+    /// The position in the layer 2 order.
     pub place: u64,
     /// The time that the service saw.
     pub time: UnixMillis,
     /// The salt of the exchange.
     pub salt: Salt,
-    /// From the outcome to the batch's root.
+    /// The Merkle path from the outcome to the batch's root.
     pub path: Vec<Digest>,
-    /// The batch.
+    /// The proof of the batch.
     pub batch: BatchProof,
 }
 
-/// What a verified final receipt says.
+/// The result of verifying a final receipt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FinalVerdict {
-    /// Who stands behind the batch, and where it stands in the log; `fresh` is about the request.
+    /// The batch's signers and log entry. `fresh` refers to the client's request, not to the batch.
     pub verdict: Verdict,
-    /// The place in the order of layer 2.
+    /// The position in the layer 2 order.
     pub place: u64,
     /// The time that the service saw.
     pub time: UnixMillis,
 }
 
 impl BatchAnswer {
-    /// Reads what the replicas answered; `None` where they executed no batch.
+    /// Parses the replicas' response body. Returns `None` unless it reports an executed batch.
     #[must_use]
     pub fn parse(answer: &str) -> Option<Self> {
         let mut lines = answer.lines();
@@ -102,10 +102,10 @@ impl BatchAnswer {
 }
 
 impl BatchProof {
-    /// Keeps what matters of a verified answer to a batch.
+    /// Extracts the proof from the verified exchange that posted a batch.
     ///
     /// # Errors
-    /// [`VerifyError`] where the answer lacks what one that was verified has.
+    /// [`VerifyError`] if the exchange lacks a part that every verified exchange has.
     pub fn of(
         policy: &Policy,
         sent: &SentRequest,
@@ -129,7 +129,8 @@ impl BatchProof {
     /// Checks that a quorum executed the batch.
     ///
     /// # Errors
-    /// [`ReceiptError`].
+    /// [`ReceiptError`] if the chain has no layer 2, the proof is invalid, or the proven exchange
+    /// is not an executed batch.
     pub fn verify(
         &self,
         policy: &Policy,
@@ -160,7 +161,7 @@ impl BatchProof {
 }
 
 impl FinalReceipt {
-    /// The text, which `Quorate-Final` has as a byte sequence.
+    /// Returns the receipt's text, which `Quorate-Final` carries as a byte sequence.
     #[must_use]
     pub fn text(&self) -> String {
         let Self { place, time, salt, path, batch } = self;
@@ -185,10 +186,10 @@ impl FinalReceipt {
         text
     }
 
-    /// Reads a text.
+    /// Parses a receipt's text. It does not verify the receipt.
     ///
     /// # Errors
-    /// [`ReceiptError::Malformed`], naming the line.
+    /// [`ReceiptError::Malformed`], with the name of the invalid line.
     pub fn parse(text: &str) -> Result<Self, ReceiptError> {
         let mut rest = text;
         let mut line = |name: &'static str| {
@@ -214,12 +215,12 @@ impl FinalReceipt {
         let answer = take_lines(&mut rest, answers).ok_or(ReceiptError::Malformed("answer"))?;
         let batch = BatchProof { facts, exchange, answer, proof: rest.to_owned() };
         let receipt = Self { place, time, salt, path, batch };
-        // One spelling, so that nothing that was added passes.
+        // Accept only the canonical form, so that nothing can be added to a receipt.
         (receipt.text() == text).then_some(receipt).ok_or(ReceiptError::Malformed("spelling"))
     }
 }
 
-/// So many lines, without the end of the last.
+/// Removes `count` lines from `rest`, and returns them without the last newline.
 fn take_lines(rest: &mut &str, count: u64) -> Option<String> {
     let count = usize::try_from(count).ok().filter(|count| *count > 0)?;
     let (end, _) = rest.match_indices('\n').nth(count - 1)?;
@@ -246,10 +247,10 @@ fn parse_entry(text: &str) -> Option<EntryFacts> {
     })
 }
 
-/// Checks that a quorum of the policy executed this request in a batch and got this response.
+/// Checks that a quorum of the policy executed this request in a batch and produced this response.
 ///
 /// # Errors
-/// [`ReceiptError`], the first thing found wrong.
+/// [`ReceiptError`] for the first problem found.
 pub fn verify_final(
     policy: &Policy,
     check: &impl SignatureCheck,
@@ -272,10 +273,10 @@ pub fn verify_final(
     Ok(FinalVerdict { verdict, place: receipt.place, time: receipt.time })
 }
 
-/// The receipt that a response carries in `Quorate-Final`, if it carries one.
+/// Parses the receipt in a response's `Quorate-Final` header, if there is one.
 ///
 /// # Errors
-/// [`ReceiptError`] for a field that is none.
+/// [`ReceiptError`] if the header is repeated or malformed.
 pub fn final_receipt(received: &ReceivedResponse) -> Result<Option<FinalReceipt>, ReceiptError> {
     let Some(value) = crate::verify::single_header(&received.fields, "quorate-final")? else {
         return Ok(None);

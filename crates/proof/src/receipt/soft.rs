@@ -1,4 +1,4 @@
-//! The soft receipt: `Quorate-Soft`, a dictionary of RFC 8941 in one fixed order.
+//! The soft receipt: the header `Quorate-Soft`, an RFC 8941 dictionary with a fixed member order.
 
 use super::{
     error::ReceiptError,
@@ -15,46 +15,46 @@ use crate::{
 };
 use quorate_types::{Digest, Salt, Signature, UnixMillis};
 
-/// The most hashes that lead to the root of a seal.
+/// The maximum number of hashes in the path to a seal's root.
 const PATH_MAX: usize = 32;
 
-/// A sequencer's word for one answer, before the quorum has executed it.
+/// A sequencer's signed promise for one response, made before the quorum executes the request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SoftReceipt {
-    /// By what the final receipt is asked for: 32 lower-case hex digits.
+    /// The id with which a client requests the final receipt: 32 lower-case hex digits.
     pub id: String,
-    /// The place in the order of layer 2.
+    /// The position in the layer 2 order.
     pub place: u64,
     /// The time that the service saw.
     pub time: UnixMillis,
     /// The salt of the exchange.
     pub salt: Salt,
-    /// From the outcome to [`Seal::outcomes`].
+    /// The Merkle path from the outcome to [`Seal::outcomes`].
     pub path: Vec<Digest>,
-    /// What was signed. Its `outcomes` is not sent: it follows from the exchange and the path.
+    /// The signed seal. Its `outcomes` is not sent, because it follows from the exchange and path.
     pub seal: Seal,
-    /// Who answered, and its signature over the seal as a promise.
+    /// The name of the sequencer that responded, and its signature over the seal as a promise.
     pub promise: (String, Signature),
-    /// Who else has the record, and its signature over the seal. Without it the answer is lost with
-    /// the sequencer's disk.
+    /// The name of the standby that also has the record, and its signature over the seal. Without a
+    /// standby, losing the sequencer's disk loses the response.
     pub second: Option<(String, Signature)>,
 }
 
-/// What a verified soft receipt says.
+/// The result of verifying a soft receipt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SoftVerdict {
     /// The receipt.
     pub receipt: SoftReceipt,
-    /// About when the quorum's proof is there at the latest.
+    /// The approximate deadline for the quorum's proof.
     pub final_by: UnixMillis,
-    /// Whether the request held a key, so that the answer is to this request and to no older one.
+    /// Whether the request has an idempotency key, which rules out a replay of an older response.
     pub fresh: bool,
     /// Whether the policy's keys are for development only.
     pub development: bool,
 }
 
 impl SoftReceipt {
-    /// The value of the field.
+    /// Returns the value of the `Quorate-Soft` header.
     #[must_use]
     pub fn value(&self) -> String {
         let Self { id, place, time, salt, path, seal, promise, second } = self;
@@ -82,10 +82,11 @@ impl SoftReceipt {
         value
     }
 
-    /// Reads a value; its seal's `outcomes` is still to be computed.
+    /// Parses a `Quorate-Soft` value. The seal's `outcomes` is zero until [`verify_soft`] computes
+    /// it.
     ///
     /// # Errors
-    /// [`ReceiptError::Malformed`], naming the member.
+    /// [`ReceiptError::Malformed`], with the name of the invalid dictionary member.
     pub fn parse(value: &str) -> Result<Self, ReceiptError> {
         let mut members = value.split(", ");
         let mut next = |name: &'static str| {
@@ -126,7 +127,7 @@ impl SoftReceipt {
             Err(_) => None,
         };
         let receipt = Self { id, place, time, salt, path, seal, promise, second };
-        // One spelling, so that nothing that was added passes.
+        // Accept only the canonical form, so that nothing can be added to a receipt.
         if receipt.value() != value {
             return Err(ReceiptError::Malformed("order of members"));
         }
@@ -134,7 +135,7 @@ impl SoftReceipt {
     }
 }
 
-/// Whether a text can name a receipt.
+/// Whether the text is a valid receipt id.
 #[must_use]
 pub fn is_id(text: &str) -> bool {
     text.len() == 32 && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
@@ -163,7 +164,7 @@ fn parse_path(text: &str) -> Option<Vec<Digest>> {
 /// Checks that a sequencer of the policy promised this response to this request.
 ///
 /// # Errors
-/// [`ReceiptError`], the first thing found wrong.
+/// [`ReceiptError`] for the first problem found.
 pub fn verify_soft(
     policy: &Policy,
     check: &impl SignatureCheck,

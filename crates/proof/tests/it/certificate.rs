@@ -1,4 +1,4 @@
-//! Proofs with one line for all cosignatures.
+//! Tests proofs that have all cosignatures in one line.
 
 use crate::example::{POLICY, PROOF};
 use quorate_proof::{

@@ -1,4 +1,4 @@
-//! A client's own signature over its request.
+//! Tests a client's signature over its request.
 
 use crate::sealed::{public, request};
 use base64::{Engine as _, engine::general_purpose::STANDARD};

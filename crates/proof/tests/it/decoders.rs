@@ -1,4 +1,4 @@
-//! The oracles that fuzzing uses, over the worked example with a few bytes changed.
+//! Runs the fuzzing oracles on the worked example with a few bytes changed.
 
 use crate::{
     example::{ENTRY, POLICY, PROOF, REQUEST, RESPONSE},
@@ -18,7 +18,7 @@ fn signature_lines() -> String {
     format!("sig1={params}\nsig1=:{}:", STANDARD.encode([7; 64]))
 }
 
-/// Bytes with a few of them set, deleted, inserted, or replaced by a part of themselves.
+/// Generates copies with a few bytes set, deleted, inserted or flipped, or with a range repeated.
 fn mutated(bytes: &[u8]) -> impl Strategy<Value = Vec<u8>> + use<> {
     let bytes = bytes.to_vec();
     let edit = (any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>(), 0..5_u8);

@@ -1,4 +1,4 @@
-//! The worked example, made by an independent implementation of the format.
+//! Tests the worked example, which an independent implementation of the format produced.
 
 use quorate_proof::{
     Checkpoint, Coverage, Entry, Policy, Strict, TlogProof, Verdict, VerifyError, exchange_base,
@@ -13,14 +13,14 @@ pub(crate) const ENTRY: &str = include_str!("../../testdata/example/entry");
 pub(crate) const EXCHANGE: &str = include_str!("../../testdata/example/exchange");
 pub(crate) const PROOF: &str = include_str!("../../testdata/example/proof");
 
-/// The verdict on three files, or the code of what is wrong.
+/// Verifies three files. Returns the verdict or the error code.
 pub(crate) fn judge(policy: &[u8], request: &[u8], response: &[u8]) -> Result<Verdict, String> {
     let text = std::str::from_utf8(policy).map_err(|_| "policy-malformed".to_owned())?;
     let policy = Policy::parse(text).map_err(|error| error.code().to_owned())?;
     judge_by(&policy, request, response)
 }
 
-/// The same, by a policy that is read already.
+/// Like [`judge`], with a parsed policy.
 pub(crate) fn judge_by(
     policy: &Policy,
     request: &[u8],

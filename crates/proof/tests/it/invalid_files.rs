@@ -1,4 +1,4 @@
-//! What a saved request and response may not be.
+//! Tests that invalid saved requests and responses are refused.
 
 use crate::{
     example::{POLICY, REQUEST, RESPONSE, judge},
@@ -86,7 +86,7 @@ fn a_header_line_is_a_name_a_colon_and_a_value() {
         assert_refused(request("User-Agent: quorate", line), "file-header-line");
         assert_refused(response("Link: <", &format!("{line}\r\nLink: <")), "file-header-line");
     }
-    // A folded continuation of a covered field and of an uncovered one.
+    // Fold a covered header, and then an uncovered one.
     assert_refused(response("no-store, no", "no-store,\r\n no"), "file-header-line");
     assert_refused(response("\"describedby\"; ", "\"describedby\";\r\n\t"), "file-header-line");
 }

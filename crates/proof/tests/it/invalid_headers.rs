@@ -1,4 +1,4 @@
-//! What header fields, contents and the exchange may not be.
+//! Tests that invalid headers, bodies and exchanges are refused.
 
 use crate::sealed::{Draft, Sealed, field, request};
 use quorate_proof::{Coverage, ExchangeError, exchange_base, with_defaults};

@@ -1,4 +1,4 @@
-//! What a policy may not be, and how its quorums nest.
+//! Tests that invalid policies are refused, and how nested groups form a quorum.
 
 use crate::{
     invalid_proofs::{SMALL_ORDER, key},
@@ -103,13 +103,13 @@ fn keys_of_other_types_are_refused() {
     let text = valid();
     let log_line = text.lines().next().unwrap();
     let log_key = log_line.strip_prefix("log ").unwrap();
-    // A log's key as a witness, a cosigner's as a log.
+    // Use a log key as a witness, and then a cosigner key as a log.
     let swapped =
         replaced(&format!("\nwitness r0 {}", cosigner_of(0)), &format!("\nwitness r0 {}", log(60)));
     assert_eq!(code(&swapped), Err("key-type"));
     let as_log = text.replacen(log_key, &cosigner_named(ORIGIN, 61), 1);
     assert_eq!(code(&as_log), Err("key-type"));
-    // ML-DSA-44 cosigners (0x06), ECDSA (0x02): valid elsewhere, refused here.
+    // ML-DSA-44 cosigners (0x06) and ECDSA (0x02) are valid in C2SP, but Quorate refuses them.
     for (kind, length) in [(6, 1312), (2, 91), (0, 32), (255, 32)] {
         let other = foreign_key(kind, length);
         let text = replaced(&cosigner_of(0), &other);
@@ -130,7 +130,7 @@ fn cosigner_named(name: &str, number: u8) -> String {
     VerifierKey::new(name, KeyKind::Cosigner, public(&key)).to_string()
 }
 
-/// A key of a type and length that are not ours, with the id that C2SP asks for.
+/// Returns a key with any type and length, and with the id that C2SP requires.
 fn foreign_key(kind: u8, length: usize) -> String {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
     let material = [&[kind][..], &vec![7; length]].concat();
@@ -153,7 +153,7 @@ fn a_key_id_is_recomputed() {
 fn a_public_key_appears_once_regardless_of_type_and_name() {
     let twice = cosigner_named("other.example", 1);
     assert_eq!(code(&format!("witness extra {twice}\n{}", valid())), Err("key-twice"));
-    // Replica 0's log key again as a cosigner.
+    // Reuse replica 0's log key as a cosigner.
     let as_cosigner = cosigner_named("other.example", 101);
     assert_eq!(code(&format!("witness extra {as_cosigner}\n{}", valid())), Err("key-twice"));
     let as_log = log(1);
@@ -211,7 +211,7 @@ fn groups_nest_32_deep_and_no_deeper() {
     }
 }
 
-/// "2 of 3 sites, each 3 of 4", over twelve witnesses.
+/// Returns a policy that requires 2 of 3 sites, each with 3 of its 4 witnesses.
 fn sites() -> Policy {
     let mut text = format!("log {}\n", log(50));
     for replica in 0..12 {
@@ -257,7 +257,7 @@ fn any_and_all_are_thresholds() {
 fn a_single_witness_can_be_the_quorum_and_others_are_not_counted() {
     let mut sealed = Sealed::default();
     sealed.policy = sealed.policy.replace("quorum replicas", "quorum r1");
-    // r1 belongs to a group as well, which is not below the quorum.
+    // r1 also belongs to a group, which the quorum does not refer to.
     let verdict = sealed.verdict().unwrap();
     assert_eq!((verdict.signers, verdict.replicas), (1, 1));
     assert_eq!(verdict.names, ["org-1.example/r1"]);

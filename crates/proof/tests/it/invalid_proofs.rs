@@ -1,4 +1,4 @@
-//! What a proof text, a head and signature lines may not be.
+//! Tests that invalid proofs, heads and signature lines are refused.
 
 use crate::sealed::{Draft, ORIGIN, Sealed, TIME_S, named_line, public};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -220,7 +220,7 @@ fn a_proof_text_must_be_canonical() {
 #[test]
 fn base64_with_pad_bits_set_is_refused_even_on_unknown_lines() {
     let mut sealed = Sealed::default();
-    // 68 bytes end in one pad character, whose neighbour has two bits to spare.
+    // The base64 of 68 bytes ends in one `=`, and the character before it has two unused bits.
     let line = named_line("stranger.example", [0; 4], &[0; 64]);
     let invalid = line.replace("A=\n", "B=\n");
     assert_ne!(line, invalid);
@@ -301,7 +301,7 @@ fn a_key_of_small_order_is_invalid_in_any_encoding() {
 
 #[test]
 fn a_key_that_is_not_canonically_encoded_is_invalid() {
-    // y = 3 + p: decompresses to the point with y = 3, whose one encoding is another.
+    // y = 3 + p decompresses to the point with y = 3, but is not its canonical encoding.
     let canonical = "0300000000000000000000000000000000000000000000000000000000000000";
     let other = "f0ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f";
     assert!(is_sound_key(&key(canonical)));
@@ -313,7 +313,7 @@ fn a_signature_with_s_at_or_above_the_order_or_r_of_small_order_is_refused() {
     let signer = SigningKey::from_bytes(&[1; 32]);
     let valid = signer.sign(b"message").to_bytes();
     assert!(Strict.check(&public(&signer), b"message", &Signature(valid)));
-    // S + L verifies the same equation.
+    // S + L satisfies the same equation.
     let order: [u8; 32] = [
         0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde,
         0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,

@@ -1,4 +1,4 @@
-//! The proof room from outside.
+//! Tests the public API of the `proof` crate.
 
 mod certificate;
 mod client_signing;

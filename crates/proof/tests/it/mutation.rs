@@ -1,8 +1,8 @@
-//! Every one-byte change of a saved exchange.
+//! Tests every one-byte change of a saved exchange.
 //!
-//! A change either makes the verdict fail, or stands in a byte that no signature covers and that
-//! changes nothing: which bytes these are, and what they may become, is said here exactly, and a
-//! change that survives without being listed fails the test, as does a listed one that does not.
+//! A change must fail verification, unless the byte is unsigned and has no effect on the verdict.
+//! This file lists exactly which bytes may change, and how. The test fails if an unlisted change
+//! still verifies, or if a listed change does not.
 
 use crate::example::{POLICY, REQUEST, RESPONSE, judge, judge_by};
 use quorate_proof::{Policy, Verdict};
@@ -26,28 +26,28 @@ fn changed(file: &[u8], index: usize, change: Change) -> Vec<u8> {
     file
 }
 
-/// Where a byte stands in a message, as far as it matters to what it may become.
+/// The role of a byte in a message, which determines how it may change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ByteRole {
-    /// Bound by a hash, a signature or the form of the file.
+    /// A byte that a hash, a signature or the file format fixes.
     Bound,
-    /// A field's name that is looked for: letters may change case.
+    /// The name of a header that the verifier reads. Only the case of its letters may change.
     Name,
-    /// The name of a field that nobody looks for: any token.
+    /// The name of an ignored header. It may become any token.
     FreeName { first: bool, length: usize },
     /// The colon after such a name.
     FreeColon,
-    /// The colon of a field that must stand, but whose value does not matter.
+    /// The colon of a required header whose value is ignored.
     HostColon,
-    /// The blank between colon and value.
+    /// The space between the colon and the value.
     Blank,
-    /// A value that nobody looks at, or the reason phrase.
+    /// An ignored value, or the reason phrase.
     FreeValue,
-    /// The blank before the reason phrase.
+    /// The space before the reason phrase.
     ReasonBlank,
 }
 
-/// Fields that the verifier ignores: the exchange does not cover them, and no rule asks for them.
+/// The headers that the verifier ignores, because they are neither covered nor required.
 const FREE: [&str; 3] = ["User-Agent", "Link", "Server-Timing"];
 
 fn roles(file: &[u8]) -> Vec<ByteRole> {
@@ -92,7 +92,7 @@ fn is_value(byte: u8) -> bool {
     byte == b'\t' || (b' '..=b'~').contains(&byte) || byte >= 0x80
 }
 
-/// Whether a change leaves the verdict as it was, by the place in which it stands.
+/// Whether this change to a byte with this role leaves the verdict unchanged.
 fn survives(role: ByteRole, before: u8, change: Change) -> bool {
     match (role, change) {
         (ByteRole::Bound, _) => false,
@@ -113,9 +113,9 @@ fn survives(role: ByteRole, before: u8, change: Change) -> bool {
     }
 }
 
-/// What may become of the policy without touching the verdict: blanks, which separate whatever
-/// their number; log lines of replicas whose log did not sign, which may become comments; and the
-/// threshold, which may become smaller. All of these are the verifier's own file.
+/// Whether a change to the policy leaves the verdict unchanged. Whitespace may be repeated, the
+/// line of a log key that did not sign may become a comment, and the threshold may decrease. That
+/// is safe, because the policy is the verifier's own file.
 fn policy_survives(index: usize, change: Change) -> bool {
     let text = POLICY.as_bytes();
     let starts_line = index == 0 || text[index - 1] == b'\n';
@@ -129,7 +129,8 @@ fn policy_survives(index: usize, change: Change) -> bool {
     }
 }
 
-/// All bytes, or those that are likely to be mistaken for what stands there.
+/// Returns the replacements for a byte: all other values, or only those likely to be confused with
+/// it.
 fn bytes(before: u8, all: bool) -> Vec<u8> {
     if all {
         return (0..=255).filter(|&byte| byte != before).collect();

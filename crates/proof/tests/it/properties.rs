@@ -1,4 +1,4 @@
-//! Parsers give back what they accept, byte for byte, and never panic.
+//! Tests that parsers reproduce accepted text byte for byte, and never panic.
 
 use crate::{
     example::{ENTRY, POLICY, PROOF, REQUEST, RESPONSE, judge},
@@ -11,7 +11,7 @@ use quorate_proof::{
 };
 use quorate_types::{Digest, Epoch, Head, Index, ReplicaId, UnixMillis};
 
-/// A text with a few bytes set, deleted, doubled or swapped.
+/// Generates copies of a text with a few bytes set, deleted, inserted or flipped.
 fn mutated(text: &'static str) -> impl Strategy<Value = String> {
     let edit = (any::<prop::sample::Index>(), any::<u8>(), 0..4_u8);
     prop::collection::vec(edit, 1..4).prop_map(move |edits| {

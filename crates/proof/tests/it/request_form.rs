@@ -1,4 +1,4 @@
-//! The form that gateways and replicas demand of a request.
+//! Tests the form that gateways and replicas require of a request.
 
 use crate::sealed::{field, request};
 use quorate_proof::{Coverage, check_request, split_target};

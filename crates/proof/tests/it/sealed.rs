@@ -1,4 +1,4 @@
-//! A quorum with real keys, and exchanges that it sealed: what the traps are set in.
+//! Fixtures: a quorum with real keys, and signed exchanges that tests can then corrupt.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -44,13 +44,13 @@ impl Quorum {
         flat_policy(&self.origin, &self.members(), threshold)
     }
 
-    /// The log's signature line of a replica.
+    /// Returns a replica's log signature line.
     pub(crate) fn log_line(&self, replica: usize, head: &str) -> String {
         let policy = Policy::parse(&self.policy(1)).unwrap();
         line(&policy.logs()[replica], &self.logs[replica].sign(head.as_bytes()).to_bytes())
     }
 
-    /// A replica's cosignature line.
+    /// Returns a replica's cosignature line.
     pub(crate) fn cosigner_line(&self, replica: usize, head: &str, time_s: u64) -> String {
         let policy = Policy::parse(&self.policy(1)).unwrap();
         let signature = self.cosign(replica, head, time_s);
@@ -62,7 +62,7 @@ impl Quorum {
         Signature(self.cosigners[replica].sign(&cosignature_message(head, time_s)).to_bytes())
     }
 
-    /// The signed note of a head by replica 0's log key and these cosigners.
+    /// Returns a head's note, signed by replica 0's log key and by these cosigners.
     pub(crate) fn checkpoint(&self, head: &str, signers: &[usize]) -> String {
         let cosigners = signers.iter().map(|&signer| self.cosigner_line(signer, head, TIME_S));
         format!("{head}\n{}{}", self.log_line(0, head), cosigners.collect::<String>())
@@ -73,7 +73,7 @@ pub(crate) fn public(key: &SigningKey) -> PublicKey {
     PublicKey(key.verifying_key().to_bytes())
 }
 
-/// `— NAME base64(ID || BYTES)` and a newline.
+/// Returns `— NAME base64(ID || BYTES)` and a newline.
 pub(crate) fn line(key: &VerifierKey, bytes: &[u8]) -> String {
     named_line(&key.name, key.id, bytes)
 }
@@ -82,7 +82,7 @@ pub(crate) fn named_line(name: &str, id: [u8; 4], bytes: &[u8]) -> String {
     format!("\u{2014} {name} {}\n", STANDARD.encode([&id, bytes].concat()))
 }
 
-/// What is to be sealed.
+/// An exchange that is not signed yet.
 pub(crate) struct Draft {
     pub(crate) request: Request,
     pub(crate) response: Response,
@@ -124,7 +124,7 @@ impl Default for Draft {
     }
 }
 
-/// An exchange with its proof, every part open to be broken.
+/// An exchange with its proof. A test can corrupt any of its parts.
 pub(crate) struct Sealed {
     pub(crate) quorum: Quorum,
     pub(crate) policy: String,
@@ -142,7 +142,7 @@ impl Default for Sealed {
 }
 
 impl Draft {
-    /// Sealed by replicas 0, 1 and 2 of four.
+    /// Logs the exchange, and signs the head with replicas 0, 1 and 2 of four.
     pub(crate) fn seal(self) -> Sealed {
         let quorum = Quorum::new(4);
         let response = with_defaults(self.response, &self.coverage);
@@ -197,12 +197,12 @@ impl Sealed {
         proof_text(self.entry.index, &self.path, checkpoint)
     }
 
-    /// Puts a proof text in place of the one that stands.
+    /// Replaces the response's proof.
     pub(crate) fn prove(&mut self, proof: &str) {
         self.set("Quorate-Proof", &format!(":{}:", STANDARD.encode(proof)));
     }
 
-    /// Sets a response field in place of all of that name.
+    /// Sets a response header, and removes all others with that name.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.received.fields.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
         self.received.fields.push(field(name, value));
@@ -213,12 +213,12 @@ impl Sealed {
         verify(&policy, &Strict, &self.sent, &self.received).map_err(|error| error.code())
     }
 
-    /// The code of what is wrong, or the number of signers.
+    /// Verifies the exchange. Returns the number of signers or the error code.
     pub(crate) fn outcome(&self) -> Result<usize, &'static str> {
         self.verdict().map(|verdict| verdict.signers)
     }
 
-    /// The outcome with another proof text.
+    /// Like [`Self::outcome`], after replacing the proof.
     pub(crate) fn outcome_of(&mut self, proof: &str) -> Result<usize, &'static str> {
         self.prove(proof);
         self.outcome()

@@ -1,7 +1,7 @@
-//! What code that nobody here wrote says of the same bytes.
+//! Compares this crate with independent implementations of the same formats.
 //!
-//! The Python ones need the packages of `tests/second_opinion/requirements.txt`. Without them they
-//! pass with a printed line, unless `QUORATE_SECOND_OPINIONS=required` stands in the environment.
+//! The Python tests need the packages in `tests/second_opinion/requirements.txt`. Without them,
+//! they print that they were skipped, or fail if `QUORATE_SECOND_OPINIONS=required` is set.
 
 use crate::{
     example::{POLICY, PROOF, REQUEST, RESPONSE, judge},
@@ -20,7 +20,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Runs a script on lines of JSON; `None` where its packages are absent and need not be there.
+/// Runs a script on lines of JSON. Returns `None` if its package is missing and not required.
 fn run_script(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>> {
     let probe = Command::new("python3").args(["-c", &format!("import {package}")]).output();
     if !probe.is_ok_and(|output| output.status.success()) {
@@ -49,7 +49,7 @@ fn run_script(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>
     Some(outputs)
 }
 
-/// The worked example, and exchanges with everything that one can have.
+/// Returns the worked example, and exchanges that use every feature of the format.
 pub(crate) fn exchanges() -> Vec<Files> {
     let rich = || {
         let mut draft = Draft {
@@ -89,7 +89,7 @@ pub(crate) fn exchanges() -> Vec<Files> {
     ]
 }
 
-/// The same numbers at every run, without a generator's crate.
+/// A deterministic random number generator that needs no dependency.
 pub(crate) struct TestRng(pub(crate) u64);
 
 impl TestRng {
@@ -98,7 +98,7 @@ impl TestRng {
         (self.0 >> 33) as usize % end
     }
 
-    /// A file with one byte set, removed, doubled or swapped with its neighbour.
+    /// Sets, flips, removes or doubles one byte, or swaps it with its neighbour.
     pub(crate) fn mutate(&mut self, file: &mut Vec<u8>) {
         let at = self.below(file.len());
         match self.below(6) {
@@ -240,7 +240,7 @@ fn another_implementation_of_signed_notes_opens_the_checkpoint() {
         .collect();
     let note = Note::from_bytes(checkpoint.as_bytes()).unwrap();
     let (valid, unknown) = note.verify(&VerifierList::new(logs)).unwrap();
-    // To it, cosigners are keys of an unknown type.
+    // That library treats cosigners as keys of an unknown type.
     assert_eq!((valid.len(), unknown.len()), (1, 3));
     let ours = TlogProof::parse(PROOF).unwrap().checkpoint;
     let theirs: Vec<_> = valid.iter().chain(&unknown).collect();
@@ -275,7 +275,7 @@ fn another_implementation_of_checkpoints_reads_the_head() {
     assert_eq!(theirs.extension(), "");
 }
 
-/// The other crate's store of hashes, in memory.
+/// An in-memory hash store for `tlog_tiles`.
 struct Hashes(Vec<tlog_tiles::Hash>);
 
 impl tlog_tiles::HashReader for Hashes {

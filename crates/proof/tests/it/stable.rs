@@ -1,4 +1,4 @@
-//! Stable certificates, and a policy entry at genesis.
+//! Tests stable certificates, and proofs of entries that are not exchanges.
 
 use crate::sealed::{ORIGIN, Quorum};
 use quorate_proof::{
@@ -20,7 +20,7 @@ fn fixture() -> Fixture {
     fixture_with("")
 }
 
-/// A certificate of a state in which the engine has this one of its own.
+/// Builds a certificate with this engine state.
 fn fixture_with(engine: &str) -> Fixture {
     let quorum = Quorum::new(4);
     let policy = Policy::parse(&quorum.policy(3)).unwrap();

@@ -1,4 +1,4 @@
-//! `docs/verify.sh` beside the verifier: bash and openssl come to the same verdicts.
+//! Tests that `docs/verify.sh`, which uses bash and openssl, agrees with the verifier.
 
 use crate::{
     example::{POLICY, REQUEST, RESPONSE, judge},
@@ -13,7 +13,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-/// A folder of this process's own that goes with the value.
+/// A temporary directory that is removed on drop.
 struct TempDir(PathBuf);
 
 impl TempDir {
@@ -33,7 +33,7 @@ impl Drop for TempDir {
     }
 }
 
-/// Whether bash of version 5 and openssl of version 3 are here; they are in every CI image.
+/// Whether bash 5 and openssl 3 are installed. Every CI image has them.
 fn is_runnable() -> bool {
     let is_installed = Command::new("bash")
         .args(["-c", "[[ ${BASH_VERSINFO[0]} -ge 5 && $(openssl version) == OpenSSL\\ 3* ]]"])
@@ -47,7 +47,7 @@ fn is_runnable() -> bool {
     is_installed
 }
 
-/// What the script says: its line, or its exit code and reason.
+/// Runs the script. Returns its output, or its exit code and error message.
 fn run(policy: &[u8], request: &[u8], response: &[u8]) -> Result<String, (Option<i32>, String)> {
     let dir = TempDir::new();
     let path_of = |name: &str| dir.0.join(name);
@@ -65,7 +65,7 @@ fn run(policy: &[u8], request: &[u8], response: &[u8]) -> Result<String, (Option
     }
 }
 
-/// The verdict's line as the script prints it.
+/// Returns the line that the script should print, or `None` if verification should fail.
 fn expected(policy: &[u8], request: &[u8], response: &[u8]) -> Option<String> {
     let verdict = judge(policy, request, response).ok()?;
     let fresh = if verdict.fresh { "" } else { ", not fresh" };
@@ -76,7 +76,7 @@ fn expected(policy: &[u8], request: &[u8], response: &[u8]) -> Option<String> {
     ))
 }
 
-/// The script and the verifier say the same; gives whether it was yes.
+/// Asserts that the script and the verifier agree. Returns whether the exchange verified.
 fn assert_agreement(policy: &[u8], request: &[u8], response: &[u8]) -> bool {
     let ours = expected(policy, request, response);
     match run(policy, request, response) {
@@ -116,13 +116,13 @@ fn the_worked_example_and_richer_exchanges_pass_the_script() {
     }
 }
 
-/// The script on sampled changes of all exchanges, one byte each.
+/// Compares both on random one-byte changes of the exchanges. Returns how many still verify.
 fn sample(seed: u64, count: usize) -> usize {
     let originals = exchanges();
     let mut rng = TestRng(seed);
     let passes = (0..count).filter(|_| {
         let mut files = originals[rng.below(originals.len())].clone();
-        // Each sample keeps to one of the three files.
+        // Each seed changes only one of the three files.
         rng.mutate(&mut files[usize::try_from(seed % 3).unwrap_or(0)]);
         let [policy, request, response] = files;
         assert_agreement(&policy, &request, &response)
@@ -192,7 +192,7 @@ fn the_script_avoids_the_pitfalls_of_bash_and_openssl() {
         text.replacen(from, to, 1).into_bytes()
     };
     let policy = POLICY.as_bytes();
-    // NULs, which `$( )` and `read` drop.
+    // `$( )` and `read` drop NUL bytes.
     for (from, to) in [
         ("Location", "Loca\0tion"),
         ("/orders", "/\0orders"),
@@ -204,12 +204,12 @@ fn the_script_avoids_the_pitfalls_of_bash_and_openssl() {
     }
     assert!(!assert_agreement(policy, &[REQUEST, b"\0"].concat(), RESPONSE));
     assert!(!assert_agreement(&replaced(policy, "quorum", "quo\0rum"), REQUEST, RESPONSE));
-    // Integers, which wrap at 2^63 and 2^64.
+    // Shell integers wrap at 2^63 and 2^64.
     for index in ["18446744073709551621", "9223372036854775813", "0x5", "05", "5#5", "a[0]"] {
         let response = replaced(RESPONSE, "Quorate-Index: 5", &format!("Quorate-Index: {index}"));
         assert!(!assert_agreement(policy, REQUEST, &response), "{index}");
     }
-    // Names that a shell would run or expand.
+    // A shell could run or expand these names.
     for line in ["`exit`: a\r\n", "$HOME: $(exit)\r\n", "*: *\r\n", "a'b: \\\r\n"] {
         assert!(assert_agreement(
             policy,
@@ -217,7 +217,7 @@ fn the_script_avoids_the_pitfalls_of_bash_and_openssl() {
             RESPONSE
         ));
     }
-    // Keys that openssl takes, under which anybody can sign.
+    // openssl accepts these keys, although anyone can forge their signatures.
     for weak in [SMALL_ORDER[0], SMALL_ORDER[4], SMALL_ORDER[10]] {
         let weak = VerifierKey::new("weak.example", KeyKind::Cosigner, key(weak));
         let policy = format!("{POLICY}witness weak {weak}\n");
@@ -277,7 +277,7 @@ fn the_script_reads_policies_as_the_verifier_does() {
         assert_ne!(sealed.policy, valid);
         assert_eq!(assert_agreement_on(&sealed), passes, "{to}");
     }
-    // Nested groups are beyond the script, and it says so.
+    // The script does not support nested groups, and reports that.
     let nested = valid.replace("quorum replicas", "group all 1 replicas\nquorum all");
     let sealed = Sealed { policy: nested, ..Sealed::default() };
     assert_eq!(sealed.outcome(), Ok(3));

@@ -1,5 +1,5 @@
-//! What must hold of every parser of this crate, for any bytes: shared by the property tests and by
-//! the fuzz targets.
+//! Properties that every parser of this crate must have for any input. The property tests and the
+//! fuzz targets share them.
 
 #![allow(unreachable_pub, reason = "the fuzz targets include this file and export it")]
 
@@ -16,7 +16,7 @@ const POLICY: &str = include_str!("../../testdata/example/policy.txt");
 const REQUEST: &[u8] = include_bytes!("../../testdata/example/request.http");
 const RESPONSE: &[u8] = include_bytes!("../../testdata/example/response.http");
 
-/// What each text parser makes of a text: nothing, or the text.
+/// Parses the text with each parser, and serializes each result again.
 pub fn readings(text: &str) -> [Option<String>; 7] {
     [
         Entry::parse(text).ok().map(|entry| entry.text()),
@@ -29,10 +29,10 @@ pub fn readings(text: &str) -> [Option<String>; 7] {
     ]
 }
 
-/// A text that a parser accepts is the one text of its value.
+/// Checks that any text that a parser accepts is canonical.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn one_text(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         for reading in readings(text).into_iter().flatten() {
@@ -41,10 +41,10 @@ pub fn one_text(bytes: &[u8]) {
     }
 }
 
-/// A request file that is read is the same request when it is written and read again.
+/// Checks that a parsed request is unchanged after it is written and parsed again.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn saved_request(bytes: &[u8]) {
     let Ok(request) = parse_request(bytes) else { return };
     let again = parse_request(&write_request(&request, "shop.example"));
@@ -56,10 +56,11 @@ pub fn saved_request(bytes: &[u8]) {
     assert_eq!(parts(&again), parts(&request));
 }
 
-/// The same for a response file, to a request with content in its answer and to one without.
+/// Checks that a parsed response to a GET or a HEAD is unchanged after it is written and parsed
+/// again.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn saved_response(bytes: &[u8]) {
     for method in ["GET", "HEAD"] {
         let Ok(response) = parse_response(bytes, method) else { continue };
@@ -72,18 +73,18 @@ pub fn saved_response(bytes: &[u8]) {
     }
 }
 
-/// The fields that the writer does not set itself.
+/// Returns the headers that the writer neither sets nor drops.
 fn end_to_end(fields: &[(String, String)]) -> Vec<(String, String)> {
     let own = ["host", "content-length", "transfer-encoding", "connection", "keep-alive", "te"];
     let kept = |(name, _): &&(String, String)| !own.contains(&&*name.to_ascii_lowercase());
     fields.iter().filter(kept).cloned().collect()
 }
 
-/// A response file that is verified for the worked example's request is the worked example's, in
-/// everything that is covered. Whether it is verified.
+/// Checks that a response that verifies for the example's request equals the example's response in
+/// all covered parts. Returns whether it verifies.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn verified_response(bytes: &[u8]) -> bool {
     let policy = Policy::parse(POLICY).expect("the example's policy");
     let request = parse_request(REQUEST).expect("the example's request");
@@ -93,7 +94,7 @@ pub fn verified_response(bytes: &[u8]) -> bool {
     assert_eq!(verdict.facts.index.0, 5);
     assert_eq!((response.status, &response.body), (example.status, &example.body));
     let covered = |response: &ReceivedResponse| {
-        // Only these: a name that is none of Quorate's own is anybody's, and says nothing.
+        // Compare only these headers. Any other header is uncovered, and may have any value.
         let names = ["content-type", "etag", "location", "cache-control", "content-digest"];
         let own = ["index", "epoch", "time", "state", "salt", "covers"];
         let own = |name: &str| name.strip_prefix("quorate-").is_some_and(|it| own.contains(&it));
@@ -110,11 +111,11 @@ pub fn verified_response(bytes: &[u8]) -> bool {
     true
 }
 
-/// The values of `Signature-Input` and `Signature`, one a line: accepted ones are canonical, and
-/// their base ends in the parameters as they came.
+/// Takes the values of `Signature-Input` and `Signature`, one per line. Checks that accepted values
+/// are canonical, and that their signature base ends in the unchanged parameters.
 ///
 /// # Panics
-/// When they are not.
+/// If the check fails.
 pub fn client_signature(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let Some((input, value)) = text.split_once('\n') else { return };
@@ -141,11 +142,11 @@ pub fn client_signature(bytes: &[u8]) {
     }
 }
 
-/// A policy is its text, and its quorum is made by all witnesses together and not by nobody.
-/// Whether the bytes are one.
+/// Checks that a policy keeps its text, and that all witnesses satisfy its quorum while the empty
+/// set does not. Returns whether the bytes are a policy.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn policy(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let Ok(policy) = Policy::parse(text) else { return false };
@@ -160,11 +161,11 @@ pub fn policy(bytes: &[u8]) -> bool {
     true
 }
 
-/// A proof is its text, is for an entry of its log, and holds a checkpoint. Whether the bytes are
-/// one.
+/// Checks that a proof is canonical, has an index inside its log, and holds a valid checkpoint.
+/// Returns whether the bytes are a proof.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn tlog_proof(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let Ok(proof) = TlogProof::parse(text) else { return false };
@@ -174,10 +175,11 @@ pub fn tlog_proof(bytes: &[u8]) -> bool {
     true
 }
 
-/// A checkpoint is its text, which begins with its head. Whether the bytes are one.
+/// Checks that a checkpoint is canonical and starts with its head. Returns whether the bytes are a
+/// checkpoint.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn checkpoint(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let Ok(checkpoint) = Checkpoint::parse(text) else { return false };
@@ -188,10 +190,11 @@ pub fn checkpoint(bytes: &[u8]) -> bool {
     true
 }
 
-/// An entry is its text, of which the leaf is the hash. Whether the bytes are one.
+/// Checks that an entry is canonical, and that its leaf is the hash of its text. Returns whether
+/// the bytes are an entry.
 ///
 /// # Panics
-/// When it is not.
+/// If the check fails.
 pub fn entry(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let Ok(entry) = Entry::parse(text) else { return false };
@@ -201,10 +204,10 @@ pub fn entry(bytes: &[u8]) -> bool {
     true
 }
 
-/// The parameters of a signature, under a label and with a value in their right form.
+/// Runs [`client_signature`] on these parameters, with a well-formed label and signature value.
 ///
 /// # Panics
-/// As [`client_signature`].
+/// If the check fails.
 pub fn signature_parameters(bytes: &[u8]) {
     let value = format!("\nsig1=:{}:", STANDARD.encode([7; 64]));
     client_signature(&[b"sig1=", bytes, value.as_bytes()].concat());

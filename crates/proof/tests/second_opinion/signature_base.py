@@ -1,8 +1,8 @@
 """Builds RFC 9421 signature bases with the `http-message-signatures` package.
 
-Reads one JSON object a line: "params" (the value of `@signature-params`), "request" {"method",
-"url", "headers"} and, where a response is signed, "response" {"status", "headers"}. Answers the
-base as one JSON string a line.
+Reads one JSON object per line: "params" (the value of `@signature-params`), "request" {"method",
+"url", "headers"} and, if a response is signed, "response" {"status", "headers"}. Writes each
+base as one JSON string per line.
 """
 
 import json
@@ -13,7 +13,7 @@ from http_message_signatures import HTTPMessageSigner, algorithms
 
 
 class Headers:
-    """Header fields that keep repeated lines apart."""
+    """Headers that keep repeated lines separate."""
 
     def __init__(self, lines):
         self.lines = lines

@@ -1,7 +1,7 @@
-"""Judges saved exchanges by a policy: a second implementation, on the `cryptography` package.
+"""An independent verifier of saved exchanges, built on the `cryptography` package.
 
-Reads one JSON object a line, {"policy": .., "request": .., "response": ..} in base64, and answers
-one JSON object a line, {"signers": 3, "replicas": 4, "index": 5, "fresh": true} or {"refused": ..}.
+Reads one JSON object per line: {"policy": .., "request": .., "response": ..}, in base64. Writes one
+per line: {"signers": 3, "replicas": 4, "index": 5, "fresh": true} or {"refused": ..}.
 """
 
 import base64
@@ -51,7 +51,7 @@ def number(text):
     return int(text)
 
 
-# Points, in plain arithmetic.
+# Edwards curve arithmetic.
 
 
 def add(a, b):
@@ -64,7 +64,7 @@ def add(a, b):
 
 @functools.lru_cache(maxsize=None)
 def is_valid_point(encoded):
-    """A canonical encoding of a point that is not of small order."""
+    """Whether this is a canonical encoding of a point that is not of small order."""
     value = int.from_bytes(encoded, "little")
     sign, y = value >> 255, value & (2**255 - 1)
     if y >= P:

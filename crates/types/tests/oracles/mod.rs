@@ -1,5 +1,5 @@
-//! What must hold of every decoder of the wire, for any bytes: shared by the property tests here
-//! and by the fuzz targets.
+//! Properties that every wire decoder must have for any input. The property tests and the fuzz
+//! targets share them.
 
 #![allow(unreachable_pub, reason = "the fuzz targets include this file and export it")]
 
@@ -13,13 +13,13 @@ use quorate_types::{
 };
 use std::fmt::Debug;
 
-/// No frame is longer.
+/// The maximum length of a frame, in bytes.
 pub const MOST: usize = 1 << 24;
 
-/// Decodes `bytes`, and if they are a value, checks that they are its one encoding.
+/// Decodes `bytes` and, if that succeeds, checks that they are the value's canonical encoding.
 ///
 /// # Panics
-/// When two byte strings stand for one value, which would make messages malleable.
+/// If two byte strings decode to the same value, which would make messages malleable.
 pub fn wire<T: Wire + Debug + PartialEq>(bytes: &[u8]) -> Option<T> {
     let value = T::from_wire(bytes, MOST).ok()?;
     assert_eq!(value.to_wire(), bytes, "another encoding of {value:?}");
@@ -28,7 +28,7 @@ pub fn wire<T: Wire + Debug + PartialEq>(bytes: &[u8]) -> Option<T> {
 
 macro_rules! decoders {
     ($($name:ident)*) => {
-        /// The name of every type with a wire form, and its oracle: whether the bytes are a value.
+        /// The name and the oracle of each wire type. An oracle returns whether the bytes decode.
         pub const DECODERS: &[(&str, fn(&[u8]) -> bool)] =
             &[$((stringify!($name), |bytes| wire::<$name>(bytes).is_some())),*];
     };
@@ -41,10 +41,10 @@ decoders! {
     View
 }
 
-/// One decoder, chosen by the first byte, over the rest.
+/// Runs the decoder that the first byte selects on the remaining bytes.
 ///
 /// # Panics
-/// When an oracle finds fault.
+/// If the oracle finds a violation.
 pub fn any_wire_type(bytes: &[u8]) {
     if let Some((&choice, rest)) = bytes.split_first()
         && let Some((_, decode)) = DECODERS.get(usize::from(choice) % DECODERS.len())

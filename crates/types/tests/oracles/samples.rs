@@ -1,5 +1,5 @@
-//! One fixed value of every type with a wire form: what the conformance hashes are of, and where
-//! fuzzing starts.
+//! A fixed value of every wire type. The conformance test hashes them, and fuzzing starts from
+//! them.
 
 use super::wire;
 use bytes::Bytes;
@@ -40,7 +40,7 @@ fn response() -> Response {
     Response::new(201).with_field("location", "/orders/42").with_body("text/plain", "made\n")
 }
 
-/// A report.
+/// A rejoin report.
 pub fn report() -> RejoinReport {
     RejoinReport {
         reporter: ReplicaId(3),
@@ -56,7 +56,7 @@ pub fn rejoin() -> Rejoin {
     Rejoin { replica: ReplicaId(2), nonce: Digest([0xe0; 32]), reports: vec![report(), report()] }
 }
 
-/// A head.
+/// A log head.
 pub fn head() -> Head {
     Head { size: 618, root: Digest([0x4e; 32]) }
 }
@@ -78,7 +78,7 @@ pub fn record() -> StateRecord {
     }
 }
 
-/// A certificate of three.
+/// A certificate with three cosignatures.
 pub fn certificate() -> StableCertificate {
     StableCertificate {
         head: head(),
@@ -103,14 +103,14 @@ fn proven() -> Proven {
     Proven { response: response(), facts: facts(), proof: "c2sp.org/tlog-proof@v1\n".into() }
 }
 
-/// What a replica says of its instance's answers.
+/// An outcome report.
 pub fn outcome_report(reporter: u16) -> Report {
     let answers = vec![Some(Digest([9; 32])), None];
     let (reporter, slot) = (ReplicaId(reporter), Slot(0x0102_0304));
     Report { reporter, slot, answers, signature: Signature([0xcd; 64]) }
 }
 
-/// Reports to be ordered.
+/// An outcome with two reports.
 pub fn outcome() -> Outcome {
     Outcome { slot: Slot(0x0102_0304), reports: vec![outcome_report(0), outcome_report(1)] }
 }
@@ -140,7 +140,7 @@ pub fn batch() -> Batch {
     }
 }
 
-/// Every type's sample in wire form, by name, in the order of `DECODERS`.
+/// Returns the name and the encoded sample of every type, in the order of `DECODERS`.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let committee = Committee::new(7, FaultModel::Hybrid).unwrap();
     let (entry, sample_exchange) = ("quorate-exchange/1\n".into(), Some(exchange()));
@@ -181,7 +181,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The bytes of a value that decode to it again.
+/// Encodes a value, and checks that the bytes decode to it.
 fn sample<T: Wire + Debug + PartialEq>(value: T) -> Vec<u8> {
     let bytes = value.to_wire();
     assert_eq!(wire::<T>(&bytes), Some(value));
