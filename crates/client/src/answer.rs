@@ -89,13 +89,13 @@ pub enum SendError {
 #[derive(Clone, Debug, Error)]
 pub enum Unsendable {
     /// No random bytes are available for the idempotency key.
-    #[error("the operating system gives no random bytes: {0}")]
+    #[error("the operating system provides no random bytes: {0}")]
     Randomness(getrandom::Error),
     /// The request cannot be signed.
     #[error("the request cannot be signed: {0}")]
     Signature(#[from] ClientSignatureError),
     /// The client has no gateway.
-    #[error("there is no gateway to send it to")]
+    #[error("there is no gateway to send the request to")]
     Nowhere,
 }
 
@@ -117,10 +117,10 @@ pub enum Reason {
     #[error("{0}")]
     Verify(#[from] VerifyError),
     /// The response links to its proof, and fetching the proof failed.
-    #[error("the proof that the answer links to cannot be had: {0}")]
+    #[error("the response's linked proof cannot be fetched: {0}")]
     Linked(TransportError),
     /// The response links to its proof, and the gateway answered the link with this error status.
-    #[error("the proof that the answer links to is answered with status {0}")]
+    #[error("fetching the response's linked proof failed with status {0}")]
     NoLinked(u16),
 }
 
@@ -215,7 +215,7 @@ fn front_end_refusal(response: &ReceivedResponse) -> Option<Refused> {
         status: response.status,
         code: FRONT_END.to_owned(),
         detail: format!(
-            "something in front of the gateway{server} answered by itself; the gateway behind it \
+            "a proxy{server} in front of the gateway sent this error; the gateway behind it \
              may be down"
         ),
         retry_after_s: header(response, "retry-after").and_then(|value| value.parse().ok()),

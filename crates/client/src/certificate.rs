@@ -11,27 +11,27 @@ pub(crate) fn describe(error: &CertificateError) -> String {
                 .to_owned()
         }
         E::NotValidYet | E::NotValidYetContext { .. } => {
-            "it is not valid yet; look at this machine's clock".to_owned()
+            "it is not valid yet; check this machine's clock".to_owned()
         }
-        E::UnknownIssuer => "no authority that is believed here issued it".to_owned(),
-        E::NotValidForName => "it does not name the URL's host".to_owned(),
+        E::UnknownIssuer => "no trusted certificate authority issued it".to_owned(),
+        E::NotValidForName => "it is not valid for the URL's host".to_owned(),
         E::NotValidForNameContext { expected, presented } => {
             // The library formats the names as `DnsName("a.example")`.
             let unquote = |name: &String| name.split('"').nth(1).unwrap_or(name).to_owned();
             let names: Vec<_> = presented.iter().map(unquote).collect();
             let names = if names.is_empty() { "no host".to_owned() } else { names.join(", ") };
-            format!("it names {names}, and not {}", expected.to_str())
+            format!("it is valid for {names}, but not for {}", expected.to_str())
         }
-        E::BadEncoding => "it is damaged".to_owned(),
-        E::BadSignature => "its signature is not that of the authority it names".to_owned(),
-        E::Revoked => "its authority has revoked it".to_owned(),
+        E::BadEncoding => "it is malformed".to_owned(),
+        E::BadSignature => "its issuer's signature is invalid".to_owned(),
+        E::Revoked => "its issuer has revoked it".to_owned(),
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
-            "it is not one for servers".to_owned()
+            "it is not a server certificate".to_owned()
         }
         E::Other(other) => {
             let inner = other.to_string();
             if inner.contains("CaUsedAsEndEntity") {
-                return "it is that of an authority, which may not serve; the gateway needs \
+                return "it is a CA certificate, which a server cannot use; the gateway needs \
                         one with `CA:FALSE` (openssl: -addext basicConstraints=critical,CA:FALSE)"
                     .to_owned();
             }
@@ -65,7 +65,7 @@ mod tests {
             expected: ServerName::try_from("a.example").unwrap(),
             presented: vec!["DnsName(\"b.example\")".to_owned()],
         };
-        assert_eq!(describe(&name), "it names b.example, and not a.example");
+        assert_eq!(describe(&name), "it is valid for b.example, but not for a.example");
         for error in [other("CaUsedAsEndEntity"), other("x"), CertificateError::UnknownIssuer] {
             let reason = describe(&error);
             assert!(!reason.contains("Other") && !reason.contains("EndEntity"), "{reason}");

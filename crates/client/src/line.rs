@@ -63,7 +63,7 @@ impl Connector {
             return Ok(Stream::Plain(socket));
         }
         let handshake = self.authorities.handshake(&host, socket, self.http2);
-        let timed_out = |_| Err(TransportError::Handshake("it takes too long".to_owned()));
+        let timed_out = |_| Err(TransportError::Handshake("the handshake timed out".to_owned()));
         let stream = timeout(CONNECT_TIMEOUT, handshake).await.unwrap_or_else(timed_out)?;
         Ok(Stream::Tls(Box::new(stream)))
     }

@@ -48,7 +48,7 @@ impl Drop for HeldPin {
 #[derive(Debug, Error)]
 pub enum PinError {
     /// Neither `$XDG_CONFIG_HOME` nor `$HOME` is set to an absolute path.
-    #[error("there is no home folder to keep pinned policies in")]
+    #[error("there is no home directory for pinned policies; set $HOME")]
     NoHome,
     /// A file operation failed.
     #[error("{}: {source}", path.display())]
@@ -75,7 +75,7 @@ pub enum PinError {
         source: PolicyError,
     },
     /// A different policy is already pinned.
-    #[error("another policy is pinned for {authority}, in {}", path.display())]
+    #[error("a different policy is pinned for {authority}, in {}", path.display())]
     Changed {
         /// The host and port that the pin is for.
         authority: String,

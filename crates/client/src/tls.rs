@@ -69,8 +69,9 @@ impl Authorities {
         config.alpn_protocols = vec![protocol.to_vec()];
         // An IPv6 address has brackets in a URL, but not in a certificate.
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(name)
-            .map_err(|_| TransportError::Untrusted(format!("no certificate names {host}")))?;
+        let name = ServerName::try_from(name).map_err(|_| {
+            TransportError::Untrusted(format!("{host} is not a valid TLS server name"))
+        })?;
         TlsConnector::from(Arc::new(config))
             .connect(name, socket)
             .await
@@ -82,9 +83,9 @@ impl Authorities {
     }
 
     fn load(&self) -> Result<Arc<ClientConfig>, String> {
-        let path = self.path().ok_or_else(|| {
-            "this system keeps no certificates of authorities where others do".to_owned()
-        })?;
+        let path = self
+            .path()
+            .ok_or_else(|| "the system has no CA certificates in any usual location".to_owned())?;
         let with_path = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
         let bytes = fs::read(&path).map_err(|error| with_path(&error))?;
         let pem = pem_text(&bytes).map_err(|error| with_path(&format_args!("it is {error}")))?;
@@ -94,7 +95,7 @@ impl Authorities {
         let mut roots = RootCertStore::empty();
         let (added, _) = roots.add_parsable_certificates(certificates);
         if added == 0 {
-            return Err(with_path(&"it holds no certificate of an authority"));
+            return Err(with_path(&"it holds no CA certificate"));
         }
         let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
         let builder = builder.with_safe_default_protocol_versions().map_err(|e| with_path(&e))?;
@@ -118,7 +119,7 @@ fn handshake_error(error: &io::Error) -> TransportError {
             TransportError::Untrusted(certificate::describe(reason))
         }
         Some(rustls::Error::InvalidMessage(_)) => {
-            TransportError::Handshake("what listens there does not speak TLS".to_owned())
+            TransportError::Handshake("the server does not speak TLS".to_owned())
         }
         Some(other) => TransportError::Handshake(other.to_string()),
         None => TransportError::Handshake(error.to_string()),

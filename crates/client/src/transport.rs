@@ -59,22 +59,22 @@ pub enum TransportError {
     Authorities(String),
     /// The gateway's certificate is for another host, has expired, or comes from an untrusted
     /// authority. Nothing was sent.
-    #[error("the certificate is not believed: {0}")]
+    #[error("the certificate is not trusted: {0}")]
     Untrusted(String),
     /// The TLS handshake failed for another reason. Nothing was sent.
-    #[error("no TLS: {0}")]
+    #[error("TLS failed: {0}")]
     Handshake(String),
     /// The connection broke. The request may have been ordered.
     #[error("the connection broke: {0}")]
     Broken(String),
     /// The response is not HTTP, most likely because the gateway expects TLS.
-    #[error("what came back is not HTTP")]
+    #[error("the response is not HTTP")]
     NoHttp,
     /// The response took too long. The request may have been ordered.
     #[error("no answer within {}", Seconds(*.0))]
     TimedOut(Duration),
     /// The response body exceeds this limit, in bytes.
-    #[error("the answer has more than {0} bytes")]
+    #[error("the response has more than {0} bytes")]
     TooLarge(usize),
     /// The method or a header is not valid in HTTP.
     #[error("the request cannot be written as HTTP: {0}")]

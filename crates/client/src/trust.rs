@@ -57,7 +57,7 @@ pub enum TrustError {
         source: TransportError,
     },
     /// The gateway serves an invalid policy.
-    #[error("what {endpoint} serves is no policy: {source}")]
+    #[error("{endpoint} serves an invalid policy: {source}")]
     Malformed {
         /// The gateway.
         endpoint: Endpoint,

@@ -29,10 +29,10 @@ pub enum UrlError {
     #[error("`{0}` is neither an http:// nor an https:// URL")]
     Scheme(String),
     /// The URL has no host, has a user name, or has an invalid port.
-    #[error("`{0}` names no host and port")]
+    #[error("`{0}` has no valid host and port")]
     Authority(String),
     /// The URL has a space, a control or a non-ASCII character. Requests are ordered as raw ASCII.
-    #[error("`{0}` holds a character that must be percent-encoded")]
+    #[error("`{0}` contains a character that must be percent-encoded")]
     Character(String),
 }
 

@@ -29,7 +29,7 @@ pub enum ChainRules {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ChainRulesError {
     /// The version is not one that this build knows.
-    #[error("the chain follows the rules {0:?}; this build knows 1 and 2")]
+    #[error("the chain uses rules version {0:?}, but this build supports only 1 and 2")]
     Unknown(String),
     /// More than one line names rules.
     #[error("the policy names the chain's rules twice")]

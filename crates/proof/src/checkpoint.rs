@@ -36,7 +36,7 @@ pub struct NoteSignature {
 
 /// The text is not a three-line log head followed by signature lines.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
-#[error("not a signed head: three lines, an empty one, and signature lines")]
+#[error("not a signed log head: expected three lines, an empty line and signature lines")]
 pub struct CheckpointError;
 
 impl CheckpointError {

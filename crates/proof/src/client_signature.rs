@@ -38,7 +38,7 @@ pub const PARAMS_BYTES_MOST: usize = 4096;
 pub enum ClientSignatureError {
     /// `Signature-Input` and `Signature` do not hold exactly one canonical signature with the same
     /// label.
-    #[error("Signature-Input and Signature do not hold one signature under one label")]
+    #[error("Signature-Input and Signature must hold exactly one signature, with the same label")]
     Fields,
     /// The parameters are not canonical, or too long.
     #[error(
@@ -48,7 +48,7 @@ pub enum ClientSignatureError {
     Parameters,
     /// One parameter is unknown, repeated or malformed.
     #[error(
-        "the signature's parameter `{0}` is unknown, repeated or malformed; known are created, \
+        "the signature's parameter `{0}` is unknown, repeated or malformed; use only created, \
          expires, keyid, alg, nonce and tag"
     )]
     Parameter(String),

@@ -32,16 +32,16 @@ pub struct Coverage {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum CoverageError {
     /// The name is not a lower-case header name.
-    #[error("`{0}` is not a field name in lower case")]
+    #[error("`{0}` is not a header name in lower case")]
     Name(String),
     /// Every exchange already covers this header, or it is reserved for Quorate.
-    #[error("`{0}` is covered already, or is not the service's to cover")]
+    #[error("`{0}` is already covered, or is reserved for Quorate")]
     Reserved(String),
     /// The header is listed twice for the request, or twice for the response.
-    #[error("`{0}` is named twice")]
+    #[error("`{0}` is listed twice")]
     Twice(String),
     /// A request header is listed after a response header.
-    #[error("`{0};req` stands after a response field")]
+    #[error("`{0};req` is listed after a response header; list request headers first")]
     Order(String),
 }
 

@@ -37,7 +37,7 @@ pub enum EntryKind {
 
 /// The text is not an entry.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
-#[error("not an entry of the log")]
+#[error("not a valid log entry")]
 pub struct EntryError;
 
 impl EntryError {

@@ -22,19 +22,19 @@ const IDENTIFIERS_BYTES: usize = 384;
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ExchangeError {
     /// The status is outside 200 to 599, so the response is not a final one.
-    #[error("status {0} is not that of a final response")]
+    #[error("status {0} is not a final status (200 to 599)")]
     Status(u16),
     /// A covered header that may appear only once is repeated.
-    #[error("field `{0}` is repeated")]
+    #[error("header `{0}` is repeated")]
     Repeated(String),
     /// A covered value has control characters, non-ASCII characters or surrounding whitespace.
-    #[error("field `{0}` is not trimmed ASCII")]
+    #[error("header `{0}` is not trimmed ASCII")]
     Value(String),
     /// The response's `quorate-covers` header does not match the coverage.
-    #[error("the announcement of covered fields is not the service's")]
+    #[error("Quorate-Covers does not match the headers that the service covers")]
     Announcement,
     /// The text is longer than [`EXCHANGE_BYTES_MOST`] bytes.
-    #[error("the exchange has {0} bytes; 65,535 are allowed")]
+    #[error("the exchange has {0} bytes; the limit is 65,535")]
     TooLong(usize),
 }
 

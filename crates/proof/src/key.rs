@@ -35,7 +35,7 @@ pub enum KeyError {
     #[error("not a verifier key of the form NAME+ID+BASE64")]
     Malformed,
     /// The type is neither 0x01 nor 0x04.
-    #[error("a verifier key of another type than 0x01 and 0x04")]
+    #[error("the verifier key's type is neither 0x01 nor 0x04")]
     Kind,
     /// The id does not match the name, type and key.
     #[error("the verifier key's id is wrong")]

@@ -17,7 +17,7 @@ pub struct Origin {
 
 /// The text is not an origin.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
-#[error("an origin reads NAME/quorate/CHAIN/MODEL, with sixteen hex digits, and bft or hybrid")]
+#[error("an origin must be NAME/quorate/CHAIN/bft or .../hybrid; CHAIN is sixteen hex digits")]
 pub struct OriginError;
 
 impl OriginError {

@@ -55,10 +55,10 @@ pub enum PolicyError {
     #[error("the policy has more than 1 MiB")]
     TooLong,
     /// The text has no final newline, or has a control character.
-    #[error("the policy is not lines of text")]
+    #[error("the policy has a control character or no final newline")]
     Text,
     /// The line is not a well-formed `log`, `witness`, `group` or `quorum` line.
-    #[error("line {0} is none of log, witness, group and quorum")]
+    #[error("line {0} is not a valid log, witness, group or quorum line")]
     Line(usize),
     /// The verifier key is invalid.
     #[error("line {0}: {1}")]
@@ -70,28 +70,28 @@ pub enum PolicyError {
     #[error("line {0}: a weak key")]
     WeakKey(usize),
     /// An earlier line has the same public key, with any name and type, or the same name and id.
-    #[error("line {0}: a key that stood before")]
+    #[error("line {0}: a duplicate key")]
     SameKey(usize),
     /// The log's name is not a valid origin, or differs from that of an earlier log.
-    #[error("line {0}: the log's name is not the one origin")]
+    #[error("line {0}: the log's name is not an origin, or differs from an earlier log's")]
     Origin(usize),
     /// The name of a witness, group or cosigner is a duplicate, or is `none`.
-    #[error("line {0}: a name that stood before, or is reserved")]
+    #[error("line {0}: a duplicate or reserved name")]
     Name(usize),
     /// A group or the quorum refers to a name that no earlier line defines.
     #[error("line {0}: an unknown name, or `none`")]
     Unknown(usize),
     /// The member already belongs to a group.
-    #[error("line {0}: a member that belongs to a group already")]
+    #[error("line {0}: the member already belongs to a group")]
     MemberTwice(usize),
     /// The threshold is not between 1 and the number of members.
-    #[error("line {0}: the threshold cannot be met, or asks for nothing")]
+    #[error("line {0}: the threshold must be between 1 and the number of members")]
     Threshold(usize),
     /// Groups are nested more than [`NESTING_MOST`] deep.
     #[error("line {0}: groups nest too deeply")]
     Nesting(usize),
     /// There are more than [`Committee::MOST`] witnesses, logs or groups.
-    #[error("line {0}: more than {most} lines of a kind", most = Committee::MOST)]
+    #[error("line {0}: more than {most} lines of this kind", most = Committee::MOST)]
     TooMany(usize),
     /// The policy has a second `quorum` line.
     #[error("line {0}: a second quorum")]

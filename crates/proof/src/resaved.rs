@@ -23,7 +23,7 @@ impl fmt::Display for Edit {
         f.write_str(match self {
             Self::Utf16 => "in UTF-16",
             Self::Mark => "with a byte-order mark",
-            Self::LineEnds => "with other line ends than CRLF",
+            Self::LineEnds => "with line endings other than CRLF",
         })
     }
 }

@@ -13,25 +13,25 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub enum SavedError {
     /// No empty line ends the header section.
-    #[error("the header section does not end")]
+    #[error("no empty line ends the header section")]
     Unended,
     /// The first line is not `METHOD TARGET HTTP/1.1` or `HTTP/1.1 STATUS REASON`.
-    #[error("the start line is not one of HTTP/1.1, or its target is not in origin form")]
+    #[error("the start line is not valid HTTP/1.1, or its target is not in origin form")]
     StartLine,
     /// The file holds an interim response. Only the final response can be verified.
-    #[error("an interim response was saved")]
+    #[error("the file holds an interim response; save the final one")]
     Interim,
     /// A header line is not `NAME: VALUE`, is folded, or has a control character.
     #[error("a header line is malformed")]
     HeaderLine,
     /// The request does not have exactly one `Host` header.
-    #[error("a request has exactly one Host")]
+    #[error("a request must have exactly one Host header")]
     Host,
     /// The message has a `Transfer-Encoding` header, which saved files must not have.
-    #[error("Transfer-Encoding has no place in a saved file")]
+    #[error("Transfer-Encoding is not allowed in a saved file")]
     TransferEncoding,
     /// `Content-Length` is missing, repeated or malformed, or differs from the body's length.
-    #[error("Content-Length does not fit the content")]
+    #[error("Content-Length does not match the body")]
     ContentLength,
 }
 

@@ -34,7 +34,7 @@ pub enum TlogProofError {
     TooLong,
     /// The text does not start with the canonical format line, index, at most 63 hashes and an
     /// empty line.
-    #[error("not a tlog-proof of the form used here")]
+    #[error("not a tlog-proof in the supported form")]
     Malformed,
     /// The text after the path is not a checkpoint.
     #[error(transparent)]

@@ -88,37 +88,37 @@ pub struct Verdict {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum VerifyError {
     /// A required header is missing.
-    #[error("the field `{0}` is missing")]
+    #[error("the header `{0}` is missing")]
     Missing(&'static str),
     /// A header that may appear only once is repeated.
-    #[error("the field `{0}` is repeated")]
+    #[error("the header `{0}` is repeated")]
     Repeated(String),
     /// A `Quorate-*` header is malformed or not canonical.
-    #[error("the field `{0}` is malformed")]
+    #[error("the header `{0}` is malformed")]
     Malformed(&'static str),
     /// The method, path or query is not valid in an exchange.
     #[error("the request's target: {0}")]
     Target(RequestFault),
     /// The message has a `Content-Encoding`, which exchanges do not support.
-    #[error("a coded content (`Content-Encoding`) cannot be checked")]
+    #[error("an encoded body (`Content-Encoding`) cannot be verified")]
     Coded,
     /// The message has a `Content-Range` that the exchange does not cover.
-    #[error("a part of a content (`Content-Range`) cannot be checked")]
+    #[error("a partial body (`Content-Range`) cannot be verified")]
     Partial,
     /// A 204, a 304 or a response to HEAD has a body.
-    #[error("content where HEAD, 204 and 304 have none")]
+    #[error("a 204, a 304 or a response to HEAD must not have a body")]
     Content,
     /// The request's `Content-Digest` does not match its body.
-    #[error("the request's Content-Digest is not that of its content")]
+    #[error("the request's Content-Digest does not match its body")]
     RequestDigest,
     /// The response's `Content-Digest` does not match its body.
-    #[error("the response's Content-Digest is not that of its content")]
+    #[error("the response's Content-Digest does not match its body")]
     ResponseDigest,
     /// A request header did not reach the service unchanged.
-    #[error("the request's field `{0}` did not reach the service as it was sent")]
+    #[error("the request header `{0}` did not reach the service unchanged")]
     Unbound(String),
     /// `Quorate-Covers` is invalid.
-    #[error("the announcement of covered fields: {0}")]
+    #[error("invalid Quorate-Covers: {0}")]
     Coverage(#[from] CoverageError),
     /// The request and response do not form an exchange.
     #[error("{0}")]
@@ -130,7 +130,7 @@ pub enum VerifyError {
     #[error("{0}")]
     Entry(#[from] EntryError),
     /// The headers and the proof name different entries.
-    #[error("the proof is for entry {proof}, the answer says {claimed}")]
+    #[error("the proof is for entry {proof}, but the response names entry {claimed}")]
     Index {
         /// The index in the proof.
         proof: Index,
@@ -138,19 +138,19 @@ pub enum VerifyError {
         claimed: Index,
     },
     /// The head belongs to a different log.
-    #[error("the head is that of another log")]
+    #[error("the head belongs to another log")]
     Origin,
     /// The inclusion path does not lead from the entry to the head's root.
-    #[error("the entry is not in the log: what was answered is not what was agreed")]
+    #[error("the entry is not in the log: this is not the exchange that the replicas agreed on")]
     NotInLog,
     /// A signature by a key in the policy is invalid.
-    #[error("the signature of {0} is wrong")]
+    #[error("the signature of {0} is invalid")]
     Signature(String),
     /// No log key of the policy signed the head.
-    #[error("no log of the policy signed the head")]
+    #[error("no log key of the policy signed the head")]
     NoLog,
     /// The cosigners do not form a quorum.
-    #[error("{signers} of {replicas} replicas signed, which is no quorum of the policy")]
+    #[error("{signers} of {replicas} replicas signed, which is not a quorum of the policy")]
     Quorum {
         /// The number of signers that count towards the quorum.
         signers: usize,
@@ -158,7 +158,7 @@ pub enum VerifyError {
         replicas: usize,
     },
     /// The named part of a stable certificate is inconsistent with the rest.
-    #[error("the certificate's {0} does not fit")]
+    #[error("the certificate's {0} is inconsistent")]
     Certificate(&'static str),
 }
 

@@ -219,7 +219,7 @@ mod switch {
     }
 
     /// Enables one bug, or none, on this thread until the returned guard is dropped.
-    #[must_use = "the mistake is made as long as this lives"]
+    #[must_use = "dropping the guard disables the bug"]
     pub fn seed(bug: Option<Bug>) -> Seeded {
         Seeded { previous: SEEDED.replace(bug) }
     }

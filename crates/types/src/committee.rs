@@ -53,7 +53,7 @@ impl fmt::Display for CommitteeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooFew { n, least } => {
-                write!(f, "{n} replicas cannot survive a fault; it takes at least {least}")
+                write!(f, "{n} replicas cannot tolerate a fault; use at least {least}")
             }
             Self::TooMany(n) => write!(f, "{n} replicas; at most {} are allowed", Committee::MOST),
         }

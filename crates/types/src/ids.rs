@@ -62,7 +62,7 @@ pub struct ChainError;
 
 impl fmt::Display for ChainError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a chain is named by sixteen lower-case hex digits")
+        f.write_str("a chain id must be sixteen lower-case hex digits")
     }
 }
 

@@ -73,7 +73,7 @@ pub struct LanesError;
 
 impl fmt::Display for LanesError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not the positions of lanes")
+        f.write_str("not a valid list of lane positions")
     }
 }
 
@@ -264,7 +264,7 @@ mod tests {
         };
         let doubled = [64, 128, 256, 512, 1_024, 2_048, 4_096, 4_096];
         assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|it| remaining(it, 4 * it - 3)), doubled);
-        assert_eq!(remaining(9, 32), 4_095, "the owner's return is no strike");
+        assert_eq!(remaining(9, 32), 4_095, "the owner's return is not a strike");
         assert_eq!(remaining(8 + 3 * 4_096, 33), 2_048);
         assert_eq!(remaining(1 << 40, 37), 64);
     }

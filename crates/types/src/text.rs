@@ -27,15 +27,15 @@ impl fmt::Display for TextError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Encoding { at } => {
-                write!(f, "not text in UTF-8, from byte {at} on: save it in that encoding")
+                write!(f, "not valid UTF-8 at byte {at}: save it as UTF-8")
             }
-            Self::Utf16 => f.write_str("damaged text in UTF-16: save it as UTF-8"),
-            Self::Zeros => f.write_str(
-                "not text in UTF-8 but with zero bytes, as UTF-16 has them: save it as UTF-8",
+            Self::Utf16 => f.write_str("invalid UTF-16: save it as UTF-8"),
+            Self::Zeros => {
+                f.write_str("not UTF-8 text: it has zero bytes, as UTF-16 does; save it as UTF-8")
+            }
+            Self::Der => f.write_str(
+                "binary (DER), not text: convert it to PEM with `openssl x509 -inform der`",
             ),
-            Self::Der => {
-                f.write_str("binary (DER), not text: `openssl x509 -inform der` makes PEM of it")
-            }
         }
     }
 }
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn an_encoding_error_names_its_cause() {
         let message = |bytes: &[u8]| plain_text(bytes).unwrap_err().to_string();
-        assert!(message(b"caf\xe9").contains("from byte 3 on"));
+        assert!(message(b"caf\xe9").contains("at byte 3"));
         assert!(message(b"\xff\xfea").contains("UTF-16"));
         assert!(message(b"a\0b\0").contains("UTF-16"));
         assert!(message(b"\x30\x82\x01\x00").contains("PEM"));

@@ -24,7 +24,7 @@ pub enum WireError {
 impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooLong { bytes, most } => write!(f, "{bytes} bytes where {most} are allowed"),
+            Self::TooLong { bytes, most } => write!(f, "{bytes} bytes exceed the limit of {most}"),
             Self::Malformed(reason) => write!(f, "malformed: {reason}"),
         }
     }
@@ -71,6 +71,6 @@ mod tests {
         let read = |bytes: &[u8]| BTreeMap::<u8, u8>::from_wire(bytes, 100);
         assert_eq!(read(&[2, 0, 0, 0, 1, 10, 2, 20]), Ok(BTreeMap::from([(1, 10), (2, 20)])));
         assert!(read(&[2, 0, 0, 0, 2, 20, 1, 10]).is_err(), "out of order");
-        assert!(read(&[2, 0, 0, 0, 1, 10, 1, 20]).is_err(), "a key twice");
+        assert!(read(&[2, 0, 0, 0, 1, 10, 1, 20]).is_err(), "duplicate key");
     }
 }

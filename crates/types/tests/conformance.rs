@@ -358,11 +358,11 @@ fn check_codec<T: Wire + Debug + PartialEq>(
     assert_eq!(wire::<T>(&bytes).as_ref(), Some(value));
     assert_eq!(wire::<T>(&bytes[..index.index(bytes.len())]), None, "cut");
     bytes.extend(extra);
-    assert_eq!(wire::<T>(&bytes), None, "with {} bytes more", extra.len());
+    assert_eq!(wire::<T>(&bytes), None, "with {} trailing bytes", extra.len());
     bytes.truncate(bytes.len() - extra.len());
     let index = index.index(bytes.len());
     bytes[index] ^= flip;
-    assert_ne!(wire::<T>(&bytes).as_ref(), Some(value), "another encoding");
+    assert_ne!(wire::<T>(&bytes).as_ref(), Some(value), "a second encoding");
 }
 
 proptest! {

@@ -17,16 +17,16 @@ pub enum ReceiptError {
     #[error("the receipt is malformed: {0}")]
     Malformed(&'static str),
     /// The receipt names a signer that is not in the policy, or names the same signer twice.
-    #[error("{0} is no sequencer of the policy, or signed twice")]
+    #[error("{0} is not a sequencer in the policy, or signed twice")]
     Stranger(String),
     /// This signer's signature is invalid.
-    #[error("the signature of {0} is wrong")]
+    #[error("the signature of {0} is invalid")]
     Signature(String),
     /// The receipt is for a different exchange.
-    #[error("the receipt is not about this request and this response")]
+    #[error("the receipt is for a different request or response")]
     Other,
     /// The quorum did not execute the batch, or the position is not in the batch.
-    #[error("the quorum did not execute this place in that batch")]
+    #[error("the quorum did not execute this position in that batch")]
     NotExecuted,
     /// The request, the response or the replicas' proof is invalid.
     #[error("{0}")]

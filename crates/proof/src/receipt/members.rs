@@ -35,13 +35,13 @@ pub struct LayerMember {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum MembersError {
     /// The line with this number is not in a form that this build knows.
-    #[error("line {0} begins as one about layer 2, and is none that this build knows")]
+    #[error("line {0} is a layer 2 line that is malformed or unknown to this build")]
     Line(usize),
     /// This sequencer has the same name or key as an earlier one.
-    #[error("the member {0} of layer 2 has the name or the key of another")]
+    #[error("sequencer {0} has the same name or key as another sequencer")]
     Twice(String),
     /// There is only one sequencer, or there are more than [`MEMBERS_MAX`].
-    #[error("{0} members of layer 2; there are 2 to {MEMBERS_MAX}, or none")]
+    #[error("layer 2 needs 2 to {MEMBERS_MAX} sequencers, or none; found {0}")]
     Count(usize),
 }
 

@@ -216,7 +216,7 @@ impl FinalReceipt {
         let batch = BatchProof { facts, exchange, answer, proof: rest.to_owned() };
         let receipt = Self { place, time, salt, path, batch };
         // Accept only the canonical form, so that nothing can be added to a receipt.
-        (receipt.text() == text).then_some(receipt).ok_or(ReceiptError::Malformed("spelling"))
+        (receipt.text() == text).then_some(receipt).ok_or(ReceiptError::Malformed("not canonical"))
     }
 }
 

@@ -25,7 +25,7 @@ fn run_script(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>
     let probe = Command::new("python3").args(["-c", &format!("import {package}")]).output();
     if !probe.is_ok_and(|output| output.status.success()) {
         let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
-        assert!(!required, "python3 with {package} is required and absent");
+        assert!(!required, "python3 with {package} is required but not installed");
         println!("skipped: python3 has no {package}");
         return None;
     }

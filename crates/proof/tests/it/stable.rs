@@ -97,7 +97,7 @@ fn a_certificate_proves_the_engines_own_state_and_no_other() {
     let Fixture { policy, mut certificate, .. } = fixture();
     certificate.last_entry.push_str("\nlanes 0 3 1");
     let outcome = verify_stable(&policy, &Strict, &certificate).map_err(|error| error.code());
-    assert_eq!(outcome, Err("certificate-inconsistent"), "this engine has none");
+    assert_eq!(outcome, Err("certificate-inconsistent"), "this engine has no state");
 }
 
 #[test]

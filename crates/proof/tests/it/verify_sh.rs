@@ -40,7 +40,7 @@ fn is_runnable() -> bool {
         .status()
         .is_ok_and(|status| status.success());
     let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
-    assert!(is_installed || !required, "bash 5 and openssl 3 are required and absent");
+    assert!(is_installed || !required, "bash 5 and openssl 3 are required but not installed");
     if !is_installed {
         println!("skipped: no bash 5 with openssl 3");
     }

@@ -36,7 +36,7 @@ pub fn readings(text: &str) -> [Option<String>; 7] {
 pub fn one_text(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         for reading in readings(text).into_iter().flatten() {
-            assert_eq!(reading, text, "another text of one value");
+            assert_eq!(reading, text, "the accepted text is not canonical");
         }
     }
 }

@@ -99,7 +99,7 @@ def verify_signature(key, message, signature):
 class Policy:
     def __init__(self, text):
         require(text.endswith(b"\n"), "policy without final newline")
-        require(not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text), "control in the policy")
+        require(not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text), "control character in the policy")
         try:
             text.decode()
         except UnicodeDecodeError:
@@ -118,7 +118,7 @@ class Policy:
                 self.origin = name
             elif words[0] == b"witness" and len(words) in (3, 4):
                 key = self.key(words[2], 4, seen)
-                require(key[0] not in cosigners, "two cosigners of a name")
+                require(key[0] not in cosigners, "duplicate cosigner name")
                 cosigners.add(key[0])
                 self.define(words[1], (0, 0, [key]))
             elif words[0] == b"group" and len(words) >= 4:
@@ -207,9 +207,9 @@ def coverage(response):
         match = re.fullmatch(rb"([a-z0-9!#$%&'*+.^_`|~-]+)(;req)?", item)
         require(match, "covers")
         name = match[1].decode()
-        require(not name.startswith("quorate-") and name != "content-digest", "covers what is ours")
+        require(not name.startswith("quorate-") and name != "content-digest", "covers a reserved header")
         side = request_names if match[2] else response_names
-        require(name not in side and not (match[2] and in_response), "covers twice or late")
+        require(name not in side and not (match[2] and in_response), "covers a header twice or out of order")
         in_response = in_response or not match[2]
         side.append(name)
     return request_names, response_names
@@ -333,9 +333,9 @@ def judge(policy, request, response):
     except UnicodeDecodeError:
         raise Refused("proof is not UTF-8")
     require(len(proof) <= 65536 and proof.endswith(b"\n"), "proof form")
-    require(not re.search(rb"[\x00-\x09\x0b-\x1f]", proof), "control in the proof")
+    require(not re.search(rb"[\x00-\x09\x0b-\x1f]", proof), "control character in the proof")
     lines = proof[:-1].split(b"\n")
-    require(lines[:2] == [b"c2sp.org/tlog-proof@v1", b"index %d" % index], "proof front")
+    require(lines[:2] == [b"c2sp.org/tlog-proof@v1", b"index %d" % index], "format or index line")
     require(b"" in lines, "proof form")
     end = lines.index(b"")
     path = [unbase64(line) for line in lines[2:end]]

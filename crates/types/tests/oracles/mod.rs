@@ -22,7 +22,7 @@ pub const MOST: usize = 1 << 24;
 /// If two byte strings decode to the same value, which would make messages malleable.
 pub fn wire<T: Wire + Debug + PartialEq>(bytes: &[u8]) -> Option<T> {
     let value = T::from_wire(bytes, MOST).ok()?;
-    assert_eq!(value.to_wire(), bytes, "another encoding of {value:?}");
+    assert_eq!(value.to_wire(), bytes, "a second encoding of {value:?}");
     Some(value)
 }
 
