@@ -191,36 +191,29 @@ pub(crate) fn parse_refusal(response: &ReceivedResponse) -> Option<Refused> {
     if response.status < 400 || header(response, "quorate-index").is_some() {
         return None;
     }
-    let Ok(problem) = serde_json::from_slice::<Problem>(&response.body) else {
-        return front_end_refusal(response);
+    let (code, detail) = match serde_json::from_slice::<Problem>(&response.body) {
+        Ok(problem) if problem.proven => return None,
+        Ok(problem) => (problem.code, problem.detail),
+        Err(_) => (FRONT_END.to_owned(), front_end_detail(response)?),
     };
-    if problem.proven {
-        return None;
-    }
+    let retry_after_s = header(response, "retry-after").and_then(|value| value.parse().ok());
     Some(Refused {
         status: response.status,
-        code: problem.code,
-        detail: problem.detail,
-        retry_after_s: header(response, "retry-after").and_then(|value| value.parse().ok()),
+        code,
+        detail,
+        retry_after_s,
         response: response.clone(),
     })
 }
 
-fn front_end_refusal(response: &ReceivedResponse) -> Option<Refused> {
+fn front_end_detail(response: &ReceivedResponse) -> Option<String> {
     if response.fields.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with("quorate-")) {
         return None;
     }
     let server = header(response, "server").map_or(String::new(), |it| format!(" ({it})"));
-    Some(Refused {
-        status: response.status,
-        code: FRONT_END.to_owned(),
-        detail: format!(
-            "a proxy{server} in front of the gateway sent this error; the gateway behind it \
-             may be down"
-        ),
-        retry_after_s: header(response, "retry-after").and_then(|value| value.parse().ok()),
-        response: response.clone(),
-    })
+    Some(format!(
+        "a proxy{server} in front of the gateway sent this error; the gateway may be down"
+    ))
 }
 
 /// Returns the first value of a header. The name is case-insensitive.

@@ -473,13 +473,8 @@ pub(crate) async fn fetch_from(
     path: &str,
     timeout: ExchangeTimeout,
 ) -> Result<ReceivedResponse, TransportError> {
-    let request = SentRequest {
-        method: "GET".to_owned(),
-        path: path.to_owned(),
-        query: "?".to_owned(),
-        fields: Vec::new(),
-        body: Bytes::new(),
-    };
+    let (method, path, query) = ("GET".to_owned(), path.to_owned(), "?".to_owned());
+    let request = SentRequest { method, path, query, ..SentRequest::default() };
     transport.exchange(endpoint, &request, timeout).await
 }
 

@@ -1,18 +1,15 @@
 //! Pins: the policies that the user has trusted, stored in one file per host and port.
 
 use crate::url::Endpoint;
-use quorate_proof::{Policy, PolicyError};
+use quorate_proof::{Policy, PolicyError, policy::POLICY_BYTES_MOST};
 use quorate_types::{TextError, plain_text};
 use std::{
     env, fs, io,
-    io::Write as _,
+    io::{Read as _, Write as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 use thiserror::Error;
-
-/// The size limit of a policy file. It is enough for 256 signers in nested groups.
-pub(crate) const POLICY_BYTES_MOST: u64 = 1 << 20;
 
 /// A directory of pinned policies.
 ///
@@ -247,8 +244,7 @@ pub fn read_policy(path: &Path) -> Result<Policy, PinError> {
     let io_error = |source| PinError::Io { path: path.to_owned(), source };
     let mut bytes = Vec::new();
     let file = fs::File::open(path).map_err(io_error)?;
-    io::Read::read_to_end(&mut io::Read::take(file, POLICY_BYTES_MOST), &mut bytes)
-        .map_err(io_error)?;
+    file.take(POLICY_BYTES_MOST as u64).read_to_end(&mut bytes).map_err(io_error)?;
     let text =
         plain_text(&bytes).map_err(|source| PinError::NoText { path: path.to_owned(), source })?;
     Policy::parse(&text).map_err(|source| PinError::Malformed { path: path.to_owned(), source })

@@ -71,7 +71,7 @@ pub enum TransportError {
     #[error("the response is not HTTP")]
     NoHttp,
     /// The response took too long. The request may have been ordered.
-    #[error("no answer within {}", Seconds(*.0))]
+    #[error("no answer within {} s", .0.as_secs_f32())]
     TimedOut(Duration),
     /// The response body exceeds this limit, in bytes.
     #[error("the response has more than {0} bytes")]
@@ -79,14 +79,6 @@ pub enum TransportError {
     /// The method or a header is not valid in HTTP.
     #[error("the request cannot be written as HTTP: {0}")]
     Unwritable(String),
-}
-
-struct Seconds(Duration);
-
-impl fmt::Display for Seconds {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} s", self.0.as_secs_f32())
-    }
 }
 
 impl TransportError {

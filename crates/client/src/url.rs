@@ -141,8 +141,7 @@ impl Url {
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let query = if self.query == "?" { "" } else { &self.query };
-        write!(f, "{}{}{query}", self.endpoint, self.path)
+        write!(f, "{}{}", self.endpoint, target(&self.path, &self.query))
     }
 }
 

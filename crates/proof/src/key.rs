@@ -1,6 +1,6 @@
 //! C2SP verifier keys: `NAME+ID+KEY`.
 
-use crate::text::{base64_bytes, is_key_name, push_base64};
+use crate::text::{base64, base64_bytes, is_key_name};
 use quorate_types::PublicKey;
 use sha2::{Digest as _, Sha256};
 use std::fmt;
@@ -88,29 +88,17 @@ impl VerifierKey {
         };
         let key = PublicKey(key.try_into().map_err(|_| KeyError::Malformed)?);
         let key = Self::new(name, kind, key);
-        if hex(&key.id) == *id.as_bytes() { Ok(key) } else { Err(KeyError::Id) }
+        if format!("{:08x}", u32::from_be_bytes(key.id)) == id {
+            Ok(key)
+        } else {
+            Err(KeyError::Id)
+        }
     }
-}
-
-fn hex(id: &[u8; 4]) -> [u8; 8] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut out = [0; 8];
-    for (pair, byte) in out.chunks_exact_mut(2).zip(id) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
-    out
 }
 
 impl fmt::Display for VerifierKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut material = [0; 33];
-        material[0] = self.kind as u8;
-        material[1..].copy_from_slice(&self.key.0);
-        let mut base64 = String::with_capacity(44);
-        push_base64(&mut base64, &material);
-        write!(f, "{}+", self.name)?;
-        hex(&self.id).iter().try_for_each(|&digit| write!(f, "{}", char::from(digit)))?;
-        write!(f, "+{base64}")
+        let material = base64([&[self.kind as u8][..], &self.key.0].concat());
+        write!(f, "{}+{:08x}+{material}", self.name, u32::from_be_bytes(self.id))
     }
 }

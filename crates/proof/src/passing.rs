@@ -17,9 +17,10 @@ use crate::{
     chain_rules::ChainRules,
     coverage::{Coverage, RESPONSE_FIELDS},
     exchange::{ExchangeError, exchange_base, has_body, with_defaults},
+    idempotency::has_bare_key,
     identity::fingerprint_with,
     public_url::{FORWARDED, PublicUrl},
-    request_check::{RequestFault, check_request_quoted, check_request_under},
+    request_check::{RequestFault, check_request_under},
     text::{is_covered_value, is_lower_token, push_byte_sequence, trimmed},
 };
 use quorate_types::{Digest, Request, Response, Salt};
@@ -86,7 +87,16 @@ impl FieldRules<'_> {
     /// [`RequestFault::Key`] for a key without quotes, and otherwise as for
     /// [`Self::check_request`].
     pub fn check_request_quoted(self, request: &Request) -> Result<(), RequestFault> {
-        check_request_quoted(request, self)
+        match self.check_request(request) {
+            // These results come from the checks that follow the check of the key's form.
+            Ok(())
+            | Err(
+                RequestFault::KeyTooShort
+                | RequestFault::TargetTooLong
+                | RequestFault::FieldsTooLong,
+            ) if has_bare_key(request) => Err(RequestFault::Key),
+            checked => checked,
+        }
     }
 
     /// Converts a service's response to the form that clients see and logs store. It drops the
@@ -116,11 +126,7 @@ impl FieldRules<'_> {
                     None => standard.push((name, value.to_owned())),
                 }
             } else if self.response_header_passes(&name, is_head) && is_covered_value(value) {
-                let joined = extra.get_mut(&name);
-                match joined {
-                    Some(joined) => push_joined(joined, value),
-                    None => _ = extra.insert(name, value.to_owned()),
-                }
+                push_joined(extra.entry(name).or_default(), value);
             }
         }
         if is_head && !body.is_empty() {
@@ -238,11 +244,7 @@ pub fn joined_fields<'a>(
 ) -> BTreeMap<String, String> {
     let mut joined: BTreeMap<String, String> = BTreeMap::new();
     for (name, value) in fields {
-        let value = trimmed(value);
-        match joined.get_mut(&name.to_ascii_lowercase()) {
-            Some(first) => push_joined(first, value),
-            None => _ = joined.insert(name.to_ascii_lowercase(), value.to_owned()),
-        }
+        push_joined(joined.entry(name.to_ascii_lowercase()).or_default(), trimmed(value));
     }
     joined
 }

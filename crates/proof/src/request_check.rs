@@ -4,7 +4,7 @@ use crate::{
     chain_rules::ChainRules,
     coverage::Coverage,
     exchange::EXCHANGE_BYTES_MOST,
-    idempotency::{has_bare_key, key_text},
+    idempotency::key_text,
     identity::{Client, client_of},
     passing::{BINDING_OVERHEAD_BYTES, FieldRules},
     text::{is_covered_value, is_token},
@@ -129,21 +129,6 @@ pub(crate) fn check_request_under(
     check_headers(request, rules)?;
     check_key(request)?;
     check_length(request, rules)
-}
-
-/// Like [`check_request_under`], but refuses a key without quotes.
-pub(crate) fn check_request_quoted(
-    request: &Request,
-    rules: FieldRules<'_>,
-) -> Result<(), RequestFault> {
-    match check_request_under(request, rules) {
-        // These results come from the checks that follow the check of the key's form.
-        Ok(())
-        | Err(
-            RequestFault::KeyTooShort | RequestFault::TargetTooLong | RequestFault::FieldsTooLong,
-        ) if has_bare_key(request) => Err(RequestFault::Key),
-        checked => checked,
-    }
 }
 
 /// Checks the form of the method, path and query.

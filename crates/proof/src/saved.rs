@@ -4,7 +4,7 @@ use crate::{
     exchange::has_body,
     request_check::split_target,
     text::{is_token, trimmed},
-    verify::{ReceivedResponse, SentRequest},
+    verify::{ReceivedResponse, SentRequest, header_values},
 };
 use bytes::Bytes;
 use thiserror::Error;
@@ -177,29 +177,19 @@ impl<'a> Parts<'a> {
         let (head, body) =
             end.and_then(|end| file.split_at_checked(end)).ok_or(SavedError::Unended)?;
         let body = body.get(4..).unwrap_or_default();
-        let mut lines = Vec::new();
-        let mut rest = head;
-        while let Some(at) = rest.windows(2).position(|two| two == b"\r\n") {
-            lines.push(decode_line(rest.get(..at).unwrap_or_default())?);
-            rest = rest.get(at + 2..).unwrap_or_default();
+        let head: String = head.iter().copied().map(char::from).collect();
+        let mut lines = head.split("\r\n");
+        // This also refuses a bare CR or LF.
+        if lines.clone().any(|line| line.contains(|c: char| c.is_ascii_control() && c != '\t')) {
+            return Err(SavedError::HeaderLine);
         }
-        lines.push(decode_line(rest)?);
-        let mut lines = lines.into_iter();
-        let start = lines.next().ok_or(SavedError::StartLine)?;
-        let fields = lines.map(|line| parse_header(&line)).collect::<Result<Vec<_>, _>>()?;
+        let start = lines.next().ok_or(SavedError::StartLine)?.to_owned();
+        let fields = lines.map(parse_header).collect::<Result<Vec<_>, _>>()?;
         if header_values(&fields, "transfer-encoding").next().is_some() {
             return Err(SavedError::TransferEncoding);
         }
         Ok(Self { start, fields, body })
     }
-}
-
-/// Decodes a line as ISO 8859-1. It refuses control characters, including a bare CR or LF.
-fn decode_line(line: &[u8]) -> Result<String, SavedError> {
-    if line.iter().any(|&byte| byte.is_ascii_control() && byte != b'\t') {
-        return Err(SavedError::HeaderLine);
-    }
-    Ok(line.iter().map(|&byte| char::from(byte)).collect())
 }
 
 fn parse_header(line: &str) -> Result<(String, String), SavedError> {
@@ -209,11 +199,6 @@ fn parse_header(line: &str) -> Result<(String, String), SavedError> {
         return Err(SavedError::HeaderLine);
     }
     Ok((name.to_owned(), trimmed(value).to_owned()))
-}
-
-fn header_values<'a>(fields: &'a [(String, String)], name: &str) -> impl Iterator<Item = &'a str> {
-    let matching = fields.iter().filter(move |(field, _)| field.eq_ignore_ascii_case(name));
-    matching.map(|(_, value)| value.as_str())
 }
 
 /// Checks the body's length against `Content-Length`. Without that header, the body must be empty.

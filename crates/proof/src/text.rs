@@ -8,6 +8,11 @@ pub(crate) fn push_base64(out: &mut String, bytes: &[u8]) {
     STANDARD.encode_string(bytes, out);
 }
 
+/// Encodes bytes as standard base64 with padding.
+pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
 /// Decodes canonical base64: the standard alphabet, with padding and zero pad bits.
 pub(crate) fn base64_bytes(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
@@ -60,6 +65,11 @@ pub(crate) fn push_byte_sequence(out: &mut String, bytes: &[u8]) {
 /// Returns the text between the colons of a byte sequence.
 pub(crate) fn byte_sequence(text: &str) -> Option<&str> {
     text.strip_prefix(':')?.strip_suffix(':')
+}
+
+/// Decodes a byte sequence that holds UTF-8 text.
+pub(crate) fn byte_sequence_text(value: &str) -> Option<String> {
+    String::from_utf8(base64_bytes(byte_sequence(value)?)?).ok()
 }
 
 /// Parses `sha-256=:..:`.

@@ -14,7 +14,7 @@ use crate::{
     policy::Policy,
     request_check::{RequestFault, check_target},
     strict::SignatureCheck,
-    text::{base64_array, base64_bytes, byte_sequence, number, parse_digest, trimmed},
+    text::{base64_array, byte_sequence, byte_sequence_text, number, parse_digest, trimmed},
     tlog_proof::{TlogProof, TlogProofError},
     tree::{root_from_path, sha256},
 };
@@ -201,49 +201,69 @@ pub fn verify(
     request: &SentRequest,
     response: &ReceivedResponse,
 ) -> Result<Verdict, VerifyError> {
-    let coverage = match single_header(&response.fields, "quorate-covers")? {
-        Some(value) => Coverage::parse(value)?,
-        None => Coverage::default(),
-    };
-    let covered = covered_request(request, &coverage)?;
-    let covered_reply = covered_response(&request.method, response, &coverage)?;
+    let covered = CoveredExchange::new(request, response)?;
     let facts = parse_facts(&response.fields)?;
-    let base = exchange_base(&policy.origin().name, &covered, &covered_reply, &coverage)?;
-    let entry = Entry {
-        index: facts.index,
-        epoch: facts.epoch,
-        time: facts.time,
-        state: facts.state,
-        kind: EntryKind::Exchange(exchange_digest(&facts.salt, &base)),
-    };
-    let proof = required_header(&response.fields, "quorate-proof")?;
-    let proof = byte_sequence(proof).and_then(base64_bytes);
-    let proof = proof.and_then(|bytes| String::from_utf8(bytes).ok());
-    let proof = proof.ok_or(VerifyError::Malformed("quorate-proof"))?;
+    let EntryFacts { index, epoch, time, state, salt } = facts;
+    let kind = EntryKind::Exchange(exchange_digest(&salt, &covered.base(policy)?));
+    let entry = Entry { index, epoch, time, state, kind };
+    let proof = proof_header(response)?;
     let Witnessed { head, signers, replicas, names } =
         verify_proof_text(policy, check, &entry, &proof)?;
-    check_bound_headers(policy, &coverage, request, &facts.salt, &covered_reply)?;
-    let fresh = covered.field("idempotency-key").and_then(key_text).is_some();
-    let development = policy.is_development();
+    covered.check_bound_headers(policy, request, &salt)?;
+    let (fresh, development) = (covered.is_fresh(), policy.is_development());
     Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
 }
 
-/// Checks that the service received the extra request headers, which the exchange binds by digest.
-pub(crate) fn check_bound_headers(
-    policy: &Policy,
-    coverage: &Coverage,
-    sent: &SentRequest,
-    salt: &Salt,
-    covered_reply: &Response,
-) -> Result<(), VerifyError> {
-    // Unknown rules may bind headers in a way that this build cannot check, so use version 1.
-    let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
-    let rules = FieldRules { chain, coverage };
-    let bound = covered_reply.field(passing::BOUND);
-    match passing::find_unbound_header(rules, &sent.fields, salt, bound) {
-        Some(name) => Err(VerifyError::Unbound(name)),
-        None => Ok(()),
+/// A request and its response, reduced to the parts that their exchange covers.
+pub(crate) struct CoveredExchange {
+    coverage: Coverage,
+    request: Request,
+    response: Response,
+}
+
+impl CoveredExchange {
+    pub(crate) fn new(
+        sent: &SentRequest,
+        received: &ReceivedResponse,
+    ) -> Result<Self, VerifyError> {
+        let coverage = single_header(&received.fields, "quorate-covers")?;
+        let coverage = coverage.map(Coverage::parse).transpose()?.unwrap_or_default();
+        let request = covered_request(sent, &coverage)?;
+        let response = covered_response(&sent.method, received, &coverage)?;
+        Ok(Self { coverage, request, response })
     }
+
+    pub(crate) fn base(&self, policy: &Policy) -> Result<String, VerifyError> {
+        Ok(exchange_base(&policy.origin().name, &self.request, &self.response, &self.coverage)?)
+    }
+
+    /// Whether the request has an idempotency key.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.request.field("idempotency-key").and_then(key_text).is_some()
+    }
+
+    /// Checks that the service received the extra request headers, which are bound by digest.
+    pub(crate) fn check_bound_headers(
+        &self,
+        policy: &Policy,
+        sent: &SentRequest,
+        salt: &Salt,
+    ) -> Result<(), VerifyError> {
+        // Unknown rules may bind headers in a way that this build cannot check, so use version 1.
+        let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
+        let rules = FieldRules { chain, coverage: &self.coverage };
+        let bound = self.response.field(passing::BOUND);
+        match passing::find_unbound_header(rules, &sent.fields, salt, bound) {
+            Some(name) => Err(VerifyError::Unbound(name)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Decodes the proof text in `Quorate-Proof`.
+pub(crate) fn proof_header(response: &ReceivedResponse) -> Result<String, VerifyError> {
+    let value = required_header(&response.fields, "quorate-proof")?;
+    byte_sequence_text(value).ok_or(VerifyError::Malformed("quorate-proof"))
 }
 
 /// Checks that a proof shows an entry to be in the policy's log, under a head that a quorum signed.
@@ -402,10 +422,7 @@ pub fn engine_digest(policy: &Digest, state: &str) -> Digest {
 }
 
 /// Checks a sent request, and reduces it to the parts that the exchange covers.
-pub(crate) fn covered_request(
-    sent: &SentRequest,
-    coverage: &Coverage,
-) -> Result<Request, VerifyError> {
+fn covered_request(sent: &SentRequest, coverage: &Coverage) -> Result<Request, VerifyError> {
     check_target(&sent.method, &sent.path, &sent.query).map_err(VerifyError::Target)?;
     if single_header(&sent.fields, "content-encoding")?.is_some() {
         return Err(VerifyError::Coded);
@@ -432,11 +449,11 @@ pub(crate) fn covered_request(
 
 /// Checks the `sha-256` in a request's `Content-Digest`. Other algorithms are ignored (RFC 9530).
 fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
-    let mut lines = sent.fields.iter().filter(|(name, _)| is(name, "content-digest")).peekable();
+    let mut lines = header_values(&sent.fields, "content-digest").peekable();
     if lines.peek().is_none() {
         return Ok(());
     }
-    let members = lines.flat_map(|(_, value)| value.split(',')).map(trimmed);
+    let members = lines.flat_map(|value| value.split(',')).map(trimmed);
     let mut stated = members.filter(|member| member.starts_with("sha-256=")).peekable();
     let digest = content_digest(&sent.body);
     let is_valid = stated.peek().is_some() && stated.all(|member| member == digest);
@@ -444,7 +461,7 @@ fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
 }
 
 /// Checks a received response, and reduces it to the parts that the exchange covers.
-pub(crate) fn covered_response(
+fn covered_response(
     method: &str,
     received: &ReceivedResponse,
     coverage: &Coverage,
@@ -453,7 +470,7 @@ pub(crate) fn covered_response(
         return Err(VerifyError::Coded);
     }
     let range_is_covered = coverage.response_fields().any(|name| name == "content-range");
-    if !range_is_covered && received.fields.iter().any(|(name, _)| is(name, "content-range")) {
+    if !range_is_covered && header_values(&received.fields, "content-range").next().is_some() {
         return Err(VerifyError::Partial);
     }
     if !has_body(method, received.status) && !received.body.is_empty() {
@@ -466,8 +483,8 @@ pub(crate) fn covered_response(
     for name in coverage.response_fields() {
         // Keep repeated headers here. Building the exchange refuses those that may appear only
         // once.
-        let matching = received.fields.iter().filter(|(field, _)| is(field, name));
-        fields.extend(matching.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
+        let values = header_values(&received.fields, name);
+        fields.extend(values.map(|value| (name.to_owned(), value.to_owned())));
     }
     Ok(Response { status: received.status, fields, body: received.body.clone() })
 }
@@ -486,8 +503,13 @@ pub(crate) fn parse_facts(fields: &[(String, String)]) -> Result<EntryFacts, Ver
     Ok(EntryFacts { index, epoch, time, state, salt })
 }
 
-fn is(field: &str, name: &str) -> bool {
-    field.eq_ignore_ascii_case(name)
+/// Returns the trimmed values of all headers with this case-insensitive name.
+pub(crate) fn header_values<'a>(
+    fields: &'a [(String, String)],
+    name: &str,
+) -> impl Iterator<Item = &'a str> {
+    let matching = fields.iter().filter(move |(other, _)| other.eq_ignore_ascii_case(name));
+    matching.map(|(_, value)| trimmed(value))
 }
 
 /// Returns the trimmed value of a header that may appear at most once.
@@ -495,9 +517,9 @@ pub(crate) fn single_header<'a>(
     fields: &'a [(String, String)],
     name: &str,
 ) -> Result<Option<&'a str>, VerifyError> {
-    let mut matching = fields.iter().filter(|(field, _)| is(field, name));
-    let value = matching.next().map(|(_, value)| trimmed(value));
-    match matching.next() {
+    let mut values = header_values(fields, name);
+    let value = values.next();
+    match values.next() {
         None => Ok(value),
         Some(_) => Err(VerifyError::Repeated(name.to_owned())),
     }

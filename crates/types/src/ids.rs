@@ -80,12 +80,8 @@ impl Chain {
     /// Derives a chain id from the first eight bytes of a digest.
     #[must_use]
     pub fn of(digest: &crate::Digest) -> Self {
-        const HEX: &[u8; 16] = b"0123456789abcdef";
         let mut digits = [0; 16];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(digest.0) {
-            pair[0] = HEX[usize::from(byte >> 4)];
-            pair[1] = HEX[usize::from(byte & 15)];
-        }
+        digits.copy_from_slice(&digest.to_string().as_bytes()[..16]);
         Self(digits)
     }
 

@@ -11,7 +11,7 @@
 
 use crate::{
     strict::is_sound_key,
-    text::{base64_array, push_base64},
+    text::{base64, base64_array},
 };
 use quorate_types::PublicKey;
 use thiserror::Error;
@@ -79,16 +79,8 @@ pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
 /// Writes the policy lines for these sequencers.
 #[must_use]
 pub fn layer_lines(members: &[LayerMember]) -> String {
-    let mut lines = String::new();
-    for LayerMember { name, key } in members {
-        lines.push_str(LINE_PREFIX);
-        lines.push_str("1 ");
-        lines.push_str(name);
-        lines.push(' ');
-        push_base64(&mut lines, &key.0);
-        lines.push('\n');
-    }
-    lines
+    let line = |it: &LayerMember| format!("{LINE_PREFIX}1 {} {}\n", it.name, base64(it.key));
+    members.iter().map(line).collect()
 }
 
 fn parse_member(rest: &str) -> Option<LayerMember> {

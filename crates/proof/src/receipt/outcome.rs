@@ -2,15 +2,11 @@
 
 use super::error::ReceiptError;
 use crate::{
-    coverage::Coverage,
-    exchange::{exchange_base, exchange_digest},
+    exchange::exchange_digest,
     policy::Policy,
-    text::push_base64,
+    text::base64,
     tree::leaf_hash,
-    verify::{
-        ReceivedResponse, SentRequest, check_bound_headers, covered_request, covered_response,
-        single_header,
-    },
+    verify::{CoveredExchange, ReceivedResponse, SentRequest},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Salt, UnixMillis};
@@ -37,14 +33,8 @@ impl Outcome {
     /// The leaf's hash.
     #[must_use]
     pub fn leaf(&self) -> Digest {
-        let mut text = String::with_capacity(120);
-        text.push_str("quorate-outcome/1\nplace ");
-        text.push_str(&self.place.to_string());
-        text.push_str("\ntime ");
-        text.push_str(&self.time.0.to_string());
-        text.push_str("\nexchange ");
-        push_base64(&mut text, &self.exchange.0);
-        text.push('\n');
+        let (place, time, exchange) = (self.place, self.time, base64(self.exchange));
+        let text = format!("quorate-outcome/1\nplace {place}\ntime {time}\nexchange {exchange}\n");
         leaf_hash(text.as_bytes())
     }
 }
@@ -59,16 +49,8 @@ pub fn outcome_of(
     (sent, received): (&SentRequest, &ReceivedResponse),
     (place, time, salt): (u64, UnixMillis, Salt),
 ) -> Result<(Outcome, bool), ReceiptError> {
-    let coverage = match single_header(&received.fields, "quorate-covers")? {
-        Some(value) => Coverage::parse(value).map_err(crate::VerifyError::from)?,
-        None => Coverage::default(),
-    };
-    let request = covered_request(sent, &coverage)?;
-    let response = covered_response(&sent.method, received, &coverage)?;
-    let base = exchange_base(&policy.origin().name, &request, &response, &coverage);
-    let base = base.map_err(crate::VerifyError::from)?;
-    check_bound_headers(policy, &coverage, sent, &salt, &response)?;
-    let key = request.field("idempotency-key");
-    let fresh = key.and_then(crate::idempotency::key_text).is_some();
-    Ok((Outcome { place, time, exchange: exchange_digest(&salt, &base) }, fresh))
+    let covered = CoveredExchange::new(sent, received)?;
+    let exchange = exchange_digest(&salt, &covered.base(policy)?);
+    covered.check_bound_headers(policy, sent, &salt)?;
+    Ok((Outcome { place, time, exchange }, covered.is_fresh()))
 }

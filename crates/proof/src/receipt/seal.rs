@@ -1,6 +1,6 @@
 //! The seal that the sequencer and its standby sign: the order so far, and its latest outcomes.
 
-use crate::text::push_base64;
+use crate::text::base64;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::Digest;
 
@@ -57,18 +57,16 @@ impl Seal {
     #[must_use]
     pub fn text(&self, word: Word, origin: &str) -> String {
         let Self { epoch, first, next, chain, outcomes, clock, end, hold, synced } = self;
-        let mut text = String::with_capacity(320);
-        text.push_str(match word {
-            Word::Seal => "quorate-seal/1\n",
-            Word::Promise => "quorate-promise/1\n",
-        });
-        text.push_str(origin);
-        text.push_str(&format!("\nepoch {epoch}\nfirst {first}\nnext {next}\nchain "));
-        push_base64(&mut text, &chain.0);
-        text.push_str("\noutcomes ");
-        push_base64(&mut text, &outcomes.0);
-        text.push_str(&format!("\nclock {clock}\nend {end}\nhold {hold}\nstored "));
-        text.push_str(if *synced { "synced\n" } else { "written\n" });
-        text
+        let kind = match word {
+            Word::Seal => "seal",
+            Word::Promise => "promise",
+        };
+        let (chain, outcomes) = (base64(chain), base64(outcomes));
+        let stored = if *synced { "synced" } else { "written" };
+        format!(
+            "quorate-{kind}/1\n{origin}\nepoch {epoch}\nfirst {first}\nnext {next}\n\
+             chain {chain}\noutcomes {outcomes}\nclock {clock}\nend {end}\nhold {hold}\n\
+             stored {stored}\n"
+        )
     }
 }

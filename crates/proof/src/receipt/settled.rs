@@ -17,14 +17,14 @@
 use super::{error::ReceiptError, members::layer_members, outcome::outcome_of};
 use crate::{
     entry::{Entry, EntryKind},
-    exchange::{content_digest, exchange_base, exchange_digest},
+    exchange::{content_digest, exchange_digest},
     policy::Policy,
     strict::SignatureCheck,
-    text::{base64_array, base64_bytes, byte_sequence, number, push_base64},
+    text::{base64, base64_array, byte_sequence_text, number},
     tree::root_from_path,
     verify::{
-        ReceivedResponse, SentRequest, Verdict, VerifyError, Witnessed, covered_request,
-        covered_response, parse_facts, required_header, verify_proof_text,
+        CoveredExchange, ReceivedResponse, SentRequest, Verdict, VerifyError, Witnessed,
+        parse_facts, proof_header, single_header, verify_proof_text,
     },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -111,16 +111,8 @@ impl BatchProof {
         sent: &SentRequest,
         received: &ReceivedResponse,
     ) -> Result<Self, VerifyError> {
-        let coverage = match crate::verify::single_header(&received.fields, "quorate-covers")? {
-            Some(value) => crate::Coverage::parse(value)?,
-            None => crate::Coverage::default(),
-        };
-        let request = covered_request(sent, &coverage)?;
-        let response = covered_response(&sent.method, received, &coverage)?;
-        let exchange = exchange_base(&policy.origin().name, &request, &response, &coverage)?;
-        let proof = byte_sequence(required_header(&received.fields, "quorate-proof")?);
-        let proof = proof.and_then(base64_bytes).and_then(|it| String::from_utf8(it).ok());
-        let proof = proof.ok_or(VerifyError::Malformed("quorate-proof"))?;
+        let exchange = CoveredExchange::new(sent, received)?.base(policy)?;
+        let proof = proof_header(received)?;
         let answer = String::from_utf8(received.body.to_vec());
         let answer = answer.map_err(|_| VerifyError::Malformed("answer to a batch"))?;
         Ok(Self { facts: parse_facts(&received.fields)?, exchange, answer, proof })
@@ -165,18 +157,12 @@ impl FinalReceipt {
     #[must_use]
     pub fn text(&self) -> String {
         let Self { place, time, salt, path, batch } = self;
-        let mut text = format!("quorate-final/1\nplace {place}\ntime {time}\nsalt ");
-        push_base64(&mut text, &salt.0);
-        text.push_str("\npath");
-        for digest in path {
-            text.push(' ');
-            push_base64(&mut text, &digest.0);
-        }
+        let salt = base64(salt);
+        let mut text = format!("quorate-final/1\nplace {place}\ntime {time}\nsalt {salt}\npath");
+        text.extend(path.iter().map(|digest| format!(" {}", base64(digest))));
         let EntryFacts { index, epoch, time, state, salt } = batch.facts;
-        text.push_str(&format!("\nentry {index} {epoch} {time} "));
-        push_base64(&mut text, &state.0);
-        text.push(' ');
-        push_base64(&mut text, &salt.0);
+        let (state, salt) = (base64(state), base64(salt));
+        text.push_str(&format!("\nentry {index} {epoch} {time} {state} {salt}"));
         for (name, part) in [("exchange", &batch.exchange), ("answer", &batch.answer)] {
             text.push_str(&format!("\n{name} {}\n", part.split('\n').count()));
             text.push_str(part);
@@ -278,11 +264,9 @@ pub fn verify_final(
 /// # Errors
 /// [`ReceiptError`] if the header is repeated or malformed.
 pub fn final_receipt(received: &ReceivedResponse) -> Result<Option<FinalReceipt>, ReceiptError> {
-    let Some(value) = crate::verify::single_header(&received.fields, "quorate-final")? else {
+    let Some(value) = single_header(&received.fields, "quorate-final")? else {
         return Ok(None);
     };
-    let text =
-        byte_sequence(value).and_then(base64_bytes).and_then(|it| String::from_utf8(it).ok());
-    let text = text.ok_or(ReceiptError::Malformed("quorate-final"))?;
+    let text = byte_sequence_text(value).ok_or(ReceiptError::Malformed("quorate-final"))?;
     FinalReceipt::parse(&text).map(Some)
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     policy::Policy,
     strict::SignatureCheck,
-    text::{base64_array, byte_sequence, number, push_byte_sequence, salt_value},
+    text::{base64, base64_array, byte_sequence, number, salt_value},
     tree::root_from_path,
     verify::{ReceivedResponse, SentRequest, required_header},
 };
@@ -58,11 +58,7 @@ impl SoftReceipt {
     #[must_use]
     pub fn value(&self) -> String {
         let Self { id, place, time, salt, path, seal, promise, second } = self;
-        let bytes = |bytes: &[u8]| {
-            let mut out = String::with_capacity(92);
-            push_byte_sequence(&mut out, bytes);
-            out
-        };
+        let bytes = |bytes: &[u8]| format!(":{}:", base64(bytes));
         let path: Vec<_> = path.iter().map(|digest| bytes(&digest.0)).collect();
         let Seal { epoch, first, next, chain, clock, end, hold, synced, .. } = seal;
         let mut value = format!(
