@@ -138,8 +138,7 @@ impl SendError {
         }
     }
 
-    /// Whether the error is temporary: the same gateway may succeed later with the same request and
-    /// idempotency key.
+    /// Whether the error is temporary: a later retry at the same gateway may succeed.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {

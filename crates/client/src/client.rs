@@ -143,8 +143,8 @@ impl Client {
     /// Temporary refusals are 409 (the same key is still in progress), 429, 503 and 504. The other
     /// gateways are tried even after a permanent refusal, because a single gateway is not trusted.
     ///
-    /// The client gives up if all gateways that it reaches in a round report that they have no
-    /// quorum, because they have already waited for one.
+    /// The client gives up if all refusals in a round report a missing quorum, because those
+    /// gateways have already waited for one.
     ///
     /// # Errors
     /// The most relevant [`SendError`]: the last unverified response, or else the last refusal, or
@@ -171,8 +171,7 @@ impl Client {
     /// Like [`Self::send_prepared`], but tries the given gateways, in order.
     ///
     /// # Errors
-    /// The error of each attempt, in order. The list is empty only if there was no gateway or no
-    /// time for an attempt.
+    /// The error of each attempt, in order. It is empty only if there was no gateway or no time.
     pub async fn ask(
         &self,
         endpoints: &[Endpoint],
@@ -274,8 +273,7 @@ impl Client {
     }
 
     /// Makes one attempt. The third value is the request that the proof covers, if it is not
-    /// `sent`: a retry gets the first response, whose proof has the key in the first attempt's
-    /// form.
+    /// `sent`: a retry gets the first response, whose proof has the key as it was first sent.
     async fn attempt(
         &self,
         endpoint: &Endpoint,
@@ -352,7 +350,7 @@ struct Round {
     failures: u32,
     reached: bool,
     refused_connection: bool,
-    /// Whether a gateway was reached, and all that were reached reported that they have no quorum.
+    /// Whether there was a refusal, and all refusals reported a missing quorum.
     lacks_quorum: bool,
     retry_after_s: Option<u32>,
 }

@@ -53,8 +53,7 @@ pub enum TransportError {
     /// The connection failed. Nothing was sent.
     #[error("no connection: {0}")]
     Connect(String),
-    /// The certificate authorities cannot be loaded, so no certificate is trusted. Nothing was
-    /// sent.
+    /// The certificate authorities cannot be loaded. Nothing was sent.
     #[error("no certificate can be checked: {0}")]
     Authorities(String),
     /// The gateway's certificate is for another host, has expired, or comes from an untrusted

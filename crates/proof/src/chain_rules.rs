@@ -1,5 +1,4 @@
-//! The version of a chain's rules. The rules determine responses, so they never change for an
-//! existing log.
+//! The version of a chain's rules. They determine responses, so a log's rules never change.
 //!
 //! The policy names the version in a comment, so any C2SP verifier can still read the policy:
 //!

@@ -4,8 +4,8 @@
 //! signature covers at least `@method @authority @path @query content-digest idempotency-key`, in
 //! any order, and may cover other headers of the exchange. The parameters `created` and `keyid`
 //! (base64 of the raw public key) are required. `alg` (`ed25519`), `expires`, `nonce` and `tag` are
-//! optional. Chains with version 1 rules require `alg` and refuse `expires`: see
-//! [`rules_of_signature`].
+//! optional. Chains with version 1 rules require `alg` and refuse `expires`
+//! ([`rules_of_signature`]).
 
 use crate::{
     chain_rules::ChainRules,
@@ -21,8 +21,7 @@ use thiserror::Error;
 pub const COMPONENTS: [&str; 6] =
     ["@method", "@authority", "@path", "@query", "content-digest", "idempotency-key"];
 
-/// The start of the default parameters, which Quorate's clients use. They cover only
-/// [`COMPONENTS`].
+/// The start of the default parameters, which cover only [`COMPONENTS`].
 const DEFAULT_BEFORE_CREATED: &str = concat!(
     "(\"@method\" \"@authority\" \"@path\" \"@query\" ",
     "\"content-digest\" \"idempotency-key\");created=",
@@ -36,8 +35,7 @@ pub const PARAMS_BYTES_MOST: usize = 4096;
 /// Why replicas cannot verify a client's signature.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ClientSignatureError {
-    /// `Signature-Input` and `Signature` do not hold exactly one canonical signature with the same
-    /// label.
+    /// `Signature-Input` and `Signature` do not hold one canonical signature with one label.
     #[error("Signature-Input and Signature must hold exactly one signature, with the same label")]
     Fields,
     /// The parameters are not canonical, or too long.
@@ -158,8 +156,7 @@ pub fn created_s(signature: &ClientSignature) -> Option<u64> {
     Params::read(&signature.params).ok().map(|params| params.created_s)
 }
 
-/// Returns the `expires` parameter, in Unix seconds, or `None` if it is absent or the parameters
-/// are invalid.
+/// Returns `expires`, in Unix seconds, or `None` if it is absent or the parameters are invalid.
 #[must_use]
 pub fn expires_s(signature: &ClientSignature) -> Option<u64> {
     Params::read(&signature.params).ok().and_then(|params| params.expires_s)
@@ -174,7 +171,7 @@ pub fn rules_of_signature(signature: &ClientSignature) -> ChainRules {
     }
 }
 
-/// Returns the default parameters, which Quorate's clients use. They follow the label in
+/// Returns the default parameters of Quorate's clients, which follow the label in
 /// `Signature-Input`.
 #[must_use]
 pub fn signature_params(created_s: u64, key: &PublicKey) -> String {
@@ -212,9 +209,8 @@ impl<'a> Params<'a> {
         Ok(Self { components, ..parse_parameters(rest)? })
     }
 
-    /// The fast path for the text that [`signature_params`] writes. It matters because every
-    /// replica reads the parameters of every signed request. Returns `None` for any other text,
-    /// valid or not.
+    /// The fast path for the text that [`signature_params`] writes. Every replica reads the
+    /// parameters of every signed request. Returns `None` for any other text, even a valid one.
     fn read_default(text: &str) -> Option<Self> {
         let text = text.strip_prefix(DEFAULT_BEFORE_CREATED)?.strip_suffix(DEFAULT_AFTER_KEY)?;
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();

@@ -80,8 +80,7 @@ pub(crate) fn has_body(method: &str, status: u16) -> bool {
 /// It drops uncovered headers, trims values, adds the default `cache-control` and `quorate-covers`,
 /// and puts the headers in the order of the exchange. It drops the body of a 204 or 304.
 ///
-/// It leaves repeated headers, non-ASCII values and invalid statuses for [`exchange_base`] to
-/// refuse.
+/// [`exchange_base`] later refuses repeated headers, non-ASCII values and invalid statuses.
 #[must_use]
 pub fn with_defaults(response: Response, coverage: &Coverage) -> Response {
     let Response { status, fields: given, body } = response;

@@ -88,11 +88,8 @@ impl VerifierKey {
         };
         let key = PublicKey(key.try_into().map_err(|_| KeyError::Malformed)?);
         let key = Self::new(name, kind, key);
-        if format!("{:08x}", u32::from_be_bytes(key.id)) == id {
-            Ok(key)
-        } else {
-            Err(KeyError::Id)
-        }
+        let expected_id = format!("{:08x}", u32::from_be_bytes(key.id));
+        if id == expected_id { Ok(key) } else { Err(KeyError::Id) }
     }
 }
 

@@ -14,7 +14,7 @@
 //! | [`request_check`] | the form that replicas require of a request |
 //! | [`entry`] | the short public text that represents an exchange in the log |
 //! | [`origin`], [`key`] | the log's name, and C2SP verifier keys |
-//! | [`head`], [`cosignature`], [`checkpoint`] | the log head, its signed message, the signed note |
+//! | [`head`], [`cosignature`], [`checkpoint`] | the head, its signed message, the signed note |
 //! | [`certificate`] | all cosignatures of a head in one line |
 //! | [`tlog_proof`] | the C2SP proof text |
 //! | [`policy`] | the trust root: a C2SP policy with nested groups |

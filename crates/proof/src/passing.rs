@@ -99,9 +99,8 @@ impl FieldRules<'_> {
         }
     }
 
-    /// Converts a service's response to the form that clients see and logs store. It drops the
-    /// headers that do not pass, and adds the default headers and `Quorate-Covers`. It is
-    /// idempotent.
+    /// Converts a service's response to the form that clients see and logs store. It drops headers
+    /// that do not pass, and adds default headers and `Quorate-Covers`. It is idempotent.
     ///
     /// It leaves any other problem for [`Self::base`] to refuse.
     #[must_use]

@@ -3,7 +3,7 @@
 //! A sequencer responds before the replicas do. In a **soft receipt**, the sequencer and its
 //! standby sign a position, the exchange at that position, and the deadline for a quorum's proof. A
 //! **final receipt** is the replicas' ordinary proof of the batch that contains the exchange, with
-//! a Merkle path from the exchange to that batch. Verifying either needs only the policy, and no
+//! a Merkle path from the exchange to that batch. Verifying either needs the policy, but no
 //! network.
 //!
 //! Public names and formats call a position a `place`, a term an `epoch`, and a sequencer a member.

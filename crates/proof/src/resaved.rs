@@ -87,8 +87,7 @@ fn content_length(lines: &[&[u8]]) -> Option<u64> {
     })
 }
 
-/// Restores the line endings that give the body its declared length. Returns the body unchanged if
-/// none do.
+/// Restores the line endings that give the body its declared length, if any do.
 fn restore_body(body: &[u8], length: Option<u64>) -> Cow<'_, [u8]> {
     let fits = |body: &[u8]| u64::try_from(body.len()).ok() == length.or(Some(0));
     if fits(body) {

@@ -32,8 +32,7 @@ pub enum TlogProofError {
     /// The text is longer than [`PROOF_BYTES_MOST`] bytes.
     #[error("the proof has more than 64 KiB")]
     TooLong,
-    /// The text does not start with the canonical format line, index, at most 63 hashes and an
-    /// empty line.
+    /// The lines before the checkpoint are not canonical, or have more than 63 hashes.
     #[error("not a tlog-proof in the supported form")]
     Malformed,
     /// The text after the path is not a checkpoint.

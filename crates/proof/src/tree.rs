@@ -50,8 +50,7 @@ pub fn root_from_path(leaf: &Digest, index: u64, size: u64, path: &[Digest]) -> 
         }
         if position & 1 == 1 || position == last {
             root = node_hash(sibling, &root);
-            // A last node without a right sibling is its own parent. Climb until it is a right
-            // child.
+            // A last node without a right sibling is its own parent. Climb to a right child.
             let climb = if position & 1 == 1 { 0 } else { position.trailing_zeros().min(63) };
             position >>= climb;
             last >>= climb;
@@ -81,8 +80,7 @@ impl Frontier {
         Self::default()
     }
 
-    /// Creates a frontier from its parts. Returns `None` unless there is one peak per set bit of
-    /// `size`.
+    /// Creates a frontier from its parts, or returns `None` without one peak per set bit of `size`.
     #[must_use]
     pub fn from_peaks(size: u64, peaks: Vec<Digest>) -> Option<Self> {
         (peaks.len() == size.count_ones() as usize).then_some(Self { size, peaks })

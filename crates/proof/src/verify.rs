@@ -481,8 +481,7 @@ fn covered_response(
     }
     let mut fields = Vec::new();
     for name in coverage.response_fields() {
-        // Keep repeated headers here. Building the exchange refuses those that may appear only
-        // once.
+        // Keep repeated headers. Building the exchange refuses those that may appear only once.
         let values = header_values(&received.fields, name);
         fields.extend(values.map(|value| (name.to_owned(), value.to_owned())));
     }

@@ -39,8 +39,7 @@ pub enum Item {
     Outcome(Outcome),
     /// A reference to a batch that a lane decided. The engine replaces it with that batch's items.
     Reference(Reference),
-    /// A reference to a lane whose view is higher than the log has recorded. It starts the lane's
-    /// probation.
+    /// A reference to a lane whose view is above the logged one. It starts the lane's probation.
     Strike(Reference, crate::View),
 }
 
@@ -84,8 +83,7 @@ pub struct Asked {
 pub struct Rejoin {
     /// The rejoining replica.
     pub replica: ReplicaId,
-    /// A random value that the replica drew when it started. Once ordered, a nonce is never
-    /// accepted again.
+    /// A random value that the replica drew at its start. An ordered nonce is never accepted again.
     pub nonce: Digest,
     /// The reports from a quorum of other replicas.
     pub reports: Vec<RejoinReport>,
@@ -100,11 +98,9 @@ pub struct RejoinReport {
     pub executed: Slot,
     /// The highest view that the reporter has entered or is changing to.
     pub view: View,
-    /// The reporter's newest certificate, or `None` at genesis. Without it, the reported slot
-    /// cannot be trusted.
+    /// The reporter's newest certificate, which backs the reported slot, or `None` at genesis.
     pub stable: Option<Arc<StableCertificate>>,
-    /// The signature by the reporter's vote key over (nonce, replica, executed slot, view, stable
-    /// slot).
+    /// The vote key's signature over (nonce, replica, executed slot, view, stable slot).
     pub signature: Signature,
 }
 

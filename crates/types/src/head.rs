@@ -47,8 +47,7 @@ pub struct StateRecord {
     pub engine: Digest,
 }
 
-/// A certified log head, linked to a slot. It proves the slot to a replica that has not executed
-/// it.
+/// A certified log head, linked to a slot. It proves the slot without executing it.
 ///
 /// It is valid if a quorum cosigned the head, `path` proves that `last_entry` is the head's last
 /// leaf, and the state digest in that entry is the hash of `record`.
@@ -93,8 +92,7 @@ impl StableCertificate {
     }
 
     /// Returns the last position of an engine instance that this certificate covers. For instance
-    /// 0, which orders the log, that is the slot. For any other instance, it is a position in a
-    /// lane.
+    /// 0, which orders the log, that is the slot. Otherwise it is a position in a lane.
     #[must_use]
     pub fn position(&self, instance: u32) -> Option<Slot> {
         match instance {

@@ -33,8 +33,7 @@ pub struct Report {
     pub reporter: ReplicaId,
     /// The slot of the calls.
     pub slot: Slot,
-    /// The digest of each call's response, in order. `None` means that the instance did not respond
-    /// in time.
+    /// The digest of each call's response, in order, or `None` if the instance timed out.
     pub answers: Vec<Option<Digest>>,
     /// The signature by the reporter's vote key over the slot and the digests.
     pub signature: Signature,

@@ -4,8 +4,7 @@ use crate::digest::{PublicKey, Salt, Signature};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 
-/// A request, reduced to the parts that its exchange covers, with a salt from the admitting
-/// gateway.
+/// A request, reduced to the parts that its exchange covers, with the admitting gateway's salt.
 ///
 /// A gateway builds it from the client's request, and every replica checks it again in its `admit`
 /// stage. A decoded request is untrusted input.

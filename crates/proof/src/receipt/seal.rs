@@ -13,8 +13,7 @@ pub enum Word {
     Promise,
 }
 
-/// A statement about positions `first` to `next - 1`. Its chain digest also covers all earlier
-/// ones.
+/// A statement about positions `first` to `next - 1`. `chain` also covers all earlier ones.
 ///
 /// ```text
 /// quorate-seal/1

@@ -78,8 +78,7 @@ impl SoftReceipt {
         value
     }
 
-    /// Parses a `Quorate-Soft` value. The seal's `outcomes` is zero until [`verify_soft`] computes
-    /// it.
+    /// Parses a `Quorate-Soft` value. The seal's `outcomes` is zero until [`verify_soft`] sets it.
     ///
     /// # Errors
     /// [`ReceiptError::Malformed`], with the name of the invalid dictionary member.

@@ -99,7 +99,7 @@ def verify_signature(key, message, signature):
 class Policy:
     def __init__(self, text):
         require(text.endswith(b"\n"), "policy without final newline")
-        require(not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text), "control character in the policy")
+        require(not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text), "policy control character")
         try:
             text.decode()
         except UnicodeDecodeError:
@@ -207,9 +207,9 @@ def coverage(response):
         match = re.fullmatch(rb"([a-z0-9!#$%&'*+.^_`|~-]+)(;req)?", item)
         require(match, "covers")
         name = match[1].decode()
-        require(not name.startswith("quorate-") and name != "content-digest", "covers a reserved header")
+        require(not name.startswith("quorate-") and name != "content-digest", "reserved header")
         side = request_names if match[2] else response_names
-        require(name not in side and not (match[2] and in_response), "covers a header twice or out of order")
+        require(name not in side and not (match[2] and in_response), "duplicate or misplaced")
         in_response = in_response or not match[2]
         side.append(name)
     return request_names, response_names
@@ -333,7 +333,7 @@ def judge(policy, request, response):
     except UnicodeDecodeError:
         raise Refused("proof is not UTF-8")
     require(len(proof) <= 65536 and proof.endswith(b"\n"), "proof form")
-    require(not re.search(rb"[\x00-\x09\x0b-\x1f]", proof), "control character in the proof")
+    require(not re.search(rb"[\x00-\x09\x0b-\x1f]", proof), "proof control character")
     lines = proof[:-1].split(b"\n")
     require(lines[:2] == [b"c2sp.org/tlog-proof@v1", b"index %d" % index], "format or index line")
     require(b"" in lines, "proof form")
