@@ -10,8 +10,8 @@ use crate::{
     coding,
     config::GatewayConfig,
     framing,
-    integrity::{Digests, signature},
-    own_paths::leads_to,
+    integrity::{Digests, client_signature},
+    internal_paths::leads_to,
     well_known::{PREFIX, READY},
 };
 use bytes::Bytes;
@@ -31,11 +31,11 @@ use quorate_types::{Refusal, Request, Salt};
 use std::collections::BTreeMap;
 
 /// The covered request fields that are lists.
-const LISTS: [HeaderName; 4] = [ACCEPT, ACCEPT_LANGUAGE, IF_MATCH, IF_NONE_MATCH];
+const LIST_HEADERS: [HeaderName; 4] = [ACCEPT, ACCEPT_LANGUAGE, IF_MATCH, IF_NONE_MATCH];
 
 /// Which request fields go on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Passing {
+pub(crate) enum HeaderFilter {
     /// Those that pass by the chain's rules: all that replicas ever see.
     Covered,
     /// All that speak of the request and not of a connection: a relay does not know which further
@@ -44,7 +44,7 @@ pub(crate) enum Passing {
 }
 
 /// Fields that end at a relay: of the connection, or its own to write.
-const ENDS_HERE: [&str; 16] = [
+const RELAY_DROPPED_HEADERS: [&str; 16] = [
     "connection",
     "content-digest",
     "content-encoding",
@@ -66,38 +66,40 @@ const ENDS_HERE: [&str; 16] = [
 /// The rules by which this gateway admits requests.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    passing: Passing,
+    header_filter: HeaderFilter,
     authorities: Vec<String>,
     public_urls: Vec<PublicUrl>,
     chain: ChainRules,
     coverage: Coverage,
     /// The covered request fields, in the order of coverage.
-    fields: Vec<HeaderName>,
-    own_paths: Vec<String>,
+    covered_names: Vec<HeaderName>,
+    internal_paths: Vec<String>,
     head_bytes_max: usize,
     header_lines_max: usize,
 }
 
 /// A request whose content is still to come.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct PartialRequest {
     request: Request,
     digests: Digests,
 }
 
 impl Admission {
     /// Rules for a configuration that [`GatewayConfig::check`] accepted.
-    pub(crate) fn new(config: &GatewayConfig, passing: Passing) -> Self {
+    pub(crate) fn new(config: &GatewayConfig, header_filter: HeaderFilter) -> Self {
         let authorities = std::iter::once(&config.authority).chain(&config.aliases);
         let names = config.coverage.request_fields();
         Self {
-            passing,
+            header_filter,
             authorities: authorities.cloned().collect(),
-            fields: names.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect(),
+            covered_names: names
+                .filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
+                .collect(),
             public_urls: config.public_urls.clone(),
             chain: config.chain,
             coverage: config.coverage.clone(),
-            own_paths: config.own_paths.clone(),
+            internal_paths: config.own_paths.clone(),
             head_bytes_max: config.limits.head_bytes_max,
             header_lines_max: config.limits.header_lines_max,
         }
@@ -115,7 +117,7 @@ impl Admission {
         match self.host(head) {
             // Load balancers ask without a host, or by the address of their target. The answer is
             // no exchange, and the same for everybody.
-            Err(refusal) if is_health_check(head) && is_about_name(&refusal) => {}
+            Err(refusal) if is_health_check(head) && is_host_refusal(&refusal) => {}
             checked => _ = checked?,
         }
         if head.method == Method::TRACE {
@@ -128,12 +130,12 @@ impl Admission {
     ///
     /// # Errors
     /// A refusal.
-    pub(crate) fn draft(&self, head: &Parts) -> Result<Draft, Refusal> {
+    pub(crate) fn parse_head(&self, head: &Parts) -> Result<PartialRequest, Refusal> {
         let headers = &head.headers;
         check_unsupported(headers)?;
         let target = head.uri.path_and_query().map_or("", |target| target.as_str());
         let (path, query) = split_target(target).ok_or_else(|| target_form("not a plain path"))?;
-        if leads_to(&self.own_paths, path) {
+        if leads_to(&self.internal_paths, path) {
             let detail = "the path is the replicas' own way to their instances of the service";
             return Err(codes::COPY_OWN_PATH.refusal(detail));
         }
@@ -141,33 +143,37 @@ impl Admission {
             method: head.method.as_str().to_owned(),
             path: path.to_owned(),
             query: query.to_owned(),
-            fields: self.fields(headers, head.version)?,
+            fields: self.covered_headers(headers, head.version)?,
             body: Bytes::new(),
-            salt: draw_salt()?,
-            signature: signature(headers)?,
+            salt: random_salt()?,
+            signature: client_signature(headers)?,
         };
         let rules = FieldRules { chain: self.chain, coverage: &self.coverage };
-        if self.passing == Passing::Covered {
-            let mut further: BTreeMap<_, _> = passing_fields(headers, rules).collect();
-            further.extend(self.forwarded(head)?);
-            request.fields.extend(further);
+        if self.header_filter == HeaderFilter::Covered {
+            let mut additional: BTreeMap<_, _> = additional_headers(headers, rules).collect();
+            additional.extend(self.forwarded_header(head)?);
+            request.fields.extend(additional);
         }
-        rules.check_request(&request).map_err(|fault| refusal_of(&fault))?;
-        if self.passing == Passing::EndToEnd {
-            request.fields.extend(self.further_fields(headers)?);
+        rules.check_request(&request).map_err(|fault| refusal_for(&fault))?;
+        if self.header_filter == HeaderFilter::EndToEnd {
+            request.fields.extend(self.relayed_headers(headers)?);
         }
-        let digests = Digests::of(headers, request.signature.is_some())?;
-        Ok(Draft { request, digests })
+        let digests = Digests::from_headers(headers, request.signature.is_some())?;
+        Ok(PartialRequest { request, digests })
     }
 
     /// Adds the body, which must be what a `Content-Digest` of the client says.
     ///
     /// # Errors
     /// Those of [`Digests::check`].
-    pub(crate) fn complete(&self, draft: Draft, body: Bytes) -> Result<Request, Refusal> {
-        let request = Request { body, ..draft.request };
+    pub(crate) fn complete(
+        &self,
+        partial: PartialRequest,
+        body: Bytes,
+    ) -> Result<Request, Refusal> {
+        let request = Request { body, ..partial.request };
         let name = self.authorities.first().map_or("", String::as_str);
-        draft.digests.check(&request, name)?;
+        partial.digests.check(&request, name)?;
         Ok(request)
     }
 
@@ -196,13 +202,15 @@ impl Admission {
 
     /// What a client calls this gateway, if it says that: `HTTP/1.0` need not.
     fn host<'a>(&self, head: &'a Parts) -> Result<Option<&'a str>, Refusal> {
-        let field = single(&head.headers, &HOST, &codes::HOST_AMBIGUOUS)?;
-        let field = field.map(|host| text(&HOST, host)).transpose()?;
-        let named = head.uri.authority().map(http::uri::Authority::as_str);
+        let header = single_value(&head.headers, &HOST, &codes::HOST_AMBIGUOUS)?;
+        let header = header.map(|host| ascii_value(&HOST, host)).transpose()?;
+        let authority = head.uri.authority().map(http::uri::Authority::as_str);
         let is_http2 = head.version == Version::HTTP_2;
-        let host = match (named, field) {
+        let host = match (authority, header) {
             // In HTTP/1 a whole URL counts, whatever Host says (RFC 9112, section 3.2.2).
-            (Some(named), Some(field)) if is_http2 && !named.eq_ignore_ascii_case(field) => {
+            (Some(authority), Some(header))
+                if is_http2 && !authority.eq_ignore_ascii_case(header) =>
+            {
                 return Err(codes::HOST_AMBIGUOUS.refusal("Host differs from :authority"));
             }
             (Some(host), _) | (None, Some(host)) => host,
@@ -219,7 +227,7 @@ impl Admission {
     }
 
     /// The URL that the client used, where it is not the usual one.
-    fn forwarded(&self, head: &Parts) -> Result<Option<(String, String)>, Refusal> {
+    fn forwarded_header(&self, head: &Parts) -> Result<Option<(String, String)>, Refusal> {
         let Some(host) = self.host(head)? else { return Ok(None) };
         let used = self.public_urls.iter().position(|url| url.is_host(host));
         let used = used.filter(|&used| used > 0 && self.chain >= ChainRules::V2);
@@ -228,40 +236,44 @@ impl Admission {
     }
 
     /// The covered fields that are present, in the order of coverage.
-    fn fields(
+    fn covered_headers(
         &self,
         headers: &HeaderMap,
         version: Version,
     ) -> Result<Vec<(String, String)>, Refusal> {
-        let mut fields = Vec::with_capacity(4);
-        for name in &self.fields {
+        let mut covered = Vec::with_capacity(4);
+        for name in &self.covered_names {
             let value = if version == Version::HTTP_2 && name == COOKIE {
-                cookie(headers)?
-            } else if LISTS.contains(name) {
-                list(headers, name)?
+                joined_cookie(headers)?
+            } else if LIST_HEADERS.contains(name) {
+                joined_list(headers, name)?
             } else {
-                let value = single(headers, name, &codes::FIELD_REPEATED)?;
-                value.map(|value| text(name, value).map(str::to_owned)).transpose()?
+                let value = single_value(headers, name, &codes::FIELD_REPEATED)?;
+                value.map(|value| ascii_value(name, value).map(str::to_owned)).transpose()?
             };
             if let Some(value) = value {
-                fields.push((name.as_str().to_owned(), value));
+                covered.push((name.as_str().to_owned(), value));
             }
         }
-        Ok(fields)
+        Ok(covered)
     }
 
     /// What a relay passes on beside the covered fields, line by line.
-    fn further_fields(&self, headers: &HeaderMap) -> Result<Vec<(String, String)>, Refusal> {
-        let named = named_by_connection(headers);
-        let ends_here = |name: &HeaderName| {
-            ENDS_HERE.contains(&name.as_str())
+    fn relayed_headers(&self, headers: &HeaderMap) -> Result<Vec<(String, String)>, Refusal> {
+        let hop_by_hop = connection_options(headers);
+        let is_dropped = |name: &HeaderName| {
+            RELAY_DROPPED_HEADERS.contains(&name.as_str())
                 || name.as_str().starts_with("quorate-")
-                || self.fields.contains(name)
-                || named.iter().any(|named| name.as_str().eq_ignore_ascii_case(named))
+                || self.covered_names.contains(name)
+                || hop_by_hop
+                    .iter()
+                    .any(|hop_by_hop| name.as_str().eq_ignore_ascii_case(hop_by_hop))
         };
-        let further = headers.iter().filter(|(name, _)| !ends_here(name));
-        further
-            .map(|(name, value)| Ok((name.as_str().to_owned(), text(name, value)?.to_owned())))
+        let relayed = headers.iter().filter(|(name, _)| !is_dropped(name));
+        relayed
+            .map(|(name, value)| {
+                Ok((name.as_str().to_owned(), ascii_value(name, value)?.to_owned()))
+            })
             .collect()
     }
 }
@@ -273,7 +285,7 @@ fn is_health_check(head: &Parts) -> bool {
 }
 
 /// Whether a request was refused for the host that it names, or does not name.
-fn is_about_name(refusal: &Refusal) -> bool {
+fn is_host_refusal(refusal: &Refusal) -> bool {
     [codes::HOST_MISSING, codes::HOST_FOREIGN].iter().any(|code| code.name == refusal.code)
 }
 
@@ -286,7 +298,7 @@ pub(crate) fn is_preflight(head: &Parts) -> bool {
 
 /// The content's length where the head states it; hyper has checked the number.
 pub(crate) fn content_length(headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
-    let value = single(headers, &CONTENT_LENGTH, &codes::FRAMING_AMBIGUOUS)?;
+    let value = single_value(headers, &CONTENT_LENGTH, &codes::FRAMING_AMBIGUOUS)?;
     Ok(value.and_then(|value| value.to_str().ok()?.parse().ok()))
 }
 
@@ -299,11 +311,11 @@ fn check_unsupported(headers: &HeaderMap) -> Result<(), Refusal> {
         return Err(codes::UPGRADE_UNSUPPORTED.refusal("WebSockets are not supported"));
     }
     let accept = headers.get(ACCEPT).map_or(&[][..], HeaderValue::as_bytes);
-    let media = accept.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
-    if media.eq_ignore_ascii_case(b"text/event-stream") && !accept.contains(&b',') {
+    let media_type = accept.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
+    if media_type.eq_ignore_ascii_case(b"text/event-stream") && !accept.contains(&b',') {
         return Err(codes::EVENT_STREAM_UNSUPPORTED.refusal("event streams are not supported"));
     }
-    coding::is_zipped(headers)?;
+    coding::is_gzip(headers)?;
     if headers.contains_key(CONTENT_RANGE) {
         return Err(codes::CONTENT_RANGE.refusal("Content-Range cannot be ordered"));
     }
@@ -311,7 +323,7 @@ fn check_unsupported(headers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 /// The only value of a field; `code` refuses a second one.
-fn single<'a>(
+fn single_value<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
     code: &Code,
@@ -324,7 +336,7 @@ fn single<'a>(
 }
 
 /// A value as an exchange holds it: ASCII, without outer blanks.
-fn text<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str, Refusal> {
+fn ascii_value<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str, Refusal> {
     let text = value.to_str().map_err(|_| {
         codes::FIELD_VALUE.refusal(format!("the field {name} is not printable ASCII"))
     })?;
@@ -332,38 +344,40 @@ fn text<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str, Refusa
 }
 
 /// The fields that `Connection` names, which therefore end here.
-fn named_by_connection(headers: &HeaderMap) -> Vec<&str> {
+fn connection_options(headers: &HeaderMap) -> Vec<&str> {
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim).collect()
 }
 
 /// The fields that pass beside the covered ones, in the order of their names. Values that are not
 /// printable ASCII cannot be bound by a proof, so that the service must not see them.
-fn passing_fields<'a>(
+fn additional_headers<'a>(
     headers: &'a HeaderMap,
     rules: FieldRules<'a>,
 ) -> impl Iterator<Item = (String, String)> + use<'a> {
-    let named = named_by_connection(headers);
+    let hop_by_hop = connection_options(headers);
     let passes = |name: &str| {
-        rules.is_further(name) && !named.iter().any(|named| name.eq_ignore_ascii_case(named))
+        rules.is_further(name)
+            && !hop_by_hop.iter().any(|hop_by_hop| name.eq_ignore_ascii_case(hop_by_hop))
     };
-    let texts = headers.iter().filter(|(name, _)| passes(name.as_str()));
-    let texts = texts.filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
-    joined_fields(texts).into_iter()
+    let values = headers.iter().filter(|(name, _)| passes(name.as_str()));
+    let values = values.filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
+    joined_fields(values).into_iter()
 }
 
 /// A covered list, which may stand in several lines (RFC 9110, section 5.3).
-fn list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, Refusal> {
-    let lines = headers.get_all(name).iter().map(|value| Ok((name.as_str(), text(name, value)?)));
+fn joined_list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, Refusal> {
+    let lines =
+        headers.get_all(name).iter().map(|value| Ok((name.as_str(), ascii_value(name, value)?)));
     let lines = lines.collect::<Result<Vec<_>, Refusal>>()?;
     Ok(joined_fields(lines.into_iter()).remove(name.as_str()))
 }
 
 /// The crumbs of an HTTP/2 cookie, joined (RFC 9113, section 8.2.3).
-fn cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
+fn joined_cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let mut joined: Option<String> = None;
     for crumb in headers.get_all(COOKIE) {
-        let crumb = text(&COOKIE, crumb)?;
+        let crumb = ascii_value(&COOKIE, crumb)?;
         match &mut joined {
             Some(joined) => {
                 joined.push_str("; ");
@@ -375,7 +389,7 @@ fn cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     Ok(joined)
 }
 
-fn draw_salt() -> Result<Salt, Refusal> {
+fn random_salt() -> Result<Salt, Refusal> {
     let mut salt = [0; Salt::SIZE];
     getrandom::fill(&mut salt).map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
     Ok(Salt(salt))
@@ -385,7 +399,7 @@ fn target_form(detail: &str) -> Refusal {
     codes::TARGET_FORM.refusal(detail)
 }
 
-fn refusal_of(fault: &RequestFault) -> Refusal {
+fn refusal_for(fault: &RequestFault) -> Refusal {
     Refusal {
         status: fault.status(),
         code: fault.code(),

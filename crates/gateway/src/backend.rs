@@ -23,7 +23,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// # Errors
     /// A [`Refusal`]: 404 for what is not there (yet), 403 for an exchange that the operator does
     /// not show, 503 while it cannot be read.
-    fn fetch(&self, what: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
+    fn fetch(&self, resource: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
 
     /// How the replica is.
     fn status(&self) -> impl Future<Output = Status> + Send;
@@ -185,6 +185,7 @@ pub struct Layer2Status {
     /// The name of who leads; none where nobody says so.
     pub leader: Option<String>,
     /// The leader's run.
+    #[serde(rename = "epoch")]
     pub epoch: u64,
     /// Whether a standby has every answer, too.
     pub paired: bool,
@@ -198,6 +199,7 @@ pub struct Layer2Status {
     /// For how many milliseconds the oldest of them waits.
     pub oldest_pending_ms: u64,
     /// The members.
+    #[serde(rename = "members")]
     pub members: Vec<SequencerStatus>,
 }
 
@@ -253,6 +255,7 @@ pub struct InstanceStatus {
     /// Where it is.
     pub url: String,
     /// `in-step`, `restoring`, `stopped` or `fenced`.
+    #[serde(rename = "standing")]
     pub standing: String,
     /// The place of the log before which it executed every request; none if stopped or fenced.
     pub next: Option<u64>,

@@ -330,7 +330,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_code_stands_once_and_is_a_plain_word() {
+    fn each_code_is_unique_well_formed_and_explained() {
         let names: BTreeSet<_> = ALL.iter().map(|code| code.name).collect();
         assert_eq!(names.len(), ALL.len());
         for code in ALL {
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_form_stand_in_the_table_with_their_status() {
+    fn each_request_fault_is_in_the_table_with_its_status() {
         use quorate_proof::RequestFault as Fault;
         let name = String::new;
         for fault in [
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_tried_again_says_when() {
+    fn a_retryable_refusal_has_retry_after() {
         for code in ALL.iter().filter(|code| matches!(code.status, 429)) {
             assert!(code.retry_after_s.is_some(), "{code:?}");
         }
@@ -373,14 +373,14 @@ mod tests {
     }
 
     #[test]
-    fn no_refusal_is_built_without_a_code_of_the_table() {
+    fn every_refusal_is_built_from_a_code_in_the_table() {
         let src = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
         for file in std::fs::read_dir(src).unwrap() {
             let path = file.unwrap().path();
             let text = std::fs::read_to_string(&path).unwrap();
             let built = text.matches(concat!("Refusal", "::new(")).count();
-            let here = usize::from(path.ends_with("codes.rs"));
-            assert_eq!(built, here, "{}", path.display());
+            let expected = usize::from(path.ends_with("codes.rs"));
+            assert_eq!(built, expected, "{}", path.display());
         }
     }
 }

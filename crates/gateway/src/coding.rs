@@ -11,11 +11,11 @@ use std::io::{self, Read};
 ///
 /// # Errors
 /// `content-encoding` for any other coding than gzip.
-pub(crate) fn is_zipped(headers: &HeaderMap) -> Result<bool, Refusal> {
-    let mut zipped = false;
+pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Refusal> {
+    let mut gzip = false;
     for value in headers.get_all(CONTENT_ENCODING) {
         match value.as_bytes().trim_ascii().to_ascii_lowercase().as_slice() {
-            b"gzip" | b"x-gzip" if !zipped => zipped = true,
+            b"gzip" | b"x-gzip" if !gzip => gzip = true,
             b"" | b"identity" => {}
             _ => {
                 let detail = "the content's only coding may be gzip, once";
@@ -23,7 +23,7 @@ pub(crate) fn is_zipped(headers: &HeaderMap) -> Result<bool, Refusal> {
             }
         }
     }
-    Ok(zipped)
+    Ok(gzip)
 }
 
 /// What a decoder makes of a content; `None` for more than `most` bytes, which are not unpacked: a
@@ -31,25 +31,25 @@ pub(crate) fn is_zipped(headers: &HeaderMap) -> Result<bool, Refusal> {
 ///
 /// # Errors
 /// What the decoder says of broken data.
-pub fn unpack(decoder: impl Read, most: usize) -> io::Result<Option<Bytes>> {
+pub fn unpack(decoder: impl Read, bytes_max: usize) -> io::Result<Option<Bytes>> {
     let mut plain = Vec::new();
-    let limit = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(1);
+    let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX).saturating_add(1);
     let length = decoder.take(limit).read_to_end(&mut plain)?;
-    Ok((length <= most).then(|| plain.into()))
+    Ok((length <= bytes_max).then(|| plain.into()))
 }
 
 /// The plain content of a request, of at most `most` bytes.
 ///
 /// # Errors
 /// `body-malformed` or `body-too-large`.
-pub(crate) fn unzipped(content: &[u8], most: usize) -> Result<Bytes, Refusal> {
-    if content.is_empty() {
+pub(crate) fn gunzip(body: &[u8], bytes_max: usize) -> Result<Bytes, Refusal> {
+    if body.is_empty() {
         return Ok(Bytes::new());
     }
-    let plain = unpack(MultiGzDecoder::new(content), most)
+    let plain = unpack(MultiGzDecoder::new(body), bytes_max)
         .map_err(|_| codes::BODY_MALFORMED.refusal("the content is not whole gzip data"))?;
     plain.ok_or_else(|| {
-        let detail = format!("the content may have {most} bytes once it is unpacked");
+        let detail = format!("the content may have {bytes_max} bytes once it is unpacked");
         codes::BODY_TOO_LARGE.refusal(detail)
     })
 }
@@ -60,29 +60,29 @@ mod tests {
     use flate2::{Compression, write::GzEncoder};
     use std::io::Write as _;
 
-    fn zipped(plain: &[u8]) -> Vec<u8> {
+    fn gzip(plain: &[u8]) -> Vec<u8> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(plain).unwrap();
         encoder.finish().unwrap()
     }
 
     #[test]
-    fn what_was_packed_comes_out_whole_or_is_refused() {
+    fn a_compressed_body_is_restored_completely_or_refused() {
         let plain = b"hello, hello, hello".repeat(50);
-        let packed = zipped(&plain);
-        assert_eq!(unzipped(&packed, plain.len()).unwrap(), plain);
-        assert_eq!(unzipped(&packed, plain.len() - 1).unwrap_err().code, "body-too-large");
-        assert_eq!(unzipped(&[&packed[..], &packed].concat(), 4_000).unwrap().len(), 1_900);
-        for broken in [&packed[..packed.len() - 1], &packed[1..], b"plain"] {
-            assert_eq!(unzipped(broken, 4_000).unwrap_err().code, "body-malformed");
+        let compressed = gzip(&plain);
+        assert_eq!(gunzip(&compressed, plain.len()).unwrap(), plain);
+        assert_eq!(gunzip(&compressed, plain.len() - 1).unwrap_err().code, "body-too-large");
+        assert_eq!(gunzip(&[&compressed[..], &compressed].concat(), 4_000).unwrap().len(), 1_900);
+        for broken in [&compressed[..compressed.len() - 1], &compressed[1..], b"plain"] {
+            assert_eq!(gunzip(broken, 4_000).unwrap_err().code, "body-malformed");
         }
-        assert_eq!(unzipped(b"", 1).unwrap(), "");
+        assert_eq!(gunzip(b"", 1).unwrap(), "");
     }
 
     #[test]
-    fn a_bomb_is_given_up_at_the_limit() {
-        let bomb = zipped(&vec![0; 64 << 20]);
+    fn a_gzip_bomb_is_refused_at_the_limit() {
+        let bomb = gzip(&vec![0; 64 << 20]);
         assert!(bomb.len() < 100_000);
-        assert_eq!(unzipped(&bomb, 1 << 20).unwrap_err().code, "body-too-large");
+        assert_eq!(gunzip(&bomb, 1 << 20).unwrap_err().code, "body-too-large");
     }
 }

@@ -1,6 +1,6 @@
 //! What one gateway serves, and under which names.
 
-use crate::{framing::HEADER_LINES_MOST, limits::Limits};
+use crate::{framing::HEADER_LINES_MAX, limits::Limits};
 use http::{HeaderName, HeaderValue, header};
 use quorate_proof::{ChainRules, Coverage, PublicUrl};
 use std::{error::Error, fmt};
@@ -72,7 +72,7 @@ impl GatewayConfig {
         let coverage = self.coverage.check();
         coverage.map_err(|error| ConfigError(format!("covered fields: {error}")))?;
         for name in self.coverage.request.iter().chain(&self.coverage.response) {
-            if is_of_the_gateway(name, self.chain) {
+            if is_gateway_header(name, self.chain) {
                 return Err(ConfigError(format!(
                     "`{name}` belongs to each gateway and cannot be covered"
                 )));
@@ -88,7 +88,7 @@ impl GatewayConfig {
 }
 
 /// Fields that a connection or a gateway has its own of, so that no replica can agree on them.
-fn is_of_the_gateway(name: &str, chain: ChainRules) -> bool {
+fn is_gateway_header(name: &str, chain: ChainRules) -> bool {
     const NAMES: [HeaderName; 12] = [
         header::CONNECTION,
         header::CONTENT_ENCODING,
@@ -104,7 +104,7 @@ fn is_of_the_gateway(name: &str, chain: ChainRules) -> bool {
         HeaderName::from_static("server-timing"),
     ];
     // By the second rules these are the service's, as on any other server.
-    const AT_FIRST: [HeaderName; 5] = [
+    const V1_NAMES: [HeaderName; 5] = [
         header::ALLOW,
         header::CONTENT_RANGE,
         header::LINK,
@@ -112,26 +112,28 @@ fn is_of_the_gateway(name: &str, chain: ChainRules) -> bool {
         HeaderName::from_static("preference-applied"),
     ];
     name.starts_with("access-control-")
-        || NAMES.iter().any(|own| own == name)
-        || chain == ChainRules::V1 && AT_FIRST.iter().any(|own| own == name)
+        || NAMES.iter().any(|reserved| reserved == name)
+        || chain == ChainRules::V1 && V1_NAMES.iter().any(|reserved| reserved == name)
 }
 
 fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
     let lines = limits.header_lines_max;
-    if !(1..=HEADER_LINES_MOST).contains(&lines) {
+    if !(1..=HEADER_LINES_MAX).contains(&lines) {
         return Err(ConfigError(format!(
-            "header_lines_max is {lines}, not 1 to {HEADER_LINES_MOST}"
+            "header_lines_max is {lines}, not 1 to {HEADER_LINES_MAX}"
         )));
     }
-    let at_least = [
+    let minimums = [
         ("head_bytes_max", limits.head_bytes_max, 256),
         ("connections_max", limits.connections_max, 1),
         ("in_flight_max", limits.in_flight_max, 1),
         ("in_flight_per_client_max", limits.in_flight_per_client_max, 1),
         ("in_flight_body_bytes_max", limits.in_flight_body_bytes_max, limits.body_bytes_max),
     ];
-    if let Some((name, value, least)) = at_least.iter().find(|(_, value, least)| value < least) {
-        return Err(ConfigError(format!("{name} is {value}, less than {least}")));
+    if let Some((name, value, minimum)) =
+        minimums.iter().find(|(_, value, minimum)| value < minimum)
+    {
+        return Err(ConfigError(format!("{name} is {value}, less than {minimum}")));
     }
     // An exchange holds 65,535 bytes, a good part of them the head's.
     if limits.head_bytes_max > 60_000 {
@@ -140,7 +142,7 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
             limits.head_bytes_max
         )));
     }
-    let times = [
+    let timeouts = [
         ("header_timeout_ms", limits.header_timeout_ms),
         ("body_timeout_ms", limits.body_timeout_ms),
         ("idle_timeout_ms", limits.idle_timeout_ms),
@@ -148,8 +150,10 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
         ("certify_timeout_ms", limits.certify_timeout_ms),
     ];
     // A day: more would be a slip, and no sum of them overflows a clock.
-    match times.iter().find(|(_, time)| !(1..=86_400_000).contains(time)) {
-        Some((name, time)) => Err(ConfigError(format!("{name} is {time}, not 1 to 86400000"))),
+    match timeouts.iter().find(|(_, timeout_ms)| !(1..=86_400_000).contains(timeout_ms)) {
+        Some((name, timeout_ms)) => {
+            Err(ConfigError(format!("{name} is {timeout_ms}, not 1 to 86400000")))
+        }
         None => Ok(()),
     }
 }
@@ -159,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_that_cannot_work_names_the_value() {
+    fn a_configuration_error_names_the_invalid_value() {
         type Change = fn(&mut GatewayConfig);
         let good = GatewayConfig::new("shop.example");
         assert_eq!(good.check(), Ok(()));
@@ -173,11 +177,11 @@ mod tests {
             (|c| c.limits.in_flight_body_bytes_max = 5, "in_flight_body_bytes_max"),
             (|c| c.limits.idle_timeout_ms = 0, "idle_timeout_ms"),
         ];
-        for (change, named) in changes {
+        for (change, expected) in changes {
             let mut config = good.clone();
             change(&mut config);
             let error = config.check().unwrap_err().to_string();
-            assert!(error.contains(named), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::{
     date,
-    guard::{Guard, Refused},
+    guard::{GuardedSocket, PendingRefusal},
     limits::{Limits, transfer_time},
-    quota::{Connected, ContentBytes, InFlight},
+    quota::{BodyPermit, ConnectionPermit, RequestPermit},
     tls::Tls,
 };
 use bytes::Bytes;
@@ -31,46 +31,46 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
     sync::watch,
-    time::Instant,
+    time::{Instant, sleep_until},
 };
 
 /// Who answers the requests of a connection.
-pub(crate) trait Answers: Clone + Send + Sync + 'static {
+pub(crate) trait Responder: Clone + Send + Sync + 'static {
     /// The content of its answers.
-    type Content: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static;
+    type Body: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static;
 
     /// Answers one request. Every failure is an answer too.
-    fn answer(
+    fn respond(
         &self,
         connection: Arc<Connection>,
         request: Request<Incoming>,
-    ) -> impl Future<Output = Response<Self::Content>> + Send;
+    ) -> impl Future<Output = Response<Self::Body>> + Send;
 }
 
 /// What the requests of one connection share.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) refused: Refused,
+    pub(crate) pending_refusal: PendingRefusal,
     pub(crate) limits: Arc<Limits>,
-    connected: Connected,
+    permit: ConnectionPermit,
     /// Requests begun so far, and those of them in progress.
-    begun: AtomicU64,
-    open: AtomicUsize,
-    answers: Answering,
+    requests_started: AtomicU64,
+    requests_open: AtomicUsize,
+    unsent: UnsentResponses,
     /// Bytes that the client took since answers were last looked at.
-    written: Arc<AtomicUsize>,
+    bytes_written: Arc<AtomicUsize>,
 }
 
 impl Connection {
-    pub(crate) fn new(limits: Arc<Limits>, connected: Connected) -> Self {
+    pub(crate) fn new(limits: Arc<Limits>, permit: ConnectionPermit) -> Self {
         Self {
-            refused: Refused::default(),
+            pending_refusal: PendingRefusal::default(),
             limits,
-            connected,
-            begun: AtomicU64::new(0),
-            open: AtomicUsize::new(0),
-            answers: Answering::default(),
-            written: Arc::default(),
+            permit,
+            requests_started: AtomicU64::new(0),
+            requests_open: AtomicUsize::new(0),
+            unsent: UnsentResponses::default(),
+            bytes_written: Arc::default(),
         }
     }
 
@@ -78,11 +78,11 @@ impl Connection {
     ///
     /// # Errors
     /// 429 or 503.
-    pub(crate) fn begin(self: &Arc<Self>) -> Result<InFlightRequest, Refusal> {
-        let in_flight = self.connected.begin(&self.limits)?;
-        self.begun.fetch_add(1, Relaxed);
-        self.open.fetch_add(1, Relaxed);
-        Ok(InFlightRequest { connection: self.clone(), in_flight, generation: None })
+    pub(crate) fn start_request(self: &Arc<Self>) -> Result<InFlightRequest, Refusal> {
+        let permit = self.permit.start_request(&self.limits)?;
+        self.requests_started.fetch_add(1, Relaxed);
+        self.requests_open.fetch_add(1, Relaxed);
+        Ok(InFlightRequest { connection: self.clone(), permit, generation: None })
     }
 }
 
@@ -90,72 +90,72 @@ impl Connection {
 #[derive(Debug)]
 pub(crate) struct InFlightRequest {
     connection: Arc<Connection>,
-    in_flight: InFlight,
+    permit: RequestPermit,
     generation: Option<usize>,
 }
 
 impl InFlightRequest {
     /// An account for the request's content.
-    pub(crate) fn content(&self) -> ContentBytes {
-        self.in_flight.content()
+    pub(crate) fn body_permit(&self) -> BodyPermit {
+        self.permit.body_permit()
     }
 
     /// Ties the turn to the content of its answer: it ends when nobody holds these bytes any more,
     /// which for HTTP/2 is after the client's flow control let them go.
-    pub(crate) fn answer(mut self, content: Bytes) -> Bytes {
-        if content.is_empty() {
-            return content;
+    pub(crate) fn attach_to(mut self, body: Bytes) -> Bytes {
+        if body.is_empty() {
+            return body;
         }
-        self.generation = Some(self.connection.answers.begin());
-        Bytes::from_owner(Answer { content, _turn: self })
+        self.generation = Some(self.connection.unsent.add());
+        Bytes::from_owner(ResponseBody { body, _request: self })
     }
 }
 
 impl Drop for InFlightRequest {
     fn drop(&mut self) {
-        self.connection.open.fetch_sub(1, Relaxed);
+        self.connection.requests_open.fetch_sub(1, Relaxed);
         if let Some(generation) = self.generation {
-            self.connection.answers.end(generation);
+            self.connection.unsent.remove(generation);
         }
     }
 }
 
-struct Answer {
-    content: Bytes,
-    _turn: InFlightRequest,
+struct ResponseBody {
+    body: Bytes,
+    _request: InFlightRequest,
 }
 
-impl AsRef<[u8]> for Answer {
+impl AsRef<[u8]> for ResponseBody {
     fn as_ref(&self) -> &[u8] {
-        &self.content
+        &self.body
     }
 }
 
 /// Answers that clients have not taken yet, by the tick at which they were ready. Three generations
 /// are enough to find one that is older than a whole tick.
 #[derive(Debug, Default)]
-struct Answering {
-    now: AtomicUsize,
-    open: [AtomicUsize; 3],
+struct UnsentResponses {
+    generation: AtomicUsize,
+    counts: [AtomicUsize; 3],
 }
 
-impl Answering {
-    fn begin(&self) -> usize {
-        let generation = self.now.load(Relaxed);
-        self.open[generation % 3].fetch_add(1, Relaxed);
+impl UnsentResponses {
+    fn add(&self) -> usize {
+        let generation = self.generation.load(Relaxed);
+        self.counts[generation % 3].fetch_add(1, Relaxed);
         generation
     }
 
-    fn end(&self, generation: usize) {
-        self.open[generation % 3].fetch_sub(1, Relaxed);
+    fn remove(&self, generation: usize) {
+        self.counts[generation % 3].fetch_sub(1, Relaxed);
     }
 
     /// Moves on by a tick; whether an answer is older than a whole one.
     fn tick(&self) -> bool {
-        let next = self.now.load(Relaxed).wrapping_add(1);
-        let stuck = self.open[next % 3].load(Relaxed) > 0;
+        let next = self.generation.load(Relaxed).wrapping_add(1);
+        let stuck = self.counts[next % 3].load(Relaxed) > 0;
         if !stuck {
-            self.now.store(next, Relaxed);
+            self.generation.store(next, Relaxed);
         }
         stuck
     }
@@ -187,18 +187,20 @@ pub(crate) fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
 
 /// Serves one connection to its end, where there is a certificate behind a handshake that may take
 /// as long as a request's head.
-pub(crate) async fn begin<A: Answers>(
+pub(crate) async fn serve_connection<A: Responder>(
     tls: Option<Tls>,
     builder: Arc<auto::Builder<TokioExecutor>>,
-    answers: A,
+    responder: A,
     socket: TcpStream,
     connection: Arc<Connection>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let Some(tls) = tls else { return serve(builder, answers, socket, connection, stop).await };
+    let Some(tls) = tls else {
+        return serve_stream(builder, responder, socket, connection, stop).await;
+    };
     let handshake = tokio::time::timeout(connection.limits.header_timeout(), tls.accept(socket));
     let socket = tokio::select! {
-        shaken = handshake => match shaken {
+        result = handshake => match result {
             Ok(Ok(socket)) => socket,
             Ok(Err(error)) => {
                 tracing::debug!(%error, "a handshake failed");
@@ -208,51 +210,55 @@ pub(crate) async fn begin<A: Answers>(
         },
         _ = stop.wait_for(|&stop| stop) => return,
     };
-    serve(builder, answers, socket, connection, stop).await;
+    serve_stream(builder, responder, socket, connection, stop).await;
 }
 
 /// Serves one connection to its end, over whatever carries it.
-async fn serve<A: Answers, S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+async fn serve_stream<A: Responder, S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     builder: Arc<auto::Builder<TokioExecutor>>,
-    answers: A,
+    responder: A,
     socket: S,
     connection: Arc<Connection>,
     mut stop: watch::Receiver<bool>,
 ) {
     let limits = connection.limits.clone();
-    let guard =
-        Guard::new(socket, limits.clone(), connection.refused.clone(), connection.written.clone());
+    let guard = GuardedSocket::new(
+        socket,
+        limits.clone(),
+        connection.pending_refusal.clone(),
+        connection.bytes_written.clone(),
+    );
     let shared = connection.clone();
     let service = service_fn(move |request| {
-        let (answers, connection) = (answers.clone(), shared.clone());
+        let (responder, connection) = (responder.clone(), shared.clone());
         async move {
-            let mut response = answers.answer(connection, request).await;
+            let mut response = responder.respond(connection, request).await;
             response.headers_mut().entry(DATE).or_insert_with(date::now);
             Ok::<_, Infallible>(response)
         }
     });
-    let mut served = pin!(builder.serve_connection(TokioIo::new(guard), service));
-    let mut watch = Watch::new(&limits);
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(guard), service));
+    let mut watchdog = Watchdog::new(&limits);
     let mut closing = false;
     loop {
         tokio::select! {
-            done = served.as_mut() => {
-                if let Err(error) = done {
+            result = serving.as_mut() => {
+                if let Err(error) = result {
                     tracing::debug!(%error, "a connection ended");
                 }
                 return;
             }
             _ = stop.wait_for(|&stop| stop), if !closing => {
                 closing = true;
-                served.as_mut().graceful_shutdown();
+                serving.as_mut().graceful_shutdown();
             }
-            () = tokio::time::sleep_until(watch.next) => match watch.tick(&connection, closing) {
-                Seen::Alive => {}
-                Seen::Idle => {
+            () = sleep_until(watchdog.next_tick) => match watchdog.tick(&connection, closing) {
+                Liveness::Alive => {}
+                Liveness::Idle => {
                     closing = true;
-                    served.as_mut().graceful_shutdown();
+                    serving.as_mut().graceful_shutdown();
                 }
-                Seen::Stuck => return,
+                Liveness::Stuck => return,
             },
         }
     }
@@ -260,71 +266,71 @@ async fn serve<A: Answers, S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
 
 /// Looks after a connection from outside, for what no socket's clock sees: HTTP/2 connections
 /// without requests, and streams whose answer nobody takes.
-struct Watch {
-    next: Instant,
+struct Watchdog {
+    next_tick: Instant,
     period: Duration,
-    answers_due: Instant,
+    next_response_check: Instant,
     write_timeout: Duration,
     /// For how long the oldest answer has been overdue.
     overdue: Duration,
     idle_timeout: Duration,
     idle_since: Instant,
-    begun: u64,
+    requests_started: u64,
 }
 
-enum Seen {
+enum Liveness {
     Alive,
     Idle,
     Stuck,
 }
 
-impl Watch {
+impl Watchdog {
     fn new(limits: &Limits) -> Self {
         let (idle_timeout, write_timeout) = (limits.idle_timeout(), limits.write_timeout());
         let period = idle_timeout.min(write_timeout).max(Duration::from_millis(10));
         let now = Instant::now();
         Self {
-            next: now + period,
+            next_tick: now + period,
             period,
-            answers_due: now + write_timeout,
+            next_response_check: now + write_timeout,
             write_timeout,
             overdue: Duration::ZERO,
             idle_timeout,
             idle_since: now,
-            begun: 0,
+            requests_started: 0,
         }
     }
 
     /// An overdue answer may go on while the client takes bytes at the lowest rate, for as long as
     /// the largest body needs at that rate.
-    fn is_stuck(&mut self, is_overdue: bool, written: usize, limits: &Limits) -> bool {
+    fn is_stuck(&mut self, is_overdue: bool, bytes_written: usize, limits: &Limits) -> bool {
         self.overdue = if is_overdue { self.overdue + self.write_timeout } else { Duration::ZERO };
-        let is_slow = transfer_time(written) < self.write_timeout;
+        let is_slow = transfer_time(bytes_written) < self.write_timeout;
         is_overdue && (is_slow || self.overdue > transfer_time(limits.body_bytes_max))
     }
 
-    fn tick(&mut self, connection: &Connection, closing: bool) -> Seen {
-        let now = self.next;
-        self.next += self.period;
-        if now >= self.answers_due {
-            self.answers_due = now + self.write_timeout;
-            let written = connection.written.swap(0, Relaxed);
-            if self.is_stuck(connection.answers.tick(), written, &connection.limits) {
-                return Seen::Stuck;
+    fn tick(&mut self, connection: &Connection, closing: bool) -> Liveness {
+        let now = self.next_tick;
+        self.next_tick += self.period;
+        if now >= self.next_response_check {
+            self.next_response_check = now + self.write_timeout;
+            let bytes_written = connection.bytes_written.swap(0, Relaxed);
+            if self.is_stuck(connection.unsent.tick(), bytes_written, &connection.limits) {
+                return Liveness::Stuck;
             }
         }
-        let begun = connection.begun.load(Relaxed);
-        if begun != self.begun || connection.open.load(Relaxed) > 0 {
-            (self.begun, self.idle_since) = (begun, now);
-            return Seen::Alive;
+        let requests_started = connection.requests_started.load(Relaxed);
+        if requests_started != self.requests_started || connection.requests_open.load(Relaxed) > 0 {
+            (self.requests_started, self.idle_since) = (requests_started, now);
+            return Liveness::Alive;
         }
         match now.duration_since(self.idle_since) >= self.idle_timeout {
-            true if closing => Seen::Stuck,
+            true if closing => Liveness::Stuck,
             true => {
                 self.idle_since = now;
-                Seen::Idle
+                Liveness::Idle
             }
-            false => Seen::Alive,
+            false => Liveness::Alive,
         }
     }
 }
@@ -334,28 +340,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_answer_may_be_taken_slowly_but_not_for_ever() {
+    fn a_client_may_read_a_large_response_slowly_but_not_forever() {
         let limits = Limits { body_bytes_max: 32 << 20, ..Limits::default() };
         let ticks = |bytes_per_s: usize| {
-            let mut watch = Watch::new(&limits);
-            (0..100).take_while(|_| !watch.is_stuck(true, 30 * bytes_per_s, &limits)).count()
+            let mut watchdog = Watchdog::new(&limits);
+            (0..100).take_while(|_| !watchdog.is_stuck(true, 30 * bytes_per_s, &limits)).count()
         };
         assert_eq!([ticks(0), ticks(31 << 10), ticks(32 << 10), ticks(9 << 20)], [0, 0, 34, 34]);
-        assert!(!Watch::new(&limits).is_stuck(false, 0, &limits));
+        assert!(!Watchdog::new(&limits).is_stuck(false, 0, &limits));
     }
 
     #[test]
-    fn an_answer_is_stuck_when_it_is_older_than_a_whole_tick() {
-        let answering = Answering::default();
-        let first = answering.begin();
-        assert!(!answering.tick());
-        let second = answering.begin();
-        assert!(!answering.tick());
-        assert!(answering.tick());
-        answering.end(first);
-        assert!(!answering.tick());
-        assert!(answering.tick());
-        answering.end(second);
-        assert!((0..9).all(|_| !answering.tick()));
+    fn a_response_is_stuck_when_it_is_older_than_a_full_tick() {
+        let unsent = UnsentResponses::default();
+        let first = unsent.add();
+        assert!(!unsent.tick());
+        let second = unsent.add();
+        assert!(!unsent.tick());
+        assert!(unsent.tick());
+        unsent.remove(first);
+        assert!(!unsent.tick());
+        assert!(unsent.tick());
+        unsent.remove(second);
+        assert!((0..9).all(|_| !unsent.tick()));
     }
 }

@@ -2,9 +2,9 @@
 //! alone: what a proof costs is measured on the code that serves.
 
 use crate::{
-    answer::{Writer, bare},
     backend::Submitted,
     config::GatewayConfig,
+    response::{ResponseWriter, without_proof},
 };
 use bytes::Bytes;
 use http::Response;
@@ -12,13 +12,13 @@ use quorate_types::{self as types, Refusal};
 
 /// Writes answers.
 #[derive(Debug)]
-pub struct Answers(Writer);
+pub struct Answers(ResponseWriter);
 
 impl Answers {
     /// As a gateway of this configuration does.
     #[must_use]
     pub fn new(config: &GatewayConfig) -> Self {
-        Self(Writer::new(config))
+        Self(ResponseWriter::new(config))
     }
 
     /// A certified answer, everything about its proof included.
@@ -39,9 +39,9 @@ impl Answers {
     /// As [`Self::proven`].
     pub fn bare(
         &self,
-        answer: types::Response,
+        response: types::Response,
         method: &str,
     ) -> Result<(Response<()>, Bytes), Refusal> {
-        bare(answer, method)
+        without_proof(response, method)
     }
 }

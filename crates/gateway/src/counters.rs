@@ -18,7 +18,7 @@ struct Inner {
     proven: AtomicU64,
     /// By position in [`codes::ALL`]; the last one is for codes that stand in no table.
     refused: Vec<AtomicU64>,
-    turned_away: AtomicU64,
+    rejected_connections: AtomicU64,
 }
 
 impl Counters {
@@ -29,7 +29,7 @@ impl Counters {
             requests: AtomicU64::new(0),
             proven: AtomicU64::new(0),
             refused,
-            turned_away: AtomicU64::new(0),
+            rejected_connections: AtomicU64::new(0),
         }))
     }
 
@@ -69,18 +69,23 @@ impl Counters {
     }
 
     /// As [`Self::write_metrics`], each name beginning with `of`.
-    pub fn write_metrics_of(&self, of: &str, out: &mut String) {
-        let turned_away = self.0.turned_away.load(Relaxed);
+    pub fn write_metrics_of(&self, prefix: &str, out: &mut String) {
+        let rejected_connections = self.0.rejected_connections.load(Relaxed);
         for (name, kind, help, value) in [
             ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),
             ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
             ("requests_total", Kind::Counter, "Requests received.", self.requests()),
             ("proven_total", Kind::Counter, "Answers sent with a proof.", self.proven()),
-            ("turned_away_total", Kind::Counter, "Connections above the limit.", turned_away),
+            (
+                "turned_away_total",
+                Kind::Counter,
+                "Connections above the limit.",
+                rejected_connections,
+            ),
         ] {
-            single(out, &format!("{of}_{name}"), kind, help, value);
+            single(out, &format!("{prefix}_{name}"), kind, help, value);
         }
-        let refusals = format!("{of}_refusals_total");
+        let refusals = format!("{prefix}_refusals_total");
         declare(out, &refusals, Kind::Counter, "Refusals, by code.");
         let names = codes::ALL.iter().map(|code| code.name).chain(["other"]);
         for (name, count) in names.zip(&self.0.refused) {
@@ -99,13 +104,13 @@ impl Counters {
         self.0.proven.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn count_turned_away(&self) {
-        self.0.turned_away.fetch_add(1, Relaxed);
+    pub(crate) fn count_rejected_connection(&self) {
+        self.0.rejected_connections.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn count_refusal(&self, name: &str) {
-        let known = codes::ALL.iter().position(|code| code.name == name);
-        if let Some(count) = self.0.refused.get(known.unwrap_or(codes::ALL.len())) {
+        let position = codes::ALL.iter().position(|code| code.name == name);
+        if let Some(count) = self.0.refused.get(position.unwrap_or(codes::ALL.len())) {
             count.fetch_add(1, Relaxed);
         }
     }
@@ -116,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_name_each_code_that_was_sent() {
+    fn the_metrics_count_refusals_by_code() {
         let counters = Counters::new(Arc::new(Quota::default()));
         counters.count_request();
         counters.count_refusal("host-foreign");

@@ -11,18 +11,18 @@ use std::{
 
 thread_local! {
     /// The last one made by this thread, and its second.
-    static LAST: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
+    static CACHE: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
 }
 
 /// The value for an answer that is sent now.
 pub(crate) fn now() -> HeaderValue {
-    of(SystemTime::now())
+    format_cached(SystemTime::now())
 }
 
-fn of(time: SystemTime) -> HeaderValue {
+fn format_cached(time: SystemTime) -> HeaderValue {
     let second = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    LAST.with_borrow_mut(|last| match last {
-        Some((of, value)) if *of == second => value.clone(),
+    CACHE.with_borrow_mut(|last| match last {
+        Some((cached_second, value)) if *cached_second == second => value.clone(),
         _ => {
             let value = HeaderValue::try_from(httpdate::fmt_http_date(time));
             let value = value.unwrap_or(HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT"));
@@ -40,7 +40,10 @@ mod tests {
     #[test]
     fn a_date_follows_a_clock_that_is_set_back() {
         let ahead = UNIX_EPOCH + Duration::from_secs(1_000_003_600);
-        assert_eq!(of(ahead), "Sun, 09 Sep 2001 02:46:40 GMT");
-        assert_eq!(of(ahead - Duration::from_secs(3600)), "Sun, 09 Sep 2001 01:46:40 GMT");
+        assert_eq!(format_cached(ahead), "Sun, 09 Sep 2001 02:46:40 GMT");
+        assert_eq!(
+            format_cached(ahead - Duration::from_secs(3600)),
+            "Sun, 09 Sep 2001 01:46:40 GMT"
+        );
     }
 }

@@ -11,11 +11,11 @@ use quorate_types::Refusal;
 use std::mem::MaybeUninit;
 
 /// The most header lines that can be configured: those for which the library has room at hand.
-pub(crate) const HEADER_LINES_MOST: usize = 100;
+pub(crate) const HEADER_LINES_MAX: usize = 100;
 
 /// How much content follows a head.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Content {
+pub(crate) enum BodyFraming {
     /// So many bytes.
     Bytes(u64),
     /// Chunks, to the last one and its trailer.
@@ -24,14 +24,14 @@ pub(crate) enum Content {
 
 /// Looks for the end of a head as bytes come in.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HeadScan {
-    seen: usize,
+pub(crate) struct HeadScanner {
+    scanned: usize,
     line_start: usize,
     /// Where the start line ends, once it did.
     start_line_end: Option<usize>,
 }
 
-impl HeadScan {
+impl HeadScanner {
     /// The head's length, once it is whole. `bytes` are those given before and possibly more.
     ///
     /// # Errors
@@ -41,65 +41,70 @@ impl HeadScan {
         bytes: &[u8],
         limits: &Limits,
     ) -> Result<Option<usize>, Refusal> {
-        while let Some(offset) = bytes[self.seen..].iter().position(|&byte| byte == b'\n') {
-            let feed = self.seen + offset;
-            self.seen = feed + 1;
-            let Some(line) = bytes[self.line_start..feed].strip_suffix(b"\r") else {
+        while let Some(offset) = bytes[self.scanned..].iter().position(|&byte| byte == b'\n') {
+            let line_feed = self.scanned + offset;
+            self.scanned = line_feed + 1;
+            let Some(line) = bytes[self.line_start..line_feed].strip_suffix(b"\r") else {
                 return Err(codes::HEAD_MALFORMED.refusal("a line ends with a bare line feed"));
             };
             if line.is_empty() && self.start_line_end.is_some() {
-                return self.within(self.seen, limits).map(|()| Some(self.seen));
+                return self.check_length(self.scanned, limits).map(|()| Some(self.scanned));
             }
             // Empty lines before the start line are skipped (RFC 9112, section 2.2).
             if !line.is_empty() {
-                self.start_line_end.get_or_insert(self.seen);
+                self.start_line_end.get_or_insert(self.scanned);
             }
-            self.line_start = self.seen;
+            self.line_start = self.scanned;
         }
-        self.seen = bytes.len();
-        self.within(self.seen, limits).map(|()| None)
+        self.scanned = bytes.len();
+        self.check_length(self.scanned, limits).map(|()| None)
     }
 
-    fn within(&self, length: usize, limits: &Limits) -> Result<(), Refusal> {
+    fn check_length(&self, length: usize, limits: &Limits) -> Result<(), Refusal> {
         let start_line = self.start_line_end.unwrap_or(length);
         check_head_length(start_line, length, limits.head_bytes_max)
     }
 }
 
 /// Refuses a head above its limit; the target is to blame where it takes the greater part.
-pub(crate) fn check_head_length(target: usize, head: usize, most: usize) -> Result<(), Refusal> {
-    if head <= most {
+pub(crate) fn check_head_length(
+    target_bytes: usize,
+    head_bytes: usize,
+    bytes_max: usize,
+) -> Result<(), Refusal> {
+    if head_bytes <= bytes_max {
         return Ok(());
     }
-    let code = if target > most / 2 { codes::TARGET_TOO_LONG } else { codes::HEAD_TOO_LARGE };
-    Err(code.refusal(format!("the request head may have {most} bytes")))
+    let code =
+        if target_bytes > bytes_max / 2 { codes::TARGET_TOO_LONG } else { codes::HEAD_TOO_LARGE };
+    Err(code.refusal(format!("the request head may have {bytes_max} bytes")))
 }
 
 /// The refusal of too many header lines.
-pub(crate) fn too_many_headers(most: usize) -> Refusal {
-    codes::TOO_MANY_HEADERS.refusal(format!("a request may have {most} header lines"))
+pub(crate) fn too_many_headers(lines_max: usize) -> Refusal {
+    codes::TOO_MANY_HEADERS.refusal(format!("a request may have {lines_max} header lines"))
 }
 
 /// Examines a whole head, empty line included.
 ///
 /// # Errors
 /// What is wrong with it.
-pub(crate) fn examine(head: &[u8], limits: &Limits) -> Result<Content, Refusal> {
-    let mut lines = [const { MaybeUninit::uninit() }; HEADER_LINES_MOST];
+pub(crate) fn check_head(head: &[u8], limits: &Limits) -> Result<BodyFraming, Refusal> {
+    let mut lines = [const { MaybeUninit::uninit() }; HEADER_LINES_MAX];
     let mut request = httparse::Request::new(&mut []);
     match request.parse_with_uninit_headers(head, &mut lines) {
         Ok(Status::Complete(_)) => {}
         Ok(Status::Partial) => return Err(codes::HEAD_MALFORMED.refusal("the head is cut off")),
-        Err(error) => return Err(unparsable(head, error, limits)),
+        Err(error) => return Err(parse_refusal(head, error, limits)),
     }
     if request.headers.len() > limits.header_lines_max {
         return Err(too_many_headers(limits.header_lines_max));
     }
     check_target(request.method.unwrap_or_default(), request.path.unwrap_or_default())?;
-    content(request.headers, request.version == Some(1))
+    body_framing(request.headers, request.version == Some(1))
 }
 
-fn unparsable(head: &[u8], error: ParseError, limits: &Limits) -> Refusal {
+fn parse_refusal(head: &[u8], error: ParseError, limits: &Limits) -> Refusal {
     let folded = |pair: &[u8]| pair[0] == b'\n' && matches!(pair[1], b' ' | b'\t');
     match error {
         ParseError::TooManyHeaders => too_many_headers(limits.header_lines_max),
@@ -130,24 +135,24 @@ pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
     if !target.is_ascii() {
         return Err(codes::TARGET_MALFORMED.refusal("the target holds a byte outside ASCII"));
     }
-    let mut query = false;
+    let mut in_query = false;
     for byte in target.bytes() {
-        let right = match byte {
+        let is_allowed = match byte {
             b'?' => true,
             b'#' => {
                 return Err(codes::TARGET_MALFORMED.refusal("the target holds a fragment"));
             }
             b'<' | b'>' => false,
             // What the library's two maps of target bytes differ in.
-            b'`' => query,
-            b'"' => !query,
+            b'`' => in_query,
+            b'"' => !in_query,
             _ => byte.is_ascii_graphic(),
         };
-        if !right {
+        if !is_allowed {
             let detail = format!("the target holds the byte 0x{byte:02x}, which must be encoded");
             return Err(codes::TARGET_MALFORMED.refusal(detail));
         }
-        query |= byte == b'?';
+        in_query |= byte == b'?';
     }
     Ok(())
 }
@@ -166,7 +171,7 @@ fn origin_form(target: &str) -> Option<&str> {
     }
 }
 
-fn content(headers: &[httparse::Header<'_>], http_11: bool) -> Result<Content, Refusal> {
+fn body_framing(headers: &[httparse::Header<'_>], http_11: bool) -> Result<BodyFraming, Refusal> {
     let mut length = None;
     let mut chunks = false;
     for header in headers {
@@ -195,8 +200,8 @@ fn content(headers: &[httparse::Header<'_>], http_11: bool) -> Result<Content, R
             let detail = "Content-Length and Transfer-Encoding stand together";
             Err(codes::FRAMING_AMBIGUOUS.refusal(detail))
         }
-        (_, true) => Ok(Content::Chunks),
-        (length, false) => Ok(Content::Bytes(length.unwrap_or(0))),
+        (_, true) => Ok(BodyFraming::Chunks),
+        (length, false) => Ok(BodyFraming::Bytes(length.unwrap_or(0))),
     }
 }
 
@@ -210,14 +215,14 @@ fn parse_length(value: &[u8]) -> Result<u64, Refusal> {
 
 /// Follows chunked content to its end (RFC 9112, section 7.1), without keeping any of it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChunkTrail {
-    at: Place,
+pub(crate) struct ChunkScanner {
+    state: ChunkState,
     /// Bytes of chunk extensions and trailers so far: what a client could send without end.
     overhead: usize,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Place {
+enum ChunkState {
     /// In a size of so many digits and this value.
     Size {
         digits: u8,
@@ -233,17 +238,17 @@ enum Place {
     },
     /// In the data, so many bytes before its end.
     Data {
-        left: u64,
+        remaining: u64,
     },
     /// Before the CR, then the LF, behind the data.
     DataCr,
     DataLf,
     /// In the trailer: in a line (or at its start), or before its line feed.
     Trailer {
-        line: bool,
+        in_line: bool,
     },
     TrailerEnd {
-        line: bool,
+        in_line: bool,
     },
     /// Behind the last byte.
     Done,
@@ -253,18 +258,18 @@ enum Place {
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct BadChunk;
 
-impl ChunkTrail {
+impl ChunkScanner {
     /// Bytes that extensions and trailers may have in one request.
-    const OVERHEAD_MOST: usize = 16 << 10;
+    const OVERHEAD_BYTES_MAX: usize = 16 << 10;
 
     /// At the first byte of chunked content.
     pub(crate) fn new() -> Self {
-        Self { at: Place::Size { digits: 0, value: 0 }, overhead: 0 }
+        Self { state: ChunkState::Size { digits: 0, value: 0 }, overhead: 0 }
     }
 
     /// Whether the content is over.
     pub(crate) fn is_done(&self) -> bool {
-        self.at == Place::Done
+        self.state == ChunkState::Done
     }
 
     /// How many of `bytes` belong to this content.
@@ -274,48 +279,55 @@ impl ChunkTrail {
     pub(crate) fn advance(&mut self, bytes: &[u8]) -> Result<usize, BadChunk> {
         let mut used = 0;
         while let Some(&byte) = bytes.get(used).filter(|_| !self.is_done()) {
-            if let Place::Data { left } = self.at {
-                let here = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len() - used);
-                used += here;
-                let left = left - here as u64;
-                self.at = if left == 0 { Place::DataCr } else { Place::Data { left } };
+            if let ChunkState::Data { remaining } = self.state {
+                let count =
+                    usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len() - used);
+                used += count;
+                let remaining = remaining - count as u64;
+                self.state = if remaining == 0 {
+                    ChunkState::DataCr
+                } else {
+                    ChunkState::Data { remaining }
+                };
                 continue;
             }
-            self.at = self.step(byte)?;
+            self.state = self.step(byte)?;
             used += 1;
         }
         Ok(used)
     }
 
-    fn step(&mut self, byte: u8) -> Result<Place, BadChunk> {
-        Ok(match (self.at, byte) {
-            (Place::Size { digits, value }, _) if byte.is_ascii_hexdigit() && digits < 15 => {
+    fn step(&mut self, byte: u8) -> Result<ChunkState, BadChunk> {
+        Ok(match (self.state, byte) {
+            (ChunkState::Size { digits, value }, _) if byte.is_ascii_hexdigit() && digits < 15 => {
                 let digit = char::from(byte).to_digit(16).ok_or(BadChunk)?;
-                Place::Size { digits: digits + 1, value: value << 4 | u64::from(digit) }
+                ChunkState::Size { digits: digits + 1, value: value << 4 | u64::from(digit) }
             }
-            (Place::Size { digits: 1.., value }, b'\r') => Place::SizeEnd { value },
-            (Place::Size { digits: 1.., value }, b';') => Place::Extension { value },
-            (Place::Extension { value }, b'\r') => Place::SizeEnd { value },
-            (Place::Extension { .. }, b' '..=b'~' | b'\t') => self.charge()?,
-            (Place::SizeEnd { value: 0 }, b'\n') => Place::Trailer { line: false },
-            (Place::SizeEnd { value }, b'\n') => Place::Data { left: value },
-            (Place::DataCr, b'\r') => Place::DataLf,
-            (Place::DataLf, b'\n') => Place::Size { digits: 0, value: 0 },
-            (Place::Trailer { line }, b'\r') => Place::TrailerEnd { line },
-            (Place::Trailer { .. }, b' '..=b'~' | b'\t' | 0x80..) => {
-                self.charge()?;
-                Place::Trailer { line: true }
+            (ChunkState::Size { digits: 1.., value }, b'\r') => ChunkState::SizeEnd { value },
+            (ChunkState::Size { digits: 1.., value }, b';') => ChunkState::Extension { value },
+            (ChunkState::Extension { value }, b'\r') => ChunkState::SizeEnd { value },
+            (ChunkState::Extension { .. }, b' '..=b'~' | b'\t') => self.count_overhead()?,
+            (ChunkState::SizeEnd { value: 0 }, b'\n') => ChunkState::Trailer { in_line: false },
+            (ChunkState::SizeEnd { value }, b'\n') => ChunkState::Data { remaining: value },
+            (ChunkState::DataCr, b'\r') => ChunkState::DataLf,
+            (ChunkState::DataLf, b'\n') => ChunkState::Size { digits: 0, value: 0 },
+            (ChunkState::Trailer { in_line }, b'\r') => ChunkState::TrailerEnd { in_line },
+            (ChunkState::Trailer { .. }, b' '..=b'~' | b'\t' | 0x80..) => {
+                self.count_overhead()?;
+                ChunkState::Trailer { in_line: true }
             }
-            (Place::TrailerEnd { line: true }, b'\n') => Place::Trailer { line: false },
-            (Place::TrailerEnd { line: false }, b'\n') => Place::Done,
+            (ChunkState::TrailerEnd { in_line: true }, b'\n') => {
+                ChunkState::Trailer { in_line: false }
+            }
+            (ChunkState::TrailerEnd { in_line: false }, b'\n') => ChunkState::Done,
             _ => return Err(BadChunk),
         })
     }
 
     /// Counts a byte of an extension or a trailer; the place stays.
-    fn charge(&mut self) -> Result<Place, BadChunk> {
+    fn count_overhead(&mut self) -> Result<ChunkState, BadChunk> {
         self.overhead += 1;
-        if self.overhead > Self::OVERHEAD_MOST { Err(BadChunk) } else { Ok(self.at) }
+        if self.overhead > Self::OVERHEAD_BYTES_MAX { Err(BadChunk) } else { Ok(self.state) }
     }
 }
 
@@ -323,13 +335,13 @@ impl ChunkTrail {
 mod tests {
     use super::*;
 
-    fn examined(head: &str) -> Result<Content, &'static str> {
+    fn checked(head: &str) -> Result<BodyFraming, &'static str> {
         let limits = Limits::default();
-        let mut scan = HeadScan::default();
-        match scan.advance(head.as_bytes(), &limits) {
+        let mut scanner = HeadScanner::default();
+        match scanner.advance(head.as_bytes(), &limits) {
             Ok(Some(length)) => {
                 assert_eq!(length, head.len(), "{head:?}");
-                examine(head.as_bytes(), &limits).map_err(|refusal| refusal.code)
+                check_head(head.as_bytes(), &limits).map_err(|refusal| refusal.code)
             }
             Ok(None) => Err("unfinished"),
             Err(refusal) => Err(refusal.code),
@@ -337,21 +349,21 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_head_says_how_much_content_follows() {
-        assert_eq!(examined("GET / HTTP/1.1\r\nHost: a\r\n\r\n"), Ok(Content::Bytes(0)));
-        assert_eq!(examined("\r\n\r\nGET / HTTP/1.0\r\n\r\n"), Ok(Content::Bytes(0)));
+    fn a_valid_head_determines_the_body_framing() {
+        assert_eq!(checked("GET / HTTP/1.1\r\nHost: a\r\n\r\n"), Ok(BodyFraming::Bytes(0)));
+        assert_eq!(checked("\r\n\r\nGET / HTTP/1.0\r\n\r\n"), Ok(BodyFraming::Bytes(0)));
         assert_eq!(
-            examined("PUT /a HTTP/1.1\r\nhost: a\r\ncontent-LENGTH:  17 \r\n\r\n"),
-            Ok(Content::Bytes(17))
+            checked("PUT /a HTTP/1.1\r\nhost: a\r\ncontent-LENGTH:  17 \r\n\r\n"),
+            Ok(BodyFraming::Bytes(17))
         );
         assert_eq!(
-            examined("PUT /a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: Chunked\r\n\r\n"),
-            Ok(Content::Chunks)
+            checked("PUT /a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: Chunked\r\n\r\n"),
+            Ok(BodyFraming::Chunks)
         );
     }
 
     #[test]
-    fn what_two_readers_could_read_differently_is_refused() {
+    fn a_head_that_two_parsers_could_read_differently_is_refused() {
         for (lines, code) in [
             ("Content-Length: 5\r\nTransfer-Encoding: chunked\r\n", "framing-ambiguous"),
             ("Transfer-Encoding: chunked\r\nContent-Length: 5\r\n", "framing-ambiguous"),
@@ -375,10 +387,10 @@ mod tests {
             ("A b\r\n", "head-malformed"),
         ] {
             let head = format!("PUT / HTTP/1.1\r\nHost: a\r\n{lines}\r\n");
-            assert_eq!(examined(&head), Err(code), "{lines:?}");
+            assert_eq!(checked(&head), Err(code), "{lines:?}");
         }
         let old = "PUT / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n";
-        assert_eq!(examined(old), Err("framing-malformed"));
+        assert_eq!(checked(old), Err("framing-malformed"));
     }
 
     #[test]
@@ -403,12 +415,12 @@ mod tests {
             ("GET /", "head-malformed"),
             ("G@T / HTTP/1.1", "head-malformed"),
         ] {
-            assert_eq!(examined(&format!("{line}\r\nHost: a\r\n\r\n")), Err(code), "{line:?}");
+            assert_eq!(checked(&format!("{line}\r\nHost: a\r\n\r\n")), Err(code), "{line:?}");
         }
     }
 
     #[test]
-    fn a_target_passes_here_exactly_when_the_library_keeps_it_whole() {
+    fn a_target_is_accepted_exactly_when_the_http_crate_leaves_it_unchanged() {
         for byte in 0x21..=0x7e_u8 {
             for target in [format!("/a{}b", char::from(byte)), format!("/a?{}b", char::from(byte))]
             {
@@ -424,38 +436,38 @@ mod tests {
     #[test]
     fn a_head_above_the_limit_is_refused_before_it_ends() {
         let limits = Limits { head_bytes_max: 64, ..Limits::default() };
-        let mut scan = HeadScan::default();
+        let mut scanner = HeadScanner::default();
         let long = format!("GET /{}", "a".repeat(64));
-        assert_eq!(scan.advance(long.as_bytes(), &limits).unwrap_err().status, 414);
-        let mut scan = HeadScan::default();
+        assert_eq!(scanner.advance(long.as_bytes(), &limits).unwrap_err().status, 414);
+        let mut scanner = HeadScanner::default();
         let long = format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(64));
-        assert_eq!(scan.advance(long.as_bytes(), &limits).unwrap_err().status, 431);
+        assert_eq!(scanner.advance(long.as_bytes(), &limits).unwrap_err().status, 431);
         let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(101));
-        assert_eq!(examined(&many), Err("too-many-headers"));
+        assert_eq!(checked(&many), Err("too-many-headers"));
         let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(300));
-        assert_eq!(examined(&many), Err("too-many-headers"));
+        assert_eq!(checked(&many), Err("too-many-headers"));
     }
 
     #[test]
-    fn a_head_is_found_whatever_pieces_it_comes_in() {
+    fn the_end_of_a_head_is_found_however_the_bytes_are_split() {
         let head = b"GET / HTTP/1.1\r\nHost: a\r\n\r\nrest";
-        let mut scan = HeadScan::default();
+        let mut scanner = HeadScanner::default();
         for end in 0..head.len() - 4 {
-            assert_eq!(scan.advance(&head[..end], &Limits::default()), Ok(None), "{end}");
+            assert_eq!(scanner.advance(&head[..end], &Limits::default()), Ok(None), "{end}");
         }
-        let found = scan.advance(head, &Limits::default());
+        let found = scanner.advance(head, &Limits::default());
         assert_eq!(found, Ok(Some(head.len() - 4)));
     }
 
     #[test]
-    fn chunks_are_followed_to_their_end_and_no_further() {
+    fn the_chunk_scanner_stops_at_the_end_of_the_body() {
         let text = b"5\r\nhello\r\n00A;x=\"y\"\r\n0123456789\r\n0\r\nT: 1\r\nU: 2\r\n\r\nGET /";
         for piece in 1..text.len() {
-            let (mut trail, mut used) = (ChunkTrail::new(), 0);
+            let (mut scanner, mut used) = (ChunkScanner::new(), 0);
             for part in text.chunks(piece) {
-                used += trail.advance(part).unwrap();
+                used += scanner.advance(part).unwrap();
             }
-            assert!(trail.is_done());
+            assert!(scanner.is_done());
             assert_eq!(used, text.len() - 5, "pieces of {piece}");
         }
     }
@@ -477,11 +489,11 @@ mod tests {
             "0\r\n\rx",
             "5;a\0\r\n",
         ] {
-            assert_eq!(ChunkTrail::new().advance(text.as_bytes()), Err(BadChunk), "{text:?}");
+            assert_eq!(ChunkScanner::new().advance(text.as_bytes()), Err(BadChunk), "{text:?}");
         }
         let flood = format!("5;{}", "a".repeat(20_000));
-        assert_eq!(ChunkTrail::new().advance(flood.as_bytes()), Err(BadChunk));
+        assert_eq!(ChunkScanner::new().advance(flood.as_bytes()), Err(BadChunk));
         let flood = format!("0\r\n{}", "a: b\r\n".repeat(20_000));
-        assert_eq!(ChunkTrail::new().advance(flood.as_bytes()), Err(BadChunk));
+        assert_eq!(ChunkScanner::new().advance(flood.as_bytes()), Err(BadChunk));
     }
 }

@@ -1,14 +1,14 @@
 //! The gateway: a request's way from its head to its answer.
 
 use crate::{
-    admission::Passing,
-    answer::Preference,
+    admission::HeaderFilter,
     backend::{Backend, Fetched, Submitted},
     codes,
     config::{ConfigError, GatewayConfig},
     connection::InFlightRequest,
+    frontend::{Frontend, Reply, run_to_completion},
     listener::{Handler, Listener},
-    reception::{Answered, Reception, outlast},
+    response::ProofPreference,
     well_known::{self, Page},
 };
 use bytes::Bytes;
@@ -37,59 +37,60 @@ impl<B: Backend> Gateway<B> {
 }
 
 impl<B: Backend> Handler for ReplicaHandler<B> {
-    const PASSING: Passing = Passing::Covered;
+    const HEADER_FILTER: HeaderFilter = HeaderFilter::Covered;
 
     async fn handle(
         &self,
-        reception: &Reception,
+        frontend: &Frontend,
         head: &Parts,
         body: &mut Incoming,
-        turn: InFlightRequest,
-    ) -> Result<Answered, Refusal> {
+        in_flight: InFlightRequest,
+    ) -> Result<Reply, Refusal> {
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
-            let (response, bytes) = self.publish(reception, path, head, origin).await?;
-            return Ok((response, bytes, Some(turn)));
+            let (response, bytes) = self.well_known_page(frontend, path, head, origin).await?;
+            return Ok((response, bytes, Some(in_flight)));
         }
-        let mut held = turn.content();
-        let request = reception.request(head, body, &mut held).await?;
+        let mut body_permit = in_flight.body_permit();
+        let request = frontend.read_request(head, body, &mut body_permit).await?;
         // A large body goes to the other replicas first.
-        let carriage = Duration::from_secs((request.body.len() >> 20) as u64);
-        let timeout = reception.limits.certify_timeout() + carriage;
+        let transfer_allowance = Duration::from_secs((request.body.len() >> 20) as u64);
+        let timeout = frontend.limits.certify_timeout() + transfer_allowance;
         let ordering = order(self.backend.clone(), timeout, request);
-        let (mut submitted, turn) = outlast(head.version, turn, held, ordering).await?;
-        let mut preference = Preference::of(&head.headers);
-        if preference == Some(Preference::Certificate) {
+        let (mut submitted, in_flight) =
+            run_to_completion(head.version, in_flight, body_permit, ordering).await?;
+        let mut preference = ProofPreference::from_headers(&head.headers);
+        if preference == Some(ProofPreference::Certificate) {
             let proof = &mut submitted.proven.proof;
             match self.backend.policy().and_then(|policy| with_certificate(policy, proof)) {
                 Some(shorter) => *proof = shorter,
-                None => preference = Some(Preference::Inline),
+                None => preference = Some(ProofPreference::Inline),
             }
         }
         let method = head.method.as_str();
-        let (response, bytes) = reception.writer.proven(submitted, method, origin, preference)?;
-        reception.counters.count_proven();
-        Ok((response, bytes, Some(turn)))
+        let (response, bytes) = frontend.writer.proven(submitted, method, origin, preference)?;
+        frontend.counters.count_proven();
+        Ok((response, bytes, Some(in_flight)))
     }
 }
 
 impl<B: Backend> ReplicaHandler<B> {
     /// Answers for a path under the reserved prefix.
-    async fn publish(
+    async fn well_known_page(
         &self,
-        reception: &Reception,
+        frontend: &Frontend,
         path: &str,
         head: &Parts,
         origin: Option<&HeaderValue>,
     ) -> Result<(Response<()>, Bytes), Refusal> {
-        let page = Page::of(path)?;
+        let page = Page::parse(path)?;
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
         }
         let fetched = match page {
-            Page::Fetch(what) => {
-                let timeout = reception.limits.certify_timeout();
-                let fetched = tokio::time::timeout(timeout, self.backend.fetch(what)).await;
+            Page::Resource(resource) => {
+                let timeout = frontend.limits.certify_timeout();
+                let fetched = tokio::time::timeout(timeout, self.backend.fetch(resource)).await;
                 fetched.map_err(|_| codes::NOT_READY.refusal("the replica does not answer"))??
             }
             Page::Status => {
@@ -101,7 +102,7 @@ impl<B: Backend> ReplicaHandler<B> {
             }
             Page::Ready => self.ready().await?,
         };
-        Ok(reception.writer.fetched(fetched, page.is_lasting(), origin))
+        Ok(frontend.writer.resource(fetched, page.is_immutable(), origin))
     }
 
     async fn ready(&self) -> Result<Fetched, Refusal> {

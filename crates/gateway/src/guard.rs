@@ -3,13 +3,13 @@
 //! It stands between the socket and the HTTP library. Of HTTP/1 it holds every request head back
 //! until the head is whole and examined, follows the content to its end, and keeps the clocks:
 //! the header time-out, the idle time-out, the time-out for a client that takes no bytes. A head
-//! that is refused is replaced by [`REFUSED`], a request that no client can send through here, and
-//! the refusal waits in [`Refused`] for the service to answer it as a problem document. HTTP/2 has
+//! that is refused is replaced by [`PLACEHOLDER`], a request that no client can send through here, and
+//! the refusal waits in [`PendingRefusal`] for the service to answer it as a problem document. HTTP/2 has
 //! its own framing and passes untouched.
 
 use crate::{
     codes,
-    framing::{self, ChunkTrail, Content, HeadScan},
+    framing::{self, BodyFraming, ChunkScanner, HeadScanner},
     limits::Limits,
 };
 use bytes::{Buf, BytesMut};
@@ -34,14 +34,14 @@ use tokio::{
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// What stands for a refused head. The guard itself lets no asterisk through.
-const REFUSED: &[u8] = b"OPTIONS * HTTP/1.1\r\nconnection: close\r\n\r\n";
+const PLACEHOLDER: &[u8] = b"OPTIONS * HTTP/1.1\r\nconnection: close\r\n\r\n";
 
 /// The same for a `HEAD` request, whose answer has no content.
-const REFUSED_HEAD: &[u8] = b"HEAD * HTTP/1.1\r\nconnection: close\r\n\r\n";
+const PLACEHOLDER_FOR_HEAD: &[u8] = b"HEAD * HTTP/1.1\r\nconnection: close\r\n\r\n";
 
 /// How much is read at once: of a head, and at most of content.
 const READ_HEAD_BYTES: usize = 4 << 10;
-const READ_BYTES_MOST: usize = 64 << 10;
+const READ_BYTES_MAX: usize = 64 << 10;
 
 /// How long, and for how many bytes, a closed connection still swallows what the client sends, so
 /// that the client reads the last answer instead of a reset.
@@ -50,9 +50,9 @@ const LINGER_BYTES: usize = 64 << 20;
 
 /// The refusal that a connection's guard left for its service.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Refused(Arc<Mutex<Option<Refusal>>>);
+pub(crate) struct PendingRefusal(Arc<Mutex<Option<Refusal>>>);
 
-impl Refused {
+impl PendingRefusal {
     /// Takes the refusal.
     pub(crate) fn take(&self) -> Option<Refusal> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
@@ -64,64 +64,64 @@ impl Refused {
 }
 
 /// The guarded socket.
-pub(crate) struct Guard<S> {
+pub(crate) struct GuardedSocket<S> {
     socket: S,
     limits: Arc<Limits>,
-    refused: Refused,
+    pending_refusal: PendingRefusal,
     /// Counts the bytes that the client took.
-    written: Arc<AtomicUsize>,
+    bytes_written: Arc<AtomicUsize>,
     /// Bytes read, of which the library may have the first `passed`.
-    bytes: BytesMut,
-    passed: usize,
+    buffer: BytesMut,
+    released: usize,
     stage: Stage,
-    reading: Clock<Waiting>,
-    writing: Clock<()>,
+    read_timer: Timer<ReadWait>,
+    write_timer: Timer<()>,
     linger: Linger,
 }
 
 enum Stage {
     /// Nothing decided yet: the first bytes tell HTTP/2 from HTTP/1.
-    First,
-    Head(HeadScan),
+    DetectVersion,
+    Head(HeadScanner),
     Bytes(u64),
-    Chunks(ChunkTrail),
+    Chunks(ChunkScanner),
     /// HTTP/2.
-    Transparent,
+    Http2,
     /// Nothing more is read.
     Ended,
 }
 
 /// What a reading clock runs for.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Waiting {
-    Start,
-    Next,
+enum ReadWait {
+    FirstByte,
+    NextRequest,
     RestOfHead,
 }
 
 enum Linger {
     Open,
-    Swallowing { left: usize, until: Pin<Box<Sleep>> },
+    Draining { remaining: usize, deadline: Pin<Box<Sleep>> },
     Closed,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
     pub(crate) fn new(
         socket: S,
         limits: Arc<Limits>,
-        refused: Refused,
-        written: Arc<AtomicUsize>,
+        pending_refusal: PendingRefusal,
+        bytes_written: Arc<AtomicUsize>,
     ) -> Self {
         Self {
             socket,
             limits,
-            refused,
-            written,
-            bytes: BytesMut::new(),
-            passed: 0,
-            stage: Stage::First,
-            reading: Clock::default(),
-            writing: Clock::default(),
+            pending_refusal,
+            bytes_written,
+            buffer: BytesMut::new(),
+            released: 0,
+            stage: Stage::DetectVersion,
+            read_timer: Timer::default(),
+            write_timer: Timer::default(),
             linger: Linger::Open,
         }
     }
@@ -129,52 +129,53 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
     /// Advances by the bytes at hand; `false` when it takes more of them.
     fn advance(&mut self) -> bool {
         match &mut self.stage {
-            Stage::First if self.bytes.is_empty() => return false,
-            Stage::First if self.bytes.starts_with(PREFACE) => {
-                self.passed = self.bytes.len();
-                self.stage = Stage::Transparent;
+            Stage::DetectVersion if self.buffer.is_empty() => return false,
+            Stage::DetectVersion if self.buffer.starts_with(PREFACE) => {
+                self.released = self.buffer.len();
+                self.stage = Stage::Http2;
             }
-            Stage::First if PREFACE.starts_with(&self.bytes) => return false,
-            Stage::First => self.stage = Stage::Head(HeadScan::default()),
-            Stage::Head(scan) => match scan.advance(&self.bytes, &self.limits) {
+            Stage::DetectVersion if PREFACE.starts_with(&self.buffer) => return false,
+            Stage::DetectVersion => self.stage = Stage::Head(HeadScanner::default()),
+            Stage::Head(scan) => match scan.advance(&self.buffer, &self.limits) {
                 Ok(None) => return false,
-                Ok(Some(length)) => self.judge(length),
+                Ok(Some(length)) => self.check_head(length),
                 Err(refusal) => self.refuse(refusal),
             },
-            Stage::Bytes(left) => {
-                let here = usize::try_from(*left).unwrap_or(usize::MAX).min(self.bytes.len());
-                self.passed = here;
-                *left -= here as u64;
-                if *left == 0 {
-                    self.stage = Stage::Head(HeadScan::default());
+            Stage::Bytes(remaining) => {
+                let count =
+                    usize::try_from(*remaining).unwrap_or(usize::MAX).min(self.buffer.len());
+                self.released = count;
+                *remaining -= count as u64;
+                if *remaining == 0 {
+                    self.stage = Stage::Head(HeadScanner::default());
                 }
-                return here > 0;
+                return count > 0;
             }
-            Stage::Chunks(trail) => match trail.advance(&self.bytes) {
+            Stage::Chunks(scanner) => match scanner.advance(&self.buffer) {
                 Ok(used) => {
-                    self.passed = used;
-                    if trail.is_done() {
-                        self.stage = Stage::Head(HeadScan::default());
+                    self.released = used;
+                    if scanner.is_done() {
+                        self.stage = Stage::Head(HeadScanner::default());
                     }
                     return used > 0;
                 }
                 // The library sees content that ends early, and the service says so.
                 Err(framing::BadChunk) => self.stage = Stage::Ended,
             },
-            Stage::Transparent | Stage::Ended => return false,
+            Stage::Http2 | Stage::Ended => return false,
         }
         true
     }
 
-    fn judge(&mut self, length: usize) {
-        self.reading.stop_unless(None);
-        match framing::examine(&self.bytes[..length], &self.limits) {
-            Ok(content) => {
-                self.passed = length;
-                self.stage = match content {
-                    Content::Bytes(0) => Stage::Head(HeadScan::default()),
-                    Content::Bytes(bytes) => Stage::Bytes(bytes),
-                    Content::Chunks => Stage::Chunks(ChunkTrail::new()),
+    fn check_head(&mut self, length: usize) {
+        self.read_timer.stop_unless(None);
+        match framing::check_head(&self.buffer[..length], &self.limits) {
+            Ok(framing) => {
+                self.released = length;
+                self.stage = match framing {
+                    BodyFraming::Bytes(0) => Stage::Head(HeadScanner::default()),
+                    BodyFraming::Bytes(bytes) => Stage::Bytes(bytes),
+                    BodyFraming::Chunks => Stage::Chunks(ChunkScanner::new()),
                 };
             }
             Err(refusal) => self.refuse(refusal),
@@ -182,25 +183,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
     }
 
     fn refuse(&mut self, refusal: Refusal) {
-        let stand_in = if self.bytes.starts_with(b"HEAD ") { REFUSED_HEAD } else { REFUSED };
-        self.refused.put(refusal);
-        self.bytes.clear();
-        self.bytes.extend_from_slice(stand_in);
-        self.passed = stand_in.len();
+        let placeholder =
+            if self.buffer.starts_with(b"HEAD ") { PLACEHOLDER_FOR_HEAD } else { PLACEHOLDER };
+        self.pending_refusal.put(refusal);
+        self.buffer.clear();
+        self.buffer.extend_from_slice(placeholder);
+        self.released = placeholder.len();
         self.stage = Stage::Ended;
     }
 
     /// What the clock runs for now, if it does.
-    fn waiting(&self) -> Option<(Waiting, Duration)> {
+    fn current_wait(&self) -> Option<(ReadWait, Duration)> {
         match &self.stage {
-            Stage::First if self.bytes.is_empty() => {
-                Some((Waiting::Start, self.limits.header_timeout()))
+            Stage::DetectVersion if self.buffer.is_empty() => {
+                Some((ReadWait::FirstByte, self.limits.header_timeout()))
             }
-            Stage::Head(_) if self.bytes.is_empty() => {
-                Some((Waiting::Next, self.limits.idle_timeout()))
+            Stage::Head(_) if self.buffer.is_empty() => {
+                Some((ReadWait::NextRequest, self.limits.idle_timeout()))
             }
-            Stage::First | Stage::Head(_) => {
-                Some((Waiting::RestOfHead, self.limits.header_timeout()))
+            Stage::DetectVersion | Stage::Head(_) => {
+                Some((ReadWait::RestOfHead, self.limits.header_timeout()))
             }
             _ => None,
         }
@@ -208,30 +210,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
 
     /// Reads more, or ends the wait for it.
     fn fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.bytes.reserve(match self.stage {
-            Stage::Bytes(left) => usize::try_from(left)
-                .unwrap_or(READ_BYTES_MOST)
-                .clamp(READ_HEAD_BYTES, READ_BYTES_MOST),
-            Stage::Chunks(_) => READ_BYTES_MOST,
+        self.buffer.reserve(match self.stage {
+            Stage::Bytes(remaining) => usize::try_from(remaining)
+                .unwrap_or(READ_BYTES_MAX)
+                .clamp(READ_HEAD_BYTES, READ_BYTES_MAX),
+            Stage::Chunks(_) => READ_BYTES_MAX,
             _ => READ_HEAD_BYTES,
         });
-        let read = pin!(self.socket.read_buf(&mut self.bytes)).poll(cx);
+        let read = pin!(self.socket.read_buf(&mut self.buffer)).poll(cx);
         if let Poll::Ready(read) = read {
-            self.reading.stop_unless(self.waiting().map(|(waiting, _)| waiting));
+            self.read_timer.stop_unless(self.current_wait().map(|(wait, _)| wait));
             if read? == 0 {
                 self.stage = Stage::Ended;
-                self.bytes.clear();
+                self.buffer.clear();
             }
             return Poll::Ready(Ok(()));
         }
-        let Some((waiting, patience)) = self.waiting() else {
+        let Some((wait, timeout)) = self.current_wait() else {
             return Poll::Pending;
         };
-        ready!(self.reading.poll(cx, waiting, patience));
-        match waiting {
-            Waiting::Start | Waiting::Next => self.stage = Stage::Ended,
-            Waiting::RestOfHead => {
-                let detail = format!("no whole request head within {} ms", patience.as_millis());
+        ready!(self.read_timer.poll(cx, wait, timeout));
+        match wait {
+            ReadWait::FirstByte | ReadWait::NextRequest => self.stage = Stage::Ended,
+            ReadWait::RestOfHead => {
+                let detail = format!("no whole request head within {} ms", timeout.as_millis());
                 self.refuse(codes::HEADER_TIMEOUT.refusal(detail));
             }
         }
@@ -239,22 +241,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
     }
 
     /// Writes, or gives up on a client that has taken no byte for too long.
-    fn poll_written(
+    fn poll_write_with_timeout(
         &mut self,
         cx: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(written) = write(Pin::new(&mut self.socket), cx) {
-            self.writing.stop_unless(None);
-            self.written.fetch_add(*written.as_ref().unwrap_or(&0), Relaxed);
+            self.write_timer.stop_unless(None);
+            self.bytes_written.fetch_add(*written.as_ref().unwrap_or(&0), Relaxed);
             return Poll::Ready(written);
         }
-        ready!(self.writing.poll(cx, (), self.limits.write_timeout()));
+        ready!(self.write_timer.poll(cx, (), self.limits.write_timeout()));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no bytes")))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for GuardedSocket<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -262,16 +264,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            if this.passed > 0 {
-                let here = this.passed.min(out.remaining());
-                out.put_slice(&this.bytes[..here]);
-                this.bytes.advance(here);
-                this.passed -= here;
+            if this.released > 0 {
+                let count = this.released.min(out.remaining());
+                out.put_slice(&this.buffer[..count]);
+                this.buffer.advance(count);
+                this.released -= count;
                 return Poll::Ready(Ok(()));
             }
             match this.stage {
                 Stage::Ended => return Poll::Ready(Ok(())),
-                Stage::Transparent => return Pin::new(&mut this.socket).poll_read(cx, out),
+                Stage::Http2 => return Pin::new(&mut this.socket).poll_read(cx, out),
                 _ => {
                     if !this.advance() {
                         ready!(this.fill(cx))?;
@@ -282,13 +284,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedSocket<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().poll_written(cx, |socket, cx| socket.poll_write(cx, bytes))
+        self.get_mut().poll_write_with_timeout(cx, |socket, cx| socket.poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -296,7 +298,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<S> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().poll_written(cx, |socket, cx| socket.poll_write_vectored(cx, slices))
+        self.get_mut()
+            .poll_write_with_timeout(cx, |socket, cx| socket.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -313,16 +316,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<S> {
             match &mut this.linger {
                 Linger::Open => {
                     ready!(Pin::new(&mut this.socket).poll_shutdown(cx))?;
-                    let until = Box::pin(tokio::time::sleep(LINGER));
-                    this.linger = Linger::Swallowing { left: LINGER_BYTES, until };
+                    let deadline = Box::pin(tokio::time::sleep(LINGER));
+                    this.linger = Linger::Draining { remaining: LINGER_BYTES, deadline };
                 }
-                Linger::Swallowing { left, until } => {
-                    this.bytes.clear();
-                    this.bytes.reserve(READ_BYTES_MOST);
-                    let over = until.as_mut().poll(cx).is_ready();
-                    match pin!(this.socket.read_buf(&mut this.bytes)).poll(cx) {
-                        _ if over => this.linger = Linger::Closed,
-                        Poll::Ready(Ok(read @ 1..)) if read < *left => *left -= read,
+                Linger::Draining { remaining, deadline } => {
+                    this.buffer.clear();
+                    this.buffer.reserve(READ_BYTES_MAX);
+                    let expired = deadline.as_mut().poll(cx).is_ready();
+                    match pin!(this.socket.read_buf(&mut this.buffer)).poll(cx) {
+                        _ if expired => this.linger = Linger::Closed,
+                        Poll::Ready(Ok(read @ 1..)) if read < *remaining => *remaining -= read,
                         Poll::Ready(_) => this.linger = Linger::Closed,
                         Poll::Pending => return Poll::Pending,
                     }
@@ -334,34 +337,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<S> {
 }
 
 /// A timer that is made when first needed and armed anew for each wait.
-struct Clock<W> {
+struct Timer<W> {
     sleep: Option<Pin<Box<Sleep>>>,
-    runs_for: Option<W>,
+    armed_for: Option<W>,
 }
 
-impl<W> Default for Clock<W> {
+impl<W> Default for Timer<W> {
     fn default() -> Self {
-        Self { sleep: None, runs_for: None }
+        Self { sleep: None, armed_for: None }
     }
 }
 
-impl<W: Copy + PartialEq> Clock<W> {
+impl<W: Copy + PartialEq> Timer<W> {
     /// Ready when the wait, begun at the first such call, has lasted for `patience`.
-    fn poll(&mut self, cx: &mut Context<'_>, wait: W, patience: Duration) -> Poll<()> {
-        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));
-        if self.runs_for != Some(wait) {
-            sleep.as_mut().reset(Instant::now() + patience);
-            self.runs_for = Some(wait);
+    fn poll(&mut self, cx: &mut Context<'_>, wait: W, timeout: Duration) -> Poll<()> {
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+        if self.armed_for != Some(wait) {
+            sleep.as_mut().reset(Instant::now() + timeout);
+            self.armed_for = Some(wait);
         }
         ready!(sleep.as_mut().poll(cx));
-        self.runs_for = None;
+        self.armed_for = None;
         Poll::Ready(())
     }
 
     /// Ends the wait, unless it goes on.
     fn stop_unless(&mut self, wait: Option<W>) {
-        if self.runs_for != wait {
-            self.runs_for = None;
+        if self.armed_for != wait {
+            self.armed_for = None;
         }
     }
 }

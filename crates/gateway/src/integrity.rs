@@ -29,9 +29,9 @@ impl Digests {
     ///
     /// # Errors
     /// `signature-content-encoding` for a signed request whose digest is of a compressed body.
-    pub(crate) fn of(headers: &HeaderMap, is_signed: bool) -> Result<Self, Refusal> {
+    pub(crate) fn from_headers(headers: &HeaderMap, is_signed: bool) -> Result<Self, Refusal> {
         let digests = members(headers, "content-digest");
-        if is_signed && digests.is_some() && coding::is_zipped(headers)? {
+        if is_signed && digests.is_some() && coding::is_gzip(headers)? {
             let detail = "a signed request cannot have a Content-Encoding; send the body plain";
             return Err(codes::SIGNATURE_CONTENT_ENCODING.refusal(detail));
         }
@@ -45,15 +45,15 @@ impl Digests {
     /// several digests: replicas rebuild the signed header from the body, with `sha-256` alone.
     pub(crate) fn check(&self, request: &Request, authority: &str) -> Result<(), Refusal> {
         let Some(all) = &self.0 else { return Ok(()) };
-        let stated: Vec<_> = all.iter().filter(|member| member.starts_with(SHA_256)).collect();
+        let sha_256: Vec<_> = all.iter().filter(|member| member.starts_with(SHA_256)).collect();
         // `sha-256=:`, 44 characters of base64, and `:`.
         let is_digest = |member: &&String| member.len() == 54 && member.ends_with(':');
-        if stated.is_empty() || !stated.iter().all(is_digest) {
+        if sha_256.is_empty() || !sha_256.iter().all(is_digest) {
             let detail = "the Content-Digest has no digest of the form sha-256=:BASE64:";
             return Err(codes::DIGEST_UNSUPPORTED.refusal(detail));
         }
         let digest = content_digest(&request.body);
-        if stated.iter().any(|member| **member != digest) {
+        if sha_256.iter().any(|member| **member != digest) {
             return Err(codes::DIGEST_MISMATCH.refusal("the Content-Digest is not the body's"));
         }
         let verifies = |signature: &ClientSignature| {
@@ -73,7 +73,7 @@ impl Digests {
 ///
 /// # Errors
 /// `signature-malformed` where a signature is meant for us and none can be used.
-pub(crate) fn signature(headers: &HeaderMap) -> Result<Option<ClientSignature>, Refusal> {
+pub(crate) fn client_signature(headers: &HeaderMap) -> Result<Option<ClientSignature>, Refusal> {
     let malformed = |detail: String| codes::SIGNATURE_MALFORMED.refusal(detail);
     let (inputs, values) = (members(headers, "signature-input"), members(headers, "signature"));
     let (inputs, values) = match (inputs, values) {
@@ -88,8 +88,8 @@ pub(crate) fn signature(headers: &HeaderMap) -> Result<Option<ClientSignature>, 
     };
     let mut first_error = None;
     for input in inputs.iter().filter(is_ours) {
-        let mut same = values.iter().filter(|value| label(value) == label(input));
-        let value = same.next().filter(|_| same.next().is_none());
+        let mut matching = values.iter().filter(|value| label(value) == label(input));
+        let value = matching.next().filter(|_| matching.next().is_none());
         match parse_signature(input, value.map_or("", String::as_str)) {
             Ok(signature) => return Ok(Some(signature)),
             Err(error) => _ = first_error.get_or_insert(error),
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_with_any_short_quoted_string_are_split_as_they_were_joined() {
+    fn splitting_restores_members_that_contain_any_short_quoted_string() {
         const PIECES: [&str; 5] = ["a", ",", "\\\"", "\\\\", " "];
         for number in 0..5_usize.pow(5) {
             let text: String = (0..5).map(|at| PIECES[number / 5_usize.pow(at) % 5]).collect();

@@ -18,7 +18,7 @@
 //! | [`relay`] | the same, where other gateways answer: what `quorate proxy` stands on |
 //! | `proxy_url` | a relay's URL in place of the service's, and the reverse |
 //! | [`sequenced`] | the same, where a sequencer answers before the replicas do |
-//! | `own_paths` | paths of a service that no client reaches |
+//! | `internal_paths` | paths of a service that no client reaches |
 //! | `coding` | content that came compressed |
 //! | `admission` | from an HTTP request to the request that is ordered |
 //! | `integrity` | the request's digest and signature, among those of others |
@@ -33,7 +33,6 @@
 //! | `ui` | its page for people |
 
 mod admission;
-mod answer;
 pub mod backend;
 pub mod codes;
 mod coding;
@@ -44,17 +43,18 @@ pub mod cost;
 pub mod counters;
 mod date;
 mod framing;
+mod frontend;
 pub mod gateway;
 mod guard;
 mod integrity;
+mod internal_paths;
 pub mod limits;
 mod listener;
 pub mod operations;
-mod own_paths;
 mod proxy_url;
 mod quota;
-mod reception;
 pub mod relay;
+mod response;
 pub mod sequenced;
 mod server;
 pub mod tls;
@@ -72,10 +72,10 @@ pub use coding::unpack;
 pub use config::{ConfigError, GatewayConfig};
 pub use counters::Counters;
 pub use gateway::Gateway;
+pub use internal_paths::leads_to;
 pub use limits::Limits;
 pub use listener::Listener;
 pub use operations::{Fault, OperationsBackend, serve_operations};
-pub use own_paths::leads_to;
 pub use relay::{Relay, Upstream};
 pub use sequenced::{Promised, Sequenced, Sequencer, SequencerPage};
 pub use tls::{Tls, TlsError, TlsFiles};

@@ -88,7 +88,7 @@ impl Limits {
 
     /// How long after its head a body's next bytes must have come, if so many have come by now.
     /// Only bytes that came earn time, so a stated length alone holds nothing for longer.
-    pub(crate) fn body_time(&self, received: usize, elapsed: Duration) -> Duration {
+    pub(crate) fn body_deadline(&self, received: usize, elapsed: Duration) -> Duration {
         self.body_timeout() + transfer_time(received).min(elapsed)
     }
 
@@ -122,9 +122,9 @@ mod tests {
     use super::*;
 
     /// After how many seconds a body of 32 MiB is given up, if it comes at this rate.
-    fn given_up(rate: impl Fn(u64) -> usize) -> Option<u64> {
+    fn timed_out_after_s(rate: impl Fn(u64) -> usize) -> Option<u64> {
         let (limits, mut received) = (Limits::default(), 0);
-        let mut allowed = limits.body_time(0, Duration::ZERO);
+        let mut allowed = limits.body_deadline(0, Duration::ZERO);
         for second in 1.. {
             let now = Duration::from_secs(second);
             if now > allowed {
@@ -135,17 +135,17 @@ mod tests {
                 break;
             }
             if rate(second) > 0 {
-                allowed = limits.body_time(received, now);
+                allowed = limits.body_deadline(received, now);
             }
         }
         None
     }
 
     #[test]
-    fn the_largest_body_may_come_slowly_but_may_neither_drip_nor_stall() {
-        assert_eq!(given_up(|_| 700 << 10), None);
-        assert_eq!(given_up(|_| 32 << 10), None);
-        assert_eq!(given_up(|_| 10), Some(31));
-        assert_eq!(given_up(|second| if second == 1 { 31 << 20 } else { 0 }), Some(32));
+    fn the_largest_body_may_arrive_slowly_but_must_not_trickle_or_stall() {
+        assert_eq!(timed_out_after_s(|_| 700 << 10), None);
+        assert_eq!(timed_out_after_s(|_| 32 << 10), None);
+        assert_eq!(timed_out_after_s(|_| 10), Some(31));
+        assert_eq!(timed_out_after_s(|second| if second == 1 { 31 << 20 } else { 0 }), Some(32));
     }
 }

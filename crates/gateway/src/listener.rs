@@ -4,11 +4,11 @@
 //! are this listener with three handlers. So all have the same limits, checks and error codes.
 
 use crate::{
-    admission::Passing,
+    admission::HeaderFilter,
     config::{ConfigError, GatewayConfig},
-    connection::{Answers, Connection, InFlightRequest},
+    connection::{Connection, InFlightRequest, Responder},
     counters::Counters,
-    reception::{Answered, Opened, Reception},
+    frontend::{Frontend, Opened, Reply},
     tls::Tls,
 };
 use bytes::Bytes;
@@ -22,16 +22,16 @@ use tokio::net::TcpListener;
 /// Produces the answer to a request whose head the listener has admitted.
 pub(crate) trait Handler: Send + Sync + 'static {
     /// Which request headers the handler gets.
-    const PASSING: Passing;
+    const HEADER_FILTER: HeaderFilter;
 
     /// Reads the request's body and answers it. `turn` counts it as in progress.
     fn handle(
         &self,
-        reception: &Reception,
+        frontend: &Frontend,
         head: &Parts,
         body: &mut Incoming,
-        turn: InFlightRequest,
-    ) -> impl Future<Output = Result<Answered, Refusal>> + Send;
+        in_flight: InFlightRequest,
+    ) -> impl Future<Output = Result<Reply, Refusal>> + Send;
 }
 
 /// An HTTP server for clients. A clone is a handle to the same server.
@@ -39,7 +39,7 @@ pub struct Listener<H>(Arc<Shared<H>>);
 
 struct Shared<H> {
     handler: H,
-    reception: Reception,
+    frontend: Frontend,
 }
 
 impl<H> Clone for Listener<H> {
@@ -51,19 +51,19 @@ impl<H> Clone for Listener<H> {
 #[expect(private_bounds, reason = "only this crate has handlers")]
 impl<H: Handler> Listener<H> {
     pub(crate) fn with_handler(config: &GatewayConfig, handler: H) -> Result<Self, ConfigError> {
-        Ok(Self(Arc::new(Shared { handler, reception: Reception::new(config, H::PASSING)? })))
+        Ok(Self(Arc::new(Shared { handler, frontend: Frontend::new(config, H::HEADER_FILTER)? })))
     }
 
     /// Returns the counters for the metrics.
     #[must_use]
     pub fn counters(&self) -> Counters {
-        self.0.reception.counters.clone()
+        self.0.frontend.counters.clone()
     }
 
     /// Serves HTTP/1.1 and HTTP/2 (with prior knowledge) until `shutdown` completes. It then stops
     /// accepting connections, and gives open requests a grace period.
     pub async fn serve(&self, socket: TcpListener, shutdown: impl Future<Output = ()>) {
-        self.0.reception.server(self.clone(), None).serve(socket, shutdown).await;
+        self.0.frontend.server(self.clone(), None).serve(socket, shutdown).await;
     }
 
     /// As [`Self::serve`], but only over TLS. The handshake chooses between HTTP/1.1 and HTTP/2.
@@ -73,28 +73,28 @@ impl<H: Handler> Listener<H> {
         tls: Tls,
         shutdown: impl Future<Output = ()>,
     ) {
-        self.0.reception.server(self.clone(), Some(tls)).serve(socket, shutdown).await;
+        self.0.frontend.server(self.clone(), Some(tls)).serve(socket, shutdown).await;
     }
 }
 
-impl<H: Handler> Answers for Listener<H> {
-    type Content = Full<Bytes>;
+impl<H: Handler> Responder for Listener<H> {
+    type Body = Full<Bytes>;
 
-    async fn answer(
+    async fn respond(
         &self,
         connection: Arc<Connection>,
         request: Request<Incoming>,
     ) -> Response<Full<Bytes>> {
-        let Shared { handler, reception } = &*self.0;
-        reception.counters.count_request();
+        let Shared { handler, frontend } = &*self.0;
+        frontend.counters.count_request();
         let (head, mut body) = request.into_parts();
-        let result = match reception.open(&connection, &head) {
-            Ok(Opened::InFlightRequest(turn)) => {
-                handler.handle(reception, &head, &mut body, turn).await
+        let result = match frontend.open(&connection, &head) {
+            Ok(Opened::InFlightRequest(in_flight)) => {
+                handler.handle(frontend, &head, &mut body, in_flight).await
             }
-            Ok(Opened::Answered(answered)) => Ok(answered),
+            Ok(Opened::Reply(reply)) => Ok(reply),
             Err(refusal) => Err(refusal),
         };
-        reception.finish(result, &head, &mut body).await
+        frontend.finish(result, &head, &mut body).await
     }
 }

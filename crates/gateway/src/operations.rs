@@ -9,15 +9,15 @@
 //! domain other than `localhost` (so that no page reaches it by rebinding a name).
 
 use crate::{
-    answer::problem,
     backend::{
         Fetch, Fetched, NewAcceptance, NewVersion, RecordedAcceptance, Status, TakenVersion,
     },
     codes,
-    connection::{Answers, Connection},
+    connection::{Connection, Responder},
     counters::Counters,
     limits::Limits,
     quota::Quota,
+    response::problem,
     server::Server,
     ui,
     well_known::{PREFIX, Page},
@@ -56,7 +56,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// The gateway's [`Refusal`]s.
-    fn published(&self, what: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
+    fn published(&self, resource: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
 
     /// Injects a fault, or (`None`) clears it.
     ///
@@ -82,7 +82,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     /// A [`Refusal`]: the acceptance is malformed or not signed, or it was not ordered.
     fn accept(
         &self,
-        _new: NewAcceptance,
+        _acceptance: NewAcceptance,
     ) -> impl Future<Output = Result<RecordedAcceptance, Refusal>> + Send {
         async { Err(codes::NOT_FOUND.refusal("nothing here replays a log")) }
     }
@@ -117,7 +117,7 @@ pub async fn serve_operations<B: OperationsBackend>(
 ) {
     let quota = Arc::new(Quota::default());
     let server = Server {
-        answers: Operations(router(backend)),
+        responder: Operations(router(backend)),
         limits: Arc::new(limits),
         counters: Counters::new(quota.clone()),
         quota,
@@ -134,13 +134,13 @@ pub fn router<B: OperationsBackend>(backend: B) -> Router {
         .route("/metrics", get(metrics::<B>))
         .route("/status", get(status::<B>))
         .route("/ui", get(async || ui::page()))
-        .route("/ui/{file}", get(page_file))
+        .route("/ui/{file}", get(ui_file))
         .route(&format!("{PREFIX}{{*page}}"), get(published::<B>))
         .route("/fault", post(set_fault::<B>).delete(clear_fault::<B>))
         .route("/deploy", post(deploy::<B>))
         .route("/accept-difference", post(accept::<B>))
-        .fallback(async || no_page())
-        .layer(middleware::from_fn(refuse_pages))
+        .fallback(async || not_found())
+        .layer(middleware::from_fn(refuse_web_pages))
         .with_state(backend)
 }
 
@@ -151,23 +151,23 @@ const FAULT_BYTES_MAX: usize = 4096;
 const VERSION_BYTES_MAX: usize = 64 << 10;
 
 /// How long they may take.
-const FAULT_TIME_MAX: Duration = Duration::from_secs(5);
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 struct Operations(Router);
 
-impl Answers for Operations {
-    type Content = Body;
+impl Responder for Operations {
+    type Body = Body;
 
-    async fn answer(
+    async fn respond(
         &self,
         connection: Arc<Connection>,
         request: http::Request<Incoming>,
     ) -> Response {
         if request.uri().path() == "*"
-            && let Some(refusal) = connection.refused.take()
+            && let Some(refusal) = connection.pending_refusal.take()
         {
-            return refused(&refusal);
+            return problem_response(&refusal);
         }
         let Ok(response) = self.0.clone().oneshot(request).await;
         response
@@ -177,29 +177,29 @@ impl Answers for Operations {
 async fn readyz<B: OperationsBackend>(State(backend): State<B>) -> Response {
     match backend.ready().await {
         Ok(()) => "ready\n".into_response(),
-        Err(refusal) => refused(&refusal),
+        Err(refusal) => problem_response(&refusal),
     }
 }
 
 async fn metrics<B: OperationsBackend>(State(backend): State<B>) -> Response {
-    let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], backend.metrics_text()).into_response()
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    ([(header::CONTENT_TYPE, content_type)], backend.metrics_text()).into_response()
 }
 
 async fn status<B: OperationsBackend>(State(backend): State<B>) -> Response {
-    told(&backend.status().await)
+    json_response(&backend.status().await)
 }
 
 /// A value in JSON.
-fn told(value: &impl Serialize) -> Response {
+fn json_response(value: &impl Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
-        Err(error) => refused(&codes::NOT_READY.refusal(error.to_string())),
+        Err(error) => problem_response(&codes::NOT_READY.refusal(error.to_string())),
     }
 }
 
-async fn page_file(Path(name): Path<String>) -> Response {
-    ui::file(&name).unwrap_or_else(no_page)
+async fn ui_file(Path(name): Path<String>) -> Response {
+    ui::file(&name).unwrap_or_else(not_found)
 }
 
 /// The policy and the log, for the page.
@@ -207,18 +207,18 @@ async fn published<B: OperationsBackend>(
     State(backend): State<B>,
     Path(path): Path<String>,
 ) -> Response {
-    let what = match Page::of(&path) {
+    let resource = match Page::parse(&path) {
         Ok(
-            Page::Fetch(Fetch::Proof(_) | Fetch::Exchange(_) | Fetch::Engine(_))
+            Page::Resource(Fetch::Proof(_) | Fetch::Exchange(_) | Fetch::Engine(_))
             | Page::Status
             | Page::Ready,
         ) => {
-            return no_page();
+            return not_found();
         }
-        Ok(Page::Fetch(what)) => what,
-        Err(refusal) => return refused(&refusal),
+        Ok(Page::Resource(resource)) => resource,
+        Err(refusal) => return problem_response(&refusal),
     };
-    match backend.published(what).await {
+    match backend.published(resource).await {
         Ok(Fetched { content_type, body }) => {
             let headers = [
                 (header::CONTENT_TYPE, content_type),
@@ -227,57 +227,58 @@ async fn published<B: OperationsBackend>(
             ];
             (headers, body).into_response()
         }
-        Err(refusal) => refused(&refusal),
+        Err(refusal) => problem_response(&refusal),
     }
 }
 
-fn no_page() -> Response {
-    refused(&codes::NOT_FOUND.refusal("there is no such page"))
+fn not_found() -> Response {
+    problem_response(&codes::NOT_FOUND.refusal("there is no such page"))
 }
 
 async fn set_fault<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
-    match json(request, FAULT_BYTES_MAX).await {
-        Ok(fault) => done(backend.set_fault(Some(fault)).await),
-        Err(refusal) => refused(&refusal),
+    match read_json(request, FAULT_BYTES_MAX).await {
+        Ok(fault) => empty_response(backend.set_fault(Some(fault)).await),
+        Err(refusal) => problem_response(&refusal),
     }
 }
 
 async fn deploy<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
-    let taken = match json(request, VERSION_BYTES_MAX).await {
+    let taken = match read_json(request, VERSION_BYTES_MAX).await {
         Ok(version) => backend.deploy(version).await,
         Err(refusal) => Err(refusal),
     };
     match taken {
-        Ok(taken) => told(&taken),
-        Err(refusal) => refused(&refusal),
+        Ok(taken) => json_response(&taken),
+        Err(refusal) => problem_response(&refusal),
     }
 }
 
 async fn accept<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
-    let recorded = match json(request, VERSION_BYTES_MAX).await {
-        Ok(new) => backend.accept(new).await,
+    let recorded = match read_json(request, VERSION_BYTES_MAX).await {
+        Ok(acceptance) => backend.accept(acceptance).await,
         Err(refusal) => Err(refusal),
     };
-    recorded.map_or_else(|refusal| refused(&refusal), |recorded| told(&recorded))
+    recorded.map_or_else(|refusal| problem_response(&refusal), |recorded| json_response(&recorded))
 }
 
 /// What the JSON of a request says.
-async fn json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> Result<T, Refusal> {
+async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> Result<T, Refusal> {
     // A page may send other types across origins without asking first.
-    let kind = request.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes());
-    if !kind.is_some_and(|kind| kind.starts_with(b"application/json")) {
+    let content_type =
+        request.headers().get(header::CONTENT_TYPE).map(|content_type| content_type.as_bytes());
+    if !content_type.is_some_and(|content_type| content_type.starts_with(b"application/json")) {
         return Err(codes::FAULT_MALFORMED.refusal("the content is not application/json"));
     }
-    let body = content(request.into_body(), bytes_max).await?;
+    let body = read_body(request.into_body(), bytes_max).await?;
     serde_json::from_slice(&body).map_err(|error| codes::FAULT_MALFORMED.refusal(error.to_string()))
 }
 
 /// The content of a request, which is small and comes at once.
-async fn content(body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
+async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(codes::BODY_TOO_LARGE.refusal(format!("at most {bytes_max} bytes are taken")));
     }
-    match timeout(FAULT_TIME_MAX, to_bytes(body, bytes_max)).await {
+    match timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(_)) => Err(codes::BODY_TOO_LARGE.refusal("the content is too large, or broke off")),
         Err(_) => Err(codes::BODY_TIMEOUT.refusal("the content did not arrive in time")),
@@ -285,31 +286,32 @@ async fn content(body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
 }
 
 async fn clear_fault<B: OperationsBackend>(State(backend): State<B>) -> Response {
-    done(backend.set_fault(None).await)
+    empty_response(backend.set_fault(None).await)
 }
 
-fn done(result: Result<(), Refusal>) -> Response {
+fn empty_response(result: Result<(), Refusal>) -> Response {
     match result {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
-        Err(refusal) => refused(&refusal),
+        Err(refusal) => problem_response(&refusal),
     }
 }
 
-fn refused(refusal: &Refusal) -> Response {
+fn problem_response(refusal: &Refusal) -> Response {
     let (response, body) = problem(refusal);
     response.map(|()| Body::from(body))
 }
 
 /// Refuses changes that a web page could have asked for, and words what the router refuses.
-async fn refuse_pages(request: Request, next: Next) -> Response {
+async fn refuse_web_pages(request: Request, next: Next) -> Response {
     let headers = request.headers();
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    let named = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = request.uri().authority().map(http::uri::Authority::as_str).or(named);
-    let page = headers.contains_key(header::ORIGIN) || !host.is_some_and(is_local_or_numeric);
-    if page && !reads {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let host_header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = request.uri().authority().map(http::uri::Authority::as_str).or(host_header);
+    let is_web_page =
+        headers.contains_key(header::ORIGIN) || !host.is_some_and(is_local_or_numeric);
+    if is_web_page && !is_read {
         let detail = "this listener obeys no web pages; name it by its address or as localhost";
-        return refused(&codes::FAULTS_REFUSED.refusal(detail));
+        return problem_response(&codes::FAULTS_REFUSED.refusal(detail));
     }
     let allowed = match request.uri().path() {
         "/fault" => "POST, DELETE",
@@ -321,7 +323,7 @@ async fn refuse_pages(request: Request, next: Next) -> Response {
         return response;
     }
     let detail = format!("this page is for {allowed}");
-    let mut refused = refused(&codes::METHOD_NOT_ALLOWED.refusal(detail));
+    let mut refused = problem_response(&codes::METHOD_NOT_ALLOWED.refusal(detail));
     refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     refused
 }
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_cannot_name_the_listener() {
+    fn only_localhost_and_ip_addresses_are_trusted_hosts() {
         for host in ["localhost", "LOCALHOST:7500", "127.0.0.1:7500", "[::1]:7500", "10.1.2.3"] {
             assert!(is_local_or_numeric(host), "{host}");
         }

@@ -20,20 +20,21 @@ pub(crate) struct ProxyUrl(PublicUrl);
 impl ProxyUrl {
     /// The URL of a request whose host was checked; `None` where it names no host. The scheme is
     /// `https` where the request shows that a TLS front end is before the relay.
-    pub(crate) fn of(head: &Parts) -> Option<Self> {
+    pub(crate) fn from_head(head: &Parts) -> Option<Self> {
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let host = head.uri.authority().map(Authority::as_str).or(header(HOST.as_str()))?;
-        let by_tls = PublicUrl::new(true, host)?;
-        let names_it = |name| header(name).is_some_and(|url| below(url, &by_tls).is_some());
-        let is_by_tls = header("x-forwarded-proto") == Some("https")
-            || names_it(ORIGIN.as_str())
-            || !head.headers.contains_key(ORIGIN) && names_it(REFERER.as_str());
-        PublicUrl::new(is_by_tls, host).map(Self)
+        let tls_url = PublicUrl::new(true, host)?;
+        let has_tls_url =
+            |name| header(name).is_some_and(|url| strip_origin(url, &tls_url).is_some());
+        let is_tls = header("x-forwarded-proto") == Some("https")
+            || has_tls_url(ORIGIN.as_str())
+            || !head.headers.contains_key(ORIGIN) && has_tls_url(REFERER.as_str());
+        PublicUrl::new(is_tls, host).map(Self)
     }
 
     /// Whether an `Origin` is the relay's own.
     pub(crate) fn is_origin(&self, origin: &str) -> bool {
-        below(origin, &self.0) == Some("")
+        strip_origin(origin, &self.0) == Some("")
     }
 
     /// Replaces the relay's URL in `Origin` and `Referer`, unless the client signed the header.
@@ -41,18 +42,18 @@ impl ProxyUrl {
     pub(crate) async fn translate_request(
         &self,
         request: &mut Request,
-        service: impl Future<Output = PublicUrl>,
+        service_url: impl Future<Output = PublicUrl>,
     ) {
         let signed = request.signature.as_ref().map_or("", |signature| &signature.params);
-        let is_own = |(name, value): &&mut (String, String)| {
+        let is_translated = |(name, value): &&mut (String, String)| {
             matches!(name.as_str(), "origin" | "referer")
                 && !signed.contains(&format!("\"{name}\""))
-                && below(value, &self.0).is_some()
+                && strip_origin(value, &self.0).is_some()
         };
-        let own: Vec<_> = request.fields.iter_mut().filter(is_own).collect();
-        if !own.is_empty() {
-            let service = service.await;
-            own.into_iter().for_each(|(_, value)| replace(value, &self.0, &service));
+        let headers: Vec<_> = request.fields.iter_mut().filter(is_translated).collect();
+        if !headers.is_empty() {
+            let service_url = service_url.await;
+            headers.into_iter().for_each(|(_, value)| replace_origin(value, &self.0, &service_url));
         }
     }
 
@@ -62,7 +63,7 @@ impl ProxyUrl {
         &self,
         head: &Parts,
         response: &mut Response,
-        service: impl Future<Output = PublicUrl>,
+        service_url: impl Future<Output = PublicUrl>,
     ) {
         // A client with a key of its own can verify the answer, which must then be unchanged.
         if head.headers.contains_key(idempotency::HEADER) {
@@ -73,23 +74,25 @@ impl ProxyUrl {
         };
         let absolute: Vec<_> = response.fields.iter_mut().filter(is_absolute).collect();
         if !absolute.is_empty() {
-            let service = service.await;
-            absolute.into_iter().for_each(|(_, value)| replace(value, &service, &self.0));
+            let service_url = service_url.await;
+            absolute
+                .into_iter()
+                .for_each(|(_, value)| replace_origin(value, &service_url, &self.0));
         }
     }
 }
 
 /// What follows the origin in a URL, if the URL has this origin. `//HOST` has any scheme.
-fn below<'a>(url: &'a str, origin: &PublicUrl) -> Option<&'a str> {
+fn strip_origin<'a>(url: &'a str, origin: &PublicUrl) -> Option<&'a str> {
     let (scheme, rest) = url.split_once("//")?;
     let is_scheme = |scheme: &str| scheme.eq_ignore_ascii_case(origin.scheme());
     let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let fits = scheme.is_empty() || scheme.strip_suffix(':').is_some_and(is_scheme);
-    (fits && origin.is_host(authority)).then_some(rest)
+    let scheme_matches = scheme.is_empty() || scheme.strip_suffix(':').is_some_and(is_scheme);
+    (scheme_matches && origin.is_host(authority)).then_some(rest)
 }
 
-fn replace(url: &mut String, from: &PublicUrl, to: &PublicUrl) {
-    if let Some(rest) = below(url, from) {
+fn replace_origin(url: &mut String, from: &PublicUrl, to: &PublicUrl) {
+    if let Some(rest) = strip_origin(url, from) {
         *url = format!("{}://{}{rest}", to.scheme(), to.authority);
     }
 }
@@ -99,12 +102,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_replaced_only_where_its_whole_origin_is_equal() {
+    fn a_url_is_translated_only_if_its_origin_matches_exactly() {
         let from = PublicUrl::parse("https://shop.example").unwrap();
         let to = PublicUrl::parse("http://127.0.0.1:8400").unwrap();
         let replaced = |url: &str| {
             let mut url = url.to_owned();
-            replace(&mut url, &from, &to);
+            replace_origin(&mut url, &from, &to);
             url
         };
         for origin in ["https://shop.example", "HTTPS://Shop.Example:443", "//shop.example"] {
@@ -138,7 +141,7 @@ mod tests {
         ] {
             let request = http::Request::get("/").header(HOST, "proxy.example").header(name, value);
             let (head, ()) = request.body(()).unwrap().into_parts();
-            assert_eq!(ProxyUrl::of(&head).unwrap().0.scheme(), scheme, "{name}: {value}");
+            assert_eq!(ProxyUrl::from_head(&head).unwrap().0.scheme(), scheme, "{name}: {value}");
         }
     }
 }

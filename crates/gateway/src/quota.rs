@@ -31,17 +31,21 @@ struct Client {
 
 impl Quota {
     /// Counts a connection, unless there are as many as allowed.
-    pub(crate) fn connect(self: &Arc<Self>, from: IpAddr, limits: &Limits) -> Option<Connected> {
-        if !take(&self.connections, 1, limits.connections_max) {
+    pub(crate) fn connect(
+        self: &Arc<Self>,
+        peer: IpAddr,
+        limits: &Limits,
+    ) -> Option<ConnectionPermit> {
+        if !try_add(&self.connections, 1, limits.connections_max) {
             return None;
         }
-        let address = client_address(from);
+        let address = client_address(peer);
         let mut clients = self.clients();
         let client = clients.entry(address).or_default();
         client.connections += 1;
         let in_flight = client.in_flight.clone();
         drop(clients);
-        Some(Connected { quota: self.clone(), address, in_flight })
+        Some(ConnectionPermit { quota: self.clone(), address, in_flight })
     }
 
     /// How many connections are open.
@@ -62,30 +66,30 @@ impl Quota {
 
 /// An open connection, counted.
 #[derive(Debug)]
-pub(crate) struct Connected {
+pub(crate) struct ConnectionPermit {
     quota: Arc<Quota>,
     address: IpAddr,
     in_flight: Arc<AtomicUsize>,
 }
 
-impl Connected {
+impl ConnectionPermit {
     /// Counts a request of this connection.
-    pub(crate) fn begin(&self, limits: &Limits) -> Result<InFlight, Refusal> {
-        if !take(&self.in_flight, 1, limits.in_flight_per_client_max) {
+    pub(crate) fn start_request(&self, limits: &Limits) -> Result<RequestPermit, Refusal> {
+        if !try_add(&self.in_flight, 1, limits.in_flight_per_client_max) {
             return Err(codes::CLIENT_BUSY.refusal(format!(
                 "{} requests of this client address are in progress",
                 limits.in_flight_per_client_max
             )));
         }
-        if !take(&self.quota.in_flight, 1, limits.in_flight_max) {
+        if !try_add(&self.quota.in_flight, 1, limits.in_flight_max) {
             self.in_flight.fetch_sub(1, Relaxed);
             return Err(codes::GATEWAY_BUSY.refusal("too many requests are in progress"));
         }
-        Ok(InFlight { quota: self.quota.clone(), client: self.in_flight.clone() })
+        Ok(RequestPermit { quota: self.quota.clone(), client: self.in_flight.clone() })
     }
 }
 
-impl Drop for Connected {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.quota.connections.fetch_sub(1, Relaxed);
         let mut clients = self.quota.clients();
@@ -100,19 +104,19 @@ impl Drop for Connected {
 
 /// A request in progress, counted until its answer was handed over.
 #[derive(Debug)]
-pub(crate) struct InFlight {
+pub(crate) struct RequestPermit {
     quota: Arc<Quota>,
     client: Arc<AtomicUsize>,
 }
 
-impl InFlight {
+impl RequestPermit {
     /// An account of content bytes for this request, empty at first.
-    pub(crate) fn content(&self) -> ContentBytes {
-        ContentBytes { quota: self.quota.clone(), held: 0 }
+    pub(crate) fn body_permit(&self) -> BodyPermit {
+        BodyPermit { quota: self.quota.clone(), reserved: 0 }
     }
 }
 
-impl Drop for InFlight {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.quota.in_flight.fetch_sub(1, Relaxed);
         self.client.fetch_sub(1, Relaxed);
@@ -121,33 +125,33 @@ impl Drop for InFlight {
 
 /// Bytes of content held in memory for one request.
 #[derive(Debug)]
-pub(crate) struct ContentBytes {
+pub(crate) struct BodyPermit {
     quota: Arc<Quota>,
-    held: usize,
+    reserved: usize,
 }
 
-impl ContentBytes {
+impl BodyPermit {
     /// Accounts for `bytes` in all.
-    pub(crate) fn hold(&mut self, bytes: usize, limits: &Limits) -> Result<(), Refusal> {
-        let more = bytes.saturating_sub(self.held);
-        if !take(&self.quota.body_bytes, more, limits.in_flight_body_bytes_max) {
+    pub(crate) fn reserve(&mut self, bytes: usize, limits: &Limits) -> Result<(), Refusal> {
+        let more = bytes.saturating_sub(self.reserved);
+        if !try_add(&self.quota.body_bytes, more, limits.in_flight_body_bytes_max) {
             return Err(codes::GATEWAY_BUSY.refusal("too much content is in progress"));
         }
-        self.held += more;
+        self.reserved += more;
         Ok(())
     }
 }
 
-impl Drop for ContentBytes {
+impl Drop for BodyPermit {
     fn drop(&mut self) {
-        self.quota.body_bytes.fetch_sub(self.held, Relaxed);
+        self.quota.body_bytes.fetch_sub(self.reserved, Relaxed);
     }
 }
 
 /// Adds to a counter unless that takes it above `most`.
-fn take(counter: &AtomicUsize, amount: usize, most: usize) -> bool {
+fn try_add(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
     let before = counter.fetch_add(amount, Relaxed);
-    let fits = before.checked_add(amount).is_some_and(|after| after <= most);
+    let fits = before.checked_add(amount).is_some_and(|after| after <= max);
     if !fits {
         counter.fetch_sub(amount, Relaxed);
     }
@@ -155,8 +159,8 @@ fn take(counter: &AtomicUsize, amount: usize, most: usize) -> bool {
 }
 
 /// One client: an IPv4 address, or the /64 that one IPv6 subscriber commonly has.
-fn client_address(from: IpAddr) -> IpAddr {
-    match from.to_canonical() {
+fn client_address(peer: IpAddr) -> IpAddr {
+    match peer.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();
             IpAddr::from([a, b, c, d, 0, 0, 0, 0])
@@ -180,21 +184,21 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_is_given_back_by_a_drop() {
+    fn dropping_a_permit_releases_its_quota() {
         let (quota, limits) = (Arc::new(Quota::default()), limits());
         let first = quota.connect([10, 0, 0, 1].into(), &limits).unwrap();
         let second = quota.connect([10, 0, 0, 2].into(), &limits).unwrap();
         assert!(quota.connect([10, 0, 0, 3].into(), &limits).is_none());
-        let held = [first.begin(&limits).unwrap(), first.begin(&limits).unwrap()];
-        assert_eq!(first.begin(&limits).unwrap_err().status, 429);
-        let last = second.begin(&limits).unwrap();
-        assert_eq!(second.begin(&limits).unwrap_err().status, 503);
+        let held = [first.start_request(&limits).unwrap(), first.start_request(&limits).unwrap()];
+        assert_eq!(first.start_request(&limits).unwrap_err().status, 429);
+        let last = second.start_request(&limits).unwrap();
+        assert_eq!(second.start_request(&limits).unwrap_err().status, 503);
         assert_eq!(quota.in_flight(), 3);
-        let mut content = last.content();
-        content.hold(60, &limits).unwrap();
-        content.hold(100, &limits).unwrap();
-        assert_eq!(held[0].content().hold(1, &limits).unwrap_err().code, "gateway-busy");
-        drop((held, last, content, first, second));
+        let mut body_permit = last.body_permit();
+        body_permit.reserve(60, &limits).unwrap();
+        body_permit.reserve(100, &limits).unwrap();
+        assert_eq!(held[0].body_permit().reserve(1, &limits).unwrap_err().code, "gateway-busy");
+        drop((held, last, body_permit, first, second));
         assert_eq!((quota.in_flight(), quota.connections()), (0, 0));
         assert_eq!(quota.body_bytes.load(Relaxed), 0);
         assert!(quota.clients().is_empty());
@@ -205,9 +209,9 @@ mod tests {
         let (quota, limits) = (Arc::new(Quota::default()), limits());
         let one = quota.connect("2001:db8::1".parse().unwrap(), &limits).unwrap();
         let two = quota.connect("2001:db8::ffff".parse().unwrap(), &limits).unwrap();
-        let _held = (one.begin(&limits).unwrap(), two.begin(&limits).unwrap());
-        assert!(one.begin(&limits).is_err());
+        let _held = (one.start_request(&limits).unwrap(), two.start_request(&limits).unwrap());
+        assert!(one.start_request(&limits).is_err());
         drop(two);
-        assert!(one.begin(&limits).is_err());
+        assert!(one.start_request(&limits).is_err());
     }
 }

@@ -11,15 +11,15 @@
 //!   lie what no page should reach.
 
 use crate::{
-    admission::Passing,
-    answer::Preference,
+    admission::HeaderFilter,
     backend::Fetched,
     codes,
     config::{ConfigError, GatewayConfig},
     connection::InFlightRequest,
+    frontend::{Frontend, Reply, run_to_completion},
     listener::{Handler, Listener},
     proxy_url::ProxyUrl,
-    reception::{Answered, Reception, outlast},
+    response::ProofPreference,
     well_known,
 };
 use http::{Method, header::ORIGIN, request::Parts};
@@ -66,55 +66,60 @@ impl<U: Upstream> Relay<U> {
 }
 
 impl<U: Upstream> Handler for RelayHandler<U> {
-    const PASSING: Passing = Passing::EndToEnd;
+    const HEADER_FILTER: HeaderFilter = HeaderFilter::EndToEnd;
 
     async fn handle(
         &self,
-        reception: &Reception,
+        frontend: &Frontend,
         head: &Parts,
         body: &mut Incoming,
-        turn: InFlightRequest,
-    ) -> Result<Answered, Refusal> {
-        let own = ProxyUrl::of(head);
-        check_origin(reception, head, own.as_ref())?;
+        in_flight: InFlightRequest,
+    ) -> Result<Reply, Refusal> {
+        let proxy_url = ProxyUrl::from_head(head);
+        check_origin(frontend, head, proxy_url.as_ref())?;
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             let page = self.upstream.page(path)?;
             if !matches!(head.method, Method::GET | Method::HEAD) {
                 return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
             }
-            let (response, bytes) = reception.writer.fetched(page, false, origin);
-            return Ok((response, bytes, Some(turn)));
+            let (response, bytes) = frontend.writer.resource(page, false, origin);
+            return Ok((response, bytes, Some(in_flight)));
         }
-        let mut held = turn.content();
-        let mut request = reception.request(head, body, &mut held).await?;
-        if let Some(own) = &own {
-            own.translate_request(&mut request, self.upstream.public_url()).await;
+        let mut body_permit = in_flight.body_permit();
+        let mut request = frontend.read_request(head, body, &mut body_permit).await?;
+        if let Some(proxy_url) = &proxy_url {
+            proxy_url.translate_request(&mut request, self.upstream.public_url()).await;
         }
         let upstream = self.upstream.clone();
-        let asking = async move { upstream.send(request).await };
-        let (mut proven, turn) = outlast(head.version, turn, held, asking).await?;
-        if let Some(own) = &own {
-            own.translate_response(head, &mut proven.response, self.upstream.public_url()).await;
+        let sending = async move { upstream.send(request).await };
+        let (mut proven, in_flight) =
+            run_to_completion(head.version, in_flight, body_permit, sending).await?;
+        if let Some(proxy_url) = &proxy_url {
+            proxy_url
+                .translate_response(head, &mut proven.response, self.upstream.public_url())
+                .await;
         }
-        let preference = Preference::of(&head.headers);
+        let preference = ProofPreference::from_headers(&head.headers);
         let method = head.method.as_str();
-        let (response, bytes) = reception.writer.relayed(proven, method, origin, preference)?;
-        reception.counters.count_proven();
-        Ok((response, bytes, Some(turn)))
+        let (response, bytes) = frontend.writer.relayed(proven, method, origin, preference)?;
+        frontend.counters.count_proven();
+        Ok((response, bytes, Some(in_flight)))
     }
 }
 
 /// Refuses pages of origins that were not named. A page that came through here is of the origin
 /// that its `Host` makes.
 fn check_origin(
-    reception: &Reception,
+    frontend: &Frontend,
     head: &Parts,
-    own: Option<&ProxyUrl>,
+    proxy_url: Option<&ProxyUrl>,
 ) -> Result<(), Refusal> {
     let Some(origin) = head.headers.get(ORIGIN) else { return Ok(()) };
-    let is_own = own.zip(origin.to_str().ok()).is_some_and(|(own, page)| own.is_origin(page));
-    if is_own || reception.writer.admits(origin) {
+    let is_own = proxy_url
+        .zip(origin.to_str().ok())
+        .is_some_and(|(proxy_url, page)| proxy_url.is_origin(page));
+    if is_own || frontend.writer.allows_origin(origin) {
         return Ok(());
     }
     let origin = String::from_utf8_lossy(origin.as_bytes());

@@ -5,12 +5,12 @@
 //! (`Prefer: proof=final`), by a final one.
 
 use crate::{
-    admission::Passing,
+    admission::HeaderFilter,
     codes,
     config::{ConfigError, GatewayConfig},
     connection::InFlightRequest,
+    frontend::{Frontend, Reply, run_to_completion},
     listener::{Handler, Listener},
-    reception::{Answered, Reception, outlast},
     well_known,
 };
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub trait Sequencer: Clone + Send + Sync + 'static {
     fn send(
         &self,
         request: types::Request,
-        settled: bool,
+        wait_for_final: bool,
     ) -> impl Future<Output = Result<Promised, Refusal>> + Send;
 
     /// A page of the sequencer itself, by its path below `/.well-known/quorate/`.
@@ -83,46 +83,49 @@ impl<S: Sequencer> Sequenced<S> {
 }
 
 impl<S: Sequencer> Handler for SequencerHandler<S> {
-    const PASSING: Passing = Passing::Covered;
+    const HEADER_FILTER: HeaderFilter = HeaderFilter::Covered;
 
     async fn handle(
         &self,
-        reception: &Reception,
+        frontend: &Frontend,
         head: &Parts,
         body: &mut Incoming,
-        turn: InFlightRequest,
-    ) -> Result<Answered, Refusal> {
+        in_flight: InFlightRequest,
+    ) -> Result<Reply, Refusal> {
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             if !matches!(head.method, Method::GET | Method::HEAD) {
                 return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
             }
             let page = self.sequencer.page(path).await?;
-            let (response, bytes) = written(reception, page, origin);
-            return Ok((response, bytes, Some(turn)));
+            let (response, bytes) = page_response(frontend, page, origin);
+            return Ok((response, bytes, Some(in_flight)));
         }
-        let mut held = turn.content();
-        let request = reception.request(head, body, &mut held).await?;
-        let (sequencer, settled) = (self.sequencer.clone(), waits_for_final(head));
-        let asking = async move { sequencer.send(request, settled).await };
-        let (promised, turn) = outlast(head.version, turn, held, asking).await?;
-        let Promised { response, told } = promised;
-        let told = told.into_iter().map(|(name, value)| (HeaderName::from_static(name), value));
-        let (told, method) = (told.collect(), head.method.as_str());
-        let (response, bytes) = reception.writer.promised(response, told, method, origin)?;
-        reception.counters.count_proven();
-        Ok((response, bytes, Some(turn)))
+        let mut body_permit = in_flight.body_permit();
+        let request = frontend.read_request(head, body, &mut body_permit).await?;
+        let (sequencer, wait_for_final) = (self.sequencer.clone(), waits_for_final(head));
+        let sending = async move { sequencer.send(request, wait_for_final).await };
+        let (promised, in_flight) =
+            run_to_completion(head.version, in_flight, body_permit, sending).await?;
+        let Promised { response, told: receipt_headers } = promised;
+        let receipt_headers =
+            receipt_headers.into_iter().map(|(name, value)| (HeaderName::from_static(name), value));
+        let (receipt_headers, method) = (receipt_headers.collect(), head.method.as_str());
+        let (response, bytes) =
+            frontend.writer.sequenced(response, receipt_headers, method, origin)?;
+        frontend.counters.count_proven();
+        Ok((response, bytes, Some(in_flight)))
     }
 }
 
-fn written(
-    reception: &Reception,
+fn page_response(
+    frontend: &Frontend,
     page: SequencerPage,
     origin: Option<&HeaderValue>,
 ) -> (Response<()>, Bytes) {
     let SequencerPage { status, content_type, body } = page;
     let fetched = crate::backend::Fetched { content_type, body };
-    let (mut response, bytes) = reception.writer.fetched(fetched, false, origin);
+    let (mut response, bytes) = frontend.writer.resource(fetched, false, origin);
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
     debug_assert!(response.headers().contains_key(CONTENT_TYPE));
     debug_assert!(response.headers().contains_key(CACHE_CONTROL));
@@ -147,7 +150,7 @@ mod tests {
     use http::Request;
 
     #[test]
-    fn a_client_asks_for_the_final_receipt_by_proof_or_by_wait() {
+    fn a_client_asks_for_the_final_receipt_with_proof_or_wait() {
         for (value, waits) in [
             ("proof=final", true),
             ("wait=final", true),

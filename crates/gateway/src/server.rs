@@ -1,12 +1,12 @@
 //! The listener's loop: accepts connections within bounds, and ends them in order.
 
 use crate::{
-    answer::problem,
     codes,
-    connection::{self, Answers, Connection},
+    connection::{self, Connection, Responder},
     counters::Counters,
     limits::Limits,
     quota::Quota,
+    response::problem,
     tls::Tls,
 };
 use std::{future::Future, io, pin::pin, sync::Arc, time::Duration};
@@ -22,7 +22,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// What all connections of a listener share.
 #[derive(Clone)]
 pub(crate) struct Server<A> {
-    pub(crate) answers: A,
+    pub(crate) responder: A,
     pub(crate) limits: Arc<Limits>,
     pub(crate) quota: Arc<Quota>,
     pub(crate) counters: Counters,
@@ -30,7 +30,7 @@ pub(crate) struct Server<A> {
     pub(crate) tls: Option<Tls>,
 }
 
-impl<A: Answers> Server<A> {
+impl<A: Responder> Server<A> {
     /// Serves until `shutdown`, then lets open requests end within the grace period.
     pub(crate) async fn serve(self, listener: TcpListener, shutdown: impl Future<Output = ()>) {
         let builder = Arc::new(connection::builder(&self.limits));
@@ -40,22 +40,22 @@ impl<A: Answers> Server<A> {
         loop {
             tokio::select! {
                 () = &mut shutdown => break,
-                Some(ended) = connections.join_next() => report(ended),
+                Some(result) = connections.join_next() => log_panic(result),
                 accepted = listener.accept() => match accepted {
                     Ok((socket, peer)) => {
-                        let Some(connected) = self.quota.connect(peer.ip(), &self.limits) else {
-                            self.turn_away(&socket);
+                        let Some(permit) = self.quota.connect(peer.ip(), &self.limits) else {
+                            self.reject(&socket);
                             continue;
                         };
                         // Answers are small and written whole: waiting to fill packets costs time.
                         let _ = socket.set_nodelay(true);
-                        let connection = Connection::new(self.limits.clone(), connected);
-                        let answers = self.answers.clone();
+                        let connection = Connection::new(self.limits.clone(), permit);
+                        let responder = self.responder.clone();
                         let (builder, stopped) = (builder.clone(), stopped.clone());
                         let tls = self.tls.clone();
                         let connection = Arc::new(connection);
-                        connections.spawn(connection::begin(
-                            tls, builder, answers, socket, connection, stopped,
+                        connections.spawn(connection::serve_connection(
+                            tls, builder, responder, socket, connection, stopped,
                         ));
                     }
                     Err(error) => pause_after(&error).await,
@@ -64,20 +64,20 @@ impl<A: Answers> Server<A> {
         }
         drop(listener);
         let _ = stop.send(true);
-        let ending = async {
-            while let Some(ended) = connections.join_next().await {
-                report(ended);
+        let draining = async {
+            while let Some(result) = connections.join_next().await {
+                log_panic(result);
             }
         };
-        if tokio::time::timeout(self.limits.shutdown_grace(), ending).await.is_err() {
+        if tokio::time::timeout(self.limits.shutdown_grace(), draining).await.is_err() {
             tracing::info!(connections = connections.len(), "open connections are cut off");
         }
         connections.shutdown().await;
     }
 
     /// Says why, as far as the socket takes it at once, and closes.
-    fn turn_away(&self, socket: &TcpStream) {
-        self.counters.count_turned_away();
+    fn reject(&self, socket: &TcpStream) {
+        self.counters.count_rejected_connection();
         if self.tls.is_some() {
             return; // A handshake would cost what there is too little of.
         }
@@ -94,20 +94,20 @@ impl<A: Answers> Server<A> {
 
 /// Waits a little where accepting again at once would fail again.
 async fn pause_after(error: &io::Error) {
-    let of_one_connection = matches!(
+    let affects_one_connection = matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
             | io::ErrorKind::ConnectionReset
             | io::ErrorKind::ConnectionRefused
     );
-    if !of_one_connection {
+    if !affects_one_connection {
         tracing::warn!(%error, "no connection can be accepted");
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
 }
 
-fn report(ended: Result<(), JoinError>) {
-    if let Err(error) = ended
+fn log_panic(result: Result<(), JoinError>) {
+    if let Err(error) = result
         && error.is_panic()
     {
         tracing::error!(%error, "a connection panicked");

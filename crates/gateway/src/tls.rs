@@ -79,16 +79,16 @@ impl TlsError {
 pub struct Tls {
     files: TlsFiles,
     config: Arc<ServerConfig>,
-    current: Arc<Current>,
+    current: Arc<CurrentCertificate>,
     /// What the files held when they were last looked at, usable or not.
-    seen: Arc<Mutex<Digest>>,
+    last_digest: Arc<Mutex<Digest>>,
 }
 
 /// The certificate that handshakes show from now on.
 #[derive(Debug)]
-struct Current(RwLock<Arc<CertifiedKey>>);
+struct CurrentCertificate(RwLock<Arc<CertifiedKey>>);
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
@@ -100,17 +100,17 @@ impl Tls {
     /// # Errors
     /// [`TlsError`].
     pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
-        let texts = Texts::read(&files)?;
-        let certified = texts.certified(&files)?;
-        let current = Arc::new(Current(RwLock::new(Arc::new(certified))));
+        let pem = PemFiles::read(&files)?;
+        let certified = pem.certified_key(&files)?;
+        let current = Arc::new(CurrentCertificate(RwLock::new(Arc::new(certified))));
         let builder = ServerConfig::builder_with_provider(ring::default_provider().into());
         let builder = builder
             .with_safe_default_protocol_versions()
             .map_err(|source| unusable(&files, source))?;
         let mut config = builder.with_no_client_auth().with_cert_resolver(current.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let seen = Arc::new(Mutex::new(texts.digest()));
-        Ok(Self { files, config: config.into(), current, seen })
+        let last_digest = Arc::new(Mutex::new(pem.digest()));
+        Ok(Self { files, config: config.into(), current, last_digest })
     }
 
     /// Looks at the files again; whether handshakes use another certificate from now on. What is
@@ -119,14 +119,14 @@ impl Tls {
     /// # Errors
     /// [`TlsError`], once for the same content of the files; the certificate so far stays in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        let texts = Texts::read(&self.files);
-        let digest = texts.as_ref().map_or(Digest::ZERO, Texts::digest);
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if *seen == digest {
+        let pem = PemFiles::read(&self.files);
+        let digest = pem.as_ref().map_or(Digest::ZERO, PemFiles::digest);
+        let mut last_digest = self.last_digest.lock().unwrap_or_else(PoisonError::into_inner);
+        if *last_digest == digest {
             return Ok(false);
         }
-        *seen = digest;
-        let certified = texts?.certified(&self.files)?;
+        *last_digest = digest;
+        let certified = pem?.certified_key(&self.files)?;
         *self.current.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certified);
         Ok(true)
     }
@@ -166,12 +166,12 @@ impl Tls {
 }
 
 /// The bytes of both files.
-struct Texts {
+struct PemFiles {
     certificate: Vec<u8>,
     key: Vec<u8>,
 }
 
-impl Texts {
+impl PemFiles {
     fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         let read = |path: &Path| {
             fs::read(path).map_err(|source| TlsError::Unreadable { path: path.to_owned(), source })
@@ -185,7 +185,7 @@ impl Texts {
         Digest(hash.chain_update(&self.key).finalize().into())
     }
 
-    fn certified(&self, files: &TlsFiles) -> Result<CertifiedKey, TlsError> {
+    fn certified_key(&self, files: &TlsFiles) -> Result<CertifiedKey, TlsError> {
         let malformed =
             |path: &Path, reason: String| TlsError::Malformed { path: path.to_owned(), reason };
         let text = |path: &Path, bytes: &[u8]| {

@@ -15,42 +15,43 @@ use axum::{
 };
 
 /// A file of the page: its name below `/ui/`, its media type and its text.
-type File = (&'static str, &'static str, &'static str);
+type Asset = (&'static str, &'static str, &'static str);
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-const FILES: [File; 6] = [
+const FILES: [Asset; 6] = [
     ("style.css", "text/css; charset=utf-8", include_str!("../ui/style.css")),
     ("icon.svg", "image/svg+xml", include_str!("../ui/icon.svg")),
     ("page.mjs", SCRIPT, include_str!("../ui/page.mjs")),
-    ("standing.mjs", SCRIPT, include_str!("../ui/standing.mjs")),
+    ("status.mjs", SCRIPT, include_str!("../ui/status.mjs")),
     ("checker.mjs", SCRIPT, include_str!("../ui/checker.mjs")),
     ("verify.mjs", SCRIPT, include_str!("../ui/verify.mjs")),
 ];
 
-const PAGE: File = ("", "text/html; charset=utf-8", include_str!("../ui/index.html"));
+const PAGE: Asset = ("", "text/html; charset=utf-8", include_str!("../ui/index.html"));
 
 /// Nothing inline, nothing from elsewhere, in no other page's frame.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self'; base-uri 'none'; form-action 'none'; \
-                      frame-ancestors 'none'";
+const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'";
 
 /// `/ui`.
 pub(crate) fn page() -> Response {
-    answer(&PAGE)
+    file_response(&PAGE)
 }
 
 /// A file below `/ui/`, if there is one of that name.
 pub(crate) fn file(name: &str) -> Option<Response> {
-    FILES.iter().find(|(own, ..)| *own == name).map(answer)
+    FILES.iter().find(|(file_name, ..)| *file_name == name).map(file_response)
 }
 
-fn answer((_, kind, text): &File) -> Response {
+fn file_response(asset: &Asset) -> Response {
+    let (_, content_type, text) = asset;
     let headers: [(HeaderName, HeaderValue); 5] = [
-        (CONTENT_TYPE, HeaderValue::from_static(kind)),
+        (CONTENT_TYPE, HeaderValue::from_static(content_type)),
         // The next version of the binary may bring others.
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
-        (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY)),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
     ];

@@ -8,9 +8,9 @@ import { NotVerified, sentence, verify } from "./verify.mjs";
  * cut or ended by one LF where its `Content-Length` asks for exactly that. What is guessed here is
  * checked afterwards: a digest covers the content, and the exchange the header.
  */
-export function pasted(text) {
-  const [head, content] = halves(text.replace(/\r\n/g, "\n").replace(/^\n+/, ""));
-  const bytes = new TextEncoder().encode(content);
+export function parsePasted(text) {
+  const [head, bodyText] = splitHead(text.replace(/\r\n/g, "\n").replace(/^\n+/, ""));
+  const bytes = new TextEncoder().encode(bodyText);
   const length = Number(/^content-length:[ \t]*([0-9]+)[ \t]*$/im.exec(head)?.[1] ?? 0);
   let body = bytes;
   if (bytes.length === length + 1 && bytes.at(-1) === 10) body = bytes.subarray(0, length);
@@ -23,9 +23,9 @@ export function pasted(text) {
 }
 
 /** Around the first empty line. */
-function halves(text) {
-  const at = text.indexOf("\n\n");
-  return at < 0 ? [text.replace(/\n$/, ""), ""] : [text.slice(0, at), text.slice(at + 2)];
+function splitHead(text) {
+  const index = text.indexOf("\n\n");
+  return index < 0 ? [text.replace(/\n$/, ""), ""] : [text.slice(0, index), text.slice(index + 2)];
 }
 
 /** A policy, whose last line's end gets lost when it is copied. */
@@ -35,7 +35,7 @@ export function pastedPolicy(text) {
 }
 
 /** The verdict on what was given: { good, text, details }. */
-export async function judge({ policy, request, response }) {
+export async function checkExchange({ policy, request, response }) {
   try {
     const verdict = await verify({ policy, request, response });
     const { names, time, state, size } = verdict;
@@ -83,11 +83,11 @@ export function show(output, { good, text, details }) {
  */
 export function connect(form) {
   const files = new Map();
-  const fields = ["policy", "request", "response"].map((name) => form.elements.namedItem(name));
-  for (const area of fields) {
-    const chooser = form.elements.namedItem(`${area.name}-file`);
-    chooser.addEventListener("change", async () => {
-      const file = chooser.files[0];
+  const areas = ["policy", "request", "response"].map((name) => form.elements.namedItem(name));
+  for (const area of areas) {
+    const fileInput = form.elements.namedItem(`${area.name}-file`);
+    fileInput.addEventListener("change", async () => {
+      const file = fileInput.files[0];
       if (file === undefined) return;
       const bytes = new Uint8Array(await file.arrayBuffer());
       area.value = new TextDecoder().decode(bytes);
@@ -95,14 +95,14 @@ export function connect(form) {
     });
     area.addEventListener("input", () => files.delete(area.name));
   }
-  const given = ({ name, value }) =>
-    files.get(name) ?? (name === "policy" ? pastedPolicy(value) : pasted(value));
+  const inputOf = ({ name, value }) =>
+    files.get(name) ?? (name === "policy" ? pastedPolicy(value) : parsePasted(value));
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     const output = form.querySelector("output");
     try {
-      const parts = fields.map((area) => [area.name, given(area)]);
-      show(output, await judge(Object.fromEntries(parts)));
+      const parts = areas.map((area) => [area.name, inputOf(area)]);
+      show(output, await checkExchange(Object.fromEntries(parts)));
     } catch (error) {
       show(output, { good: false, text: `not verified: ${error}`, details: [] });
     }

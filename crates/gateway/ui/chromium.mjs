@@ -25,27 +25,27 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
     "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
     "--hide-scrollbars", `--user-data-dir=${folder}`, "--remote-debugging-pipe", "about:blank",
   ], { stdio: ["ignore", "ignore", "pipe", "pipe", "pipe"] });
-  const ask = connection(child);
-  const close = closer(child, ask, folder);
-  const { targetInfos } = await ask("Target.getTargets");
+  const send = connect(child);
+  const close = makeClose(child, send, folder);
+  const { targetInfos } = await send("Target.getTargets");
   const { targetId } = targetInfos.find(({ type }) => type === "page");
-  const { sessionId } = await ask("Target.attachToTarget", { targetId, flatten: true });
-  const tell = (method, params) => ask(method, params, sessionId);
-  await tell("Page.enable");
+  const { sessionId } = await send("Target.attachToTarget", { targetId, flatten: true });
+  const sendToPage = (method, params) => send(method, params, sessionId);
+  await sendToPage("Page.enable");
   const size = { width, height, deviceScaleFactor: 1, mobile: false };
-  await tell("Emulation.setDeviceMetricsOverride", size);
-  await tell("Page.navigate", { url });
+  await sendToPage("Emulation.setDeviceMetricsOverride", size);
+  await sendToPage("Page.navigate", { url });
 
   /** The value of an expression in the page, awaited there. */
   const run = async (expression) => {
-    const answer = await tell("Runtime.evaluate", {
+    const reply = await sendToPage("Runtime.evaluate", {
       expression, awaitPromise: true, returnByValue: true,
     });
-    if (answer.exceptionDetails) {
-      const { exception, text } = answer.exceptionDetails;
+    if (reply.exceptionDetails) {
+      const { exception, text } = reply.exceptionDetails;
       throw new Error(`${expression}: ${exception?.description ?? text}`);
     }
-    return answer.result.value;
+    return reply.result.value;
   };
   /** Waits until an expression holds. */
   const until = async (expression) => {
@@ -56,12 +56,12 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
     }
     throw new Error(`not within ${WAIT_MS_MAX / 1000} s: ${expression}`);
   };
-  const dark = (isDark) => tell("Emulation.setEmulatedMedia", {
+  const dark = (isDark) => sendToPage("Emulation.setEmulatedMedia", {
     features: [{ name: "prefers-color-scheme", value: isDark ? "dark" : "light" }],
   });
   /** The whole page as PNG. */
   const screenshot = async () => {
-    const { data } = await tell("Page.captureScreenshot", { captureBeyondViewport: true });
+    const { data } = await sendToPage("Page.captureScreenshot", { captureBeyondViewport: true });
     return Buffer.from(data, "base64");
   };
   await until('location.href !== "about:blank" && document.readyState === "complete"');
@@ -69,40 +69,40 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
 }
 
 /** Requests and answers as JSON between NULs, on file descriptors 3 and 4 of the browser. */
-function connection(child) {
+function connect(child) {
   const [, , , input, output] = child.stdio;
-  const waiting = new Map();
-  let [number, rest] = [0, ""];
+  const pending = new Map();
+  let [lastId, rest] = [0, ""];
   output.setEncoding("utf8");
   output.on("data", (text) => {
     const messages = (rest + text).split("\0");
     rest = messages.pop();
     for (const { id, result, error } of messages.map((message) => JSON.parse(message))) {
-      const { resolve, reject } = waiting.get(id) ?? {};
-      waiting.delete(id);
+      const { resolve, reject } = pending.get(id) ?? {};
+      pending.delete(id);
       if (error) reject?.(new Error(error.message));
       else resolve?.(result);
     }
   });
-  child.once("exit", () => waiting.forEach(({ reject }) => reject(new Error("the browser ended"))));
+  child.once("exit", () => pending.forEach(({ reject }) => reject(new Error("the browser ended"))));
   input.on("error", () => {});
   output.on("error", () => {});
   return (method, params = {}, sessionId = undefined) =>
     new Promise((resolve, reject) => {
-      number += 1;
-      waiting.set(number, { resolve, reject });
-      input.write(`${JSON.stringify({ id: number, method, params, sessionId })}\0`);
+      lastId += 1;
+      pending.set(lastId, { resolve, reject });
+      input.write(`${JSON.stringify({ id: lastId, method, params, sessionId })}\0`);
     });
 }
 
 /** A function that ends the browser and removes its folder. */
-function closer(child, ask, folder) {
+function makeClose(child, send, folder) {
   // The browser's other processes outlive it and write to the folder. They share its standard
   // error, so "close" comes when the last of them has ended.
   const ended = new Promise((resolve) => child.once("close", resolve));
   child.stderr.resume();
   return async () => {
-    ask("Browser.close").catch(() => {});
+    send("Browser.close").catch(() => {});
     await Promise.race([ended, sleep(WAIT_MS_MAX, undefined, { ref: false })]);
     child.kill("SIGKILL");
     child.stdio.forEach((pipe) => pipe?.destroy());

@@ -1,43 +1,45 @@
 // The operations page: asks this replica every two seconds how it is, and shows it.
 
 import { connect, moment } from "./checker.mjs";
-import { chargeOf, copyOf, isLiar, laneOf, layer2Of } from "./standing.mjs";
+import {
+  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine,
+} from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
 const PERIOD_MS = 2000;
 const ENTRIES_SHOWN = 20;
-const BUNDLE = 256;
-const PUBLISHED = "/.well-known/quorate";
+const BUNDLE_SIZE = 256;
+const WELL_KNOWN = "/.well-known/quorate";
 
-const at = (id) => document.getElementById(id);
-const say = (id, text, kind = "") => {
-  const place = at(id);
-  place.textContent = text;
-  place.classList.remove("good", "bad", "warn");
-  if (kind) place.classList.add(kind);
+const byId = (id) => document.getElementById(id);
+const setText = (id, text, kind = "") => {
+  const target = byId(id);
+  target.textContent = text;
+  target.classList.remove("good", "bad", "warn");
+  if (kind) target.classList.add(kind);
 };
 
-function element(name, content, kind = "") {
-  const made = document.createElement(name);
-  made.className = kind;
-  made.append(...[content].flat());
-  return made;
+function element(name, children, kind = "") {
+  const node = document.createElement(name);
+  node.className = kind;
+  node.append(...[children].flat());
+  return node;
 }
 
-async function ask(path) {
-  const answer = await fetch(path, { cache: "no-store" });
-  if (!answer.ok) throw new Error(`${path} is answered with status ${answer.status}`);
-  return answer;
+async function fetchOk(path) {
+  const response = await fetch(path, { cache: "no-store" });
+  if (!response.ok) throw new Error(`${path} is answered with status ${response.status}`);
+  return response;
 }
 
 /** What does not change while the page stays open: read once. */
 let policy;
 
-async function refresh(seen) {
-  const status = await (await ask("/status")).json();
+async function refresh(shownSize) {
+  const status = await (await fetchOk("/status")).json();
   showStatus(status);
   const size = status.last_head?.size ?? 0;
-  if (size !== seen) {
+  if (size !== shownSize) {
     policy ??= await readPolicy();
     await Promise.all([showHead(), showEntries(size)]);
   }
@@ -45,8 +47,8 @@ async function refresh(seen) {
 }
 
 async function readPolicy() {
-  const text = await (await ask(`${PUBLISHED}/policy`)).text();
-  const area = at("checker").elements.namedItem("policy");
+  const text = await (await fetchOk(`${WELL_KNOWN}/policy`)).text();
+  const area = byId("checker").elements.namedItem("policy");
   if (area.value === "") area.value = text;
   return parsePolicy(text);
 }
@@ -54,55 +56,55 @@ async function readPolicy() {
 function showStatus(status) {
   const { replica, replicas, origin, engine, service, development } = status;
   document.title = `r${replica} \u2013 ${origin.split("/")[0]}`;
-  say("title", `r${replica} of ${replicas}`);
+  setText("title", `r${replica} of ${replicas}`);
   const keys = development ? " \u00b7 development keys" : "";
-  say("subtitle", `${origin} \u00b7 ${engine} \u00b7 service ${service}${keys}`);
-  say("version", `Quorate ${status.version}`);
-  say("ready", status.ready ? "ready" : "not ready", status.ready ? "good" : "warn");
-  say("reason", reasonOf(status));
-  say("view", String(status.view));
-  say("primary", `led by r${status.primary}`);
-  say("height", String(status.height));
+  setText("subtitle", `${origin} \u00b7 ${engine} \u00b7 service ${service}${keys}`);
+  setText("version", `Quorate ${status.version}`);
+  setText("ready", status.ready ? "ready" : "not ready", status.ready ? "good" : "warn");
+  setText("reason", describeReadiness(status));
+  setText("view", String(status.view));
+  setText("primary", `led by r${status.primary}`);
+  setText("height", String(status.height));
   const behind = `${status.lag} behind the highest known`;
-  say("lag", status.lag === 0 ? "caught up" : behind, status.lag === 0 ? "" : "warn");
-  at("layer2").hidden = !status.layer2;
+  setText("lag", status.lag === 0 ? "caught up" : behind, status.lag === 0 ? "" : "warn");
+  byId("layer2").hidden = !status.layer2;
   if (status.layer2) {
-    const { sequencer, heights, kind } = layer2Of(status.layer2);
-    say("sequencer", sequencer, kind);
-    say("heights", heights);
+    const { sequencer, heights, kind } = describeLayer2(status.layer2);
+    setText("sequencer", sequencer, kind);
+    setText("heights", heights);
   }
   showReplicas(status);
   showDivergent(status.divergent);
 }
 
 /** Why a request would not be answered here, and where to read what helps. */
-function reasonOf({ ready, reason, reason_code: code }) {
+function describeReadiness({ ready, reason, reason_code: code }) {
   if (ready) return "a request sent here would be answered";
   return `${reason ?? "no reason is told"}${code ? ` (quorate explain ${code})` : ""}`;
 }
 
 function showReplicas(status) {
   const { replica, primary, peers, divergent, operations } = status;
-  at("copies").hidden = !status.copy;
+  byId("instances").hidden = !status.copy;
   const own = { id: replica, connected: true, operations, own: true };
   const all = [...peers, own].sort((one, other) => one.id - other.id);
   const rows = all.map((peer) => {
     const link = peer.own ? "this one" : peer.connected ? "up" : "down";
-    const isDivergent = divergent.some((one) => one.id === peer.id && isLiar(one));
-    const copy = copyOf(peer.id, status);
-    const standing = [
-      ...(peer.id === primary ? ["primary"] : []), ...laneOf(peer.id, status),
+    const isDivergent = divergent.some((one) => one.id === peer.id && isByzantine(one));
+    const instance = describeInstance(peer.id, status);
+    const roles = [
+      ...(peer.id === primary ? ["primary"] : []), ...describeLane(peer.id, status),
       ...(isDivergent ? ["divergent"] : []),
     ].join(", ");
     return element("tr", [
       element("td", `r${peer.id}`),
       element("td", link, peer.connected ? "good" : "bad"),
-      element("td", standing, isDivergent ? "bad" : ""),
-      ...(copy ? [element("td", copy.text, copy.kind)] : []),
+      element("td", roles, isDivergent ? "bad" : ""),
+      ...(instance ? [element("td", instance.text, instance.kind)] : []),
       element("td", peer.operations && !peer.own ? linkTo(peer.operations) : ""),
     ]);
   });
-  at("replicas").replaceChildren(...rows);
+  byId("replicas").replaceChildren(...rows);
 }
 
 /** Another replica's own page; nothing but http and https is made a link. */
@@ -121,48 +123,48 @@ function showDivergent(divergent) {
   if (text === shownDivergent) return;
   shownDivergent = text;
   const shown = divergent.map(({ id, evidence }) => element("details", [
-    element("summary", `r${id} ${chargeOf(evidence)}`, "bad"),
+    element("summary", `r${id} ${describeEvidence(evidence)}`, "bad"),
     element("pre", JSON.stringify(evidence, null, 2)),
   ]));
-  at("divergent").replaceChildren(...(shown.length > 0 ? shown : [
+  byId("divergent").replaceChildren(...(shown.length > 0 ? shown : [
     element("p", "No replica is known to have diverged.", "note"),
   ]));
 }
 
 async function showHead() {
-  const checkpoint = await (await ask(`${PUBLISHED}/log/checkpoint`)).text();
+  const checkpoint = await (await fetchOk(`${WELL_KNOWN}/log/checkpoint`)).text();
   try {
     const { size, signers, replicas } = await verifyCheckpoint({ policy, checkpoint });
-    say("head", `${size} entries`);
-    say("signed", `signed by ${signers} of ${replicas}, checked here`, "good");
+    setText("head", `${size} entries`);
+    setText("signed", `signed by ${signers} of ${replicas}, checked here`, "good");
   } catch (error) {
     if (!(error instanceof NotVerified)) throw error;
-    say("head", "not verified", "bad");
-    say("signed", `${error.message} [${error.code}]`, "bad");
+    setText("head", "not verified", "bad");
+    setText("signed", `${error.message} [${error.code}]`, "bad");
   }
 }
 
 async function showEntries(size) {
   const texts = [];
-  for (let bundle = Math.ceil(size / BUNDLE) - 1; bundle >= 0; bundle -= 1) {
-    const width = Math.min(size - bundle * BUNDLE, BUNDLE);
-    const part = width === BUNDLE ? "" : `.p/${width}`;
-    const answer = await ask(`${PUBLISHED}/log/tile/entries/${tilePath(bundle)}${part}`);
-    texts.unshift(...entriesOf(new Uint8Array(await answer.arrayBuffer())));
+  for (let bundle = Math.ceil(size / BUNDLE_SIZE) - 1; bundle >= 0; bundle -= 1) {
+    const width = Math.min(size - bundle * BUNDLE_SIZE, BUNDLE_SIZE);
+    const part = width === BUNDLE_SIZE ? "" : `.p/${width}`;
+    const response = await fetchOk(`${WELL_KNOWN}/log/tile/entries/${tilePath(bundle)}${part}`);
+    texts.unshift(...parseBundle(new Uint8Array(await response.arrayBuffer())));
     if (texts.length >= ENTRIES_SHOWN) break;
   }
-  at("entries").replaceChildren(...texts.slice(-ENTRIES_SHOWN).reverse().map(entryRow));
+  byId("entries").replaceChildren(...texts.slice(-ENTRIES_SHOWN).reverse().map(entryRow));
 }
 
 /** C2SP tlog-tiles: three digits a part, all but the last marked by an x. */
 function tilePath(number) {
   const digits = String(number);
   const parts = digits.padStart(Math.ceil(digits.length / 3) * 3, "0").match(/.../g);
-  return parts.map((part, place) => (place < parts.length - 1 ? `x${part}` : part)).join("/");
+  return parts.map((part, index) => (index < parts.length - 1 ? `x${part}` : part)).join("/");
 }
 
 /** An entry bundle: each entry behind its length in two bytes. */
-function entriesOf(bytes) {
+function parseBundle(bytes) {
   const texts = [];
   for (let start = 0; start + 2 <= bytes.length; ) {
     const end = start + 2 + bytes[start] * 256 + bytes[start + 1];
@@ -186,16 +188,16 @@ function entryRow(text) {
   ]);
 }
 
-connect(at("checker"));
-let seen;
+connect(byId("checker"));
+let shownSize;
 for (;;) {
   try {
-    seen = await refresh(seen);
-    at("alarm").hidden = true;
+    shownSize = await refresh(shownSize);
+    byId("alarm").hidden = true;
   } catch (error) {
-    say("alarm", `What stands here is old: ${error.message}`);
-    at("alarm").hidden = false;
-    seen = undefined;
+    setText("alarm", `What stands here is old: ${error.message}`);
+    byId("alarm").hidden = false;
+    shownSize = undefined;
   }
-  await new Promise((wake) => setTimeout(wake, PERIOD_MS));
+  await new Promise((resolve) => setTimeout(resolve, PERIOD_MS));
 }

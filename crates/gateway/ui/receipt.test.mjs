@@ -13,7 +13,7 @@ const [final] = /quorate-final: [^\r]*\r\n/.exec(latin(response));
 const soft = bytes(latin(response).replace(final, ""));
 
 /** The verdict as one line, or the code of what is wrong. */
-async function judge(changes = {}) {
+async function verdictOf(changes = {}) {
   try {
     return sentence(await verifyReceipt({ policy, request, response, ...changes }));
   } catch (error) {
@@ -21,19 +21,19 @@ async function judge(changes = {}) {
   }
 }
 
-test("a final receipt is a quorum's, and a soft one a sequencer's", async () => {
-  assert.match(await judge(), /^verified: [34] of 4 replicas, entry \d+ \(development keys\)$/);
-  assert.match(await judge({ response: soft }), /^soft: sequencer s0, final by [\d:]{8} UTC, /);
+test("a quorum signs a final receipt, and a sequencer signs a soft one", async () => {
+  assert.match(await verdictOf(), /^verified: [34] of 4 replicas, entry \d+ \(development keys\)$/);
+  assert.match(await verdictOf({ response: soft }), /^soft: sequencer s0, final by [\d:]{8} UTC, /);
 });
 
-test("a changed receipt does not hold", async () => {
-  for (const [whole, start] of [[response, "quorate-final: :"], [soft, "place="]]) {
-    const first = latin(whole).indexOf(start) + start.length;
-    const end = latin(whole).indexOf("\r\n", first);
+test("a changed receipt does not verify", async () => {
+  for (const [original, start] of [[response, "quorate-final: :"], [soft, "place="]]) {
+    const first = latin(original).indexOf(start) + start.length;
+    const end = latin(original).indexOf("\r\n", first);
     for (let at = first; at < end; at += 5) {
-      const changed = whole.slice();
+      const changed = original.slice();
       changed[at] ^= 1;
-      assert.doesNotMatch(await judge({ response: changed }), /^(verified|soft)/, `byte ${at}`);
+      assert.doesNotMatch(await verdictOf({ response: changed }), /^(verified|soft)/, `byte ${at}`);
     }
   }
 });
@@ -50,25 +50,25 @@ function mutants(text) {
   });
 }
 
-test("every field of both receipts counts", async () => {
+test("every part of both receipts is checked", async () => {
   const [members] = /place=[^\r]*/.exec(latin(soft));
   for (const changed of mutants(members)) {
-    const said = await judge({ response: bytes(latin(soft).replace(members, changed)) });
-    assert.doesNotMatch(said, /^(verified|soft)/, changed);
+    const verdict = await verdictOf({ response: bytes(latin(soft).replace(members, changed)) });
+    assert.doesNotMatch(verdict, /^(verified|soft)/, changed);
   }
   const encoded = final.split(":")[2];
   const text = atob(encoded);
   // The head's signatures are those of any proof, and have tests of their own.
   const end = text.lastIndexOf("\n\n");
   for (const changed of mutants(text.slice(0, end))) {
-    const whole = latin(response).replace(encoded, btoa(changed + text.slice(end)));
-    assert.doesNotMatch(await judge({ response: bytes(whole) }), /^(verified|soft)/, changed);
+    const file = latin(response).replace(encoded, btoa(changed + text.slice(end)));
+    assert.doesNotMatch(await verdictOf({ response: bytes(file) }), /^(verified|soft)/, changed);
   }
 });
 
-test("a receipt is about one exchange and one chain", async () => {
+test("a receipt is valid for only one exchange and one chain", async () => {
   const other = bytes(latin(request).replace("/kv/", "/kv/x"));
-  assert.equal(await judge({ request: other }), "receipt-other");
+  assert.equal(await verdictOf({ request: other }), "receipt-other");
   const plain = bytes(latin(policy).replace(/# quorate-layer2\/.*\n/g, ""));
-  assert.equal(await judge({ policy: plain }), "receipt-no-layer");
+  assert.equal(await verdictOf({ policy: plain }), "receipt-no-layer");
 });

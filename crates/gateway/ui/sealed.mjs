@@ -4,8 +4,8 @@ import { readFileSync } from "node:fs";
 
 const { subtle } = globalThis.crypto;
 const utf8 = (text) => new TextEncoder().encode(text);
-const joined = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
-const sha256 = async (...parts) => Buffer.from(await subtle.digest("SHA-256", joined(...parts)));
+const concat = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
+const sha256 = async (...parts) => Buffer.from(await subtle.digest("SHA-256", concat(...parts)));
 
 export const ORIGIN = "shop.example/quorate/5f2c9a17d0e84b63/bft";
 export const TIME_S = 1_763_658_123n;
@@ -22,7 +22,7 @@ export function example() {
 /** A verifier key: { name, kind, id, text, sign }. */
 async function makeKey(name, kind) {
   const pair = await subtle.generateKey("Ed25519", true, ["sign", "verify"]);
-  const material = joined([kind], new Uint8Array(await subtle.exportKey("raw", pair.publicKey)));
+  const material = concat([kind], new Uint8Array(await subtle.exportKey("raw", pair.publicKey)));
   return { ...(await named(name, material)), sign: (bytes) =>
     subtle.sign("Ed25519", pair.privateKey, bytes) };
 }
@@ -30,7 +30,7 @@ async function makeKey(name, kind) {
 /** A name with a type and a key: { name, id, text }. */
 export async function named(name, material) {
   const id = (await sha256(utf8(`${name}\n`), material)).subarray(0, 4);
-  return { name, id, text: `${name}+${id.toString("hex")}+${joined(material).toString("base64")}` };
+  return { name, id, text: `${name}+${id.toString("hex")}+${concat(material).toString("base64")}` };
 }
 
 /** Four replicas, and what they can be made to sign. */
@@ -45,16 +45,16 @@ export async function makeQuorum(origin = ORIGIN) {
     ...witnesses.map((key, replica) => `witness r${replica} ${key.text}\n`),
   ].join("");
   const line = ({ name, id }, ...parts) =>
-    `\u2014 ${name} ${joined(id, ...parts).toString("base64")}\n`;
+    `\u2014 ${name} ${concat(id, ...parts).toString("base64")}\n`;
   return {
     origin, keys, line, witnesses,
     policy: `${keys}group replicas 3 r0 r1 r2 r3\nquorum replicas\n`,
     logLine: async (replica, head) => line(logs[replica], await logs[replica].sign(utf8(head))),
     cosignerLine: async (replica, head, time = TIME_S) => {
       const key = witnesses[replica];
-      const stamp = Buffer.alloc(8);
-      stamp.writeBigUInt64BE(time);
-      return line(key, stamp, await key.sign(utf8(`cosignature/v1\ntime ${time}\n${head}`)));
+      const timestamp = Buffer.alloc(8);
+      timestamp.writeBigUInt64BE(time);
+      return line(key, timestamp, await key.sign(utf8(`cosignature/v1\ntime ${time}\n${head}`)));
     },
   };
 }
@@ -64,7 +64,7 @@ export async function makeQuorum(origin = ORIGIN) {
  * with these signature lines below the head, `fields` Quorate's own with this proof text.
  */
 export async function seal(exchange, { origin }) {
-  const salt = Uint8Array.from({ length: 16 }, (_, at) => at);
+  const salt = Uint8Array.from({ length: 16 }, (timestamp, at) => at);
   const state = `sha-256=:${Buffer.alloc(32, 9).toString("base64")}:`;
   const digest = (await sha256(salt, utf8(exchange))).toString("base64");
   const entry = "quorate-exchange/1\nindex 5\nepoch 0\ntime 1763658123456\n" +
@@ -100,6 +100,6 @@ export async function signatures(quorum, head, signers = [0, 1, 2]) {
 }
 
 /** `sha-256=:..:` of a content. */
-export async function digestOf(content) {
-  return `sha-256=:${(await sha256(utf8(content))).toString("base64")}:`;
+export async function digestOf(body) {
+  return `sha-256=:${(await sha256(utf8(body))).toString("base64")}:`;
 }

@@ -23,16 +23,16 @@ export class NotVerified extends Error {
   }
 }
 
-const REQUEST_FIELDS = [
+const REQUEST_HEADERS = [
   "content-type", "accept", "accept-language", "authorization", "cookie", "if-match",
   "if-none-match", "idempotency-key",
 ];
-const RESPONSE_FIELDS = [
+const RESPONSE_HEADERS = [
   "content-type", "etag", "location", "cache-control", "set-cookie", "quorate-covers",
 ];
 const TOKEN = /^[A-Za-z0-9!#$%&'*+.^_`|~-]+$/;
 const COVERED_VALUE = /^(?![\t ])[\t -~]*(?<![\t ])$/;
-const MOST = {
+const MAX = {
   exchange: 65535, proof: 65536, policy: 1 << 20, // bytes
   path: 63, signatures: 256, nesting: 32, lines: 1024,
 };
@@ -47,18 +47,18 @@ const MOST = {
  */
 export async function verify({ policy, request, response }) {
   const trusted = policy instanceof Policy ? policy : await parsePolicy(policy);
-  const asked = isBytes(request) ? parseRequest(request) : request;
-  const answered = isBytes(response) ? parseResponse(response, asked.method) : response;
-  const covers = single(answered.fields, "quorate-covers");
+  const sent = isBytes(request) ? parseRequest(request) : request;
+  const received = isBytes(response) ? parseResponse(response, sent.method) : response;
+  const covers = single(received.fields, "quorate-covers");
   const coverage = covers === undefined ? { request: [], response: [] } : parseCoverage(covers);
   const lines = [
-    ...(await requestLines(asked, trusted.authority, coverage)),
-    ...(await responseLines(asked, answered, coverage)),
+    ...(await requestLines(sent, trusted.authority, coverage)),
+    ...(await responseLines(sent, received, coverage)),
   ];
-  const facts = entryFacts(answered.fields);
-  checkLines(answered.status, lines);
+  const facts = entryFacts(received.fields);
+  checkLines(received.status, lines);
   const entry = await entryText(facts, lines);
-  const proof = parseProof(answered.fields);
+  const proof = parseProof(received.fields);
   if (proof.index !== facts.index) {
     fail("index-differs", `the proof is for entry ${proof.index}, the answer says ${facts.index}`);
   }
@@ -67,7 +67,7 @@ export async function verify({ policy, request, response }) {
     fail("not-in-log", "the entry is not in the log: what was answered is not what was agreed");
   }
   const { signers, replicas, names } = await checkHead(trusted, proof);
-  const key = single(asked.fields, "idempotency-key");
+  const key = single(sent.fields, "idempotency-key");
   return {
     verified: true,
     fresh: key !== undefined && /^([!#-[\]-~]+|"([ !#-[\]-~]|\\["\\])*")$/.test(key),
@@ -98,10 +98,11 @@ async function requestLines(request, authority, coverage) {
   TOKEN.test(method) || fail("request-method", "the method is not a token");
   /^\/[!-"$->@-~]*$/.test(path) || fail("request-path", "the path is not in origin form");
   /^\?[!-"$-~]*$/.test(query) || fail("request-query", "the query is not `?` and raw ASCII");
-  single(fields, "content-encoding") === undefined || coded();
-  single(fields, "content-range") === undefined || partial();
+  single(fields, "content-encoding") === undefined || failEncoded();
+  single(fields, "content-range") === undefined || failPartial();
   const digest = await contentDigest(body);
-  const members = all(fields, "content-digest").flatMap((line) => line.split(",")).map(trimmed);
+  const digestLines = valuesOf(fields, "content-digest");
+  const members = digestLines.flatMap((line) => line.split(",")).map(trimmed);
   const stated = members.filter((member) => member.startsWith("sha-256="));
   if (members.length > 0 && (stated.length === 0 || stated.some((one) => one !== digest))) {
     fail("content-digest-wrong", "the request's Content-Digest is not that of its content");
@@ -112,7 +113,7 @@ async function requestLines(request, authority, coverage) {
     ['"@path";req', path],
     ['"@query";req', query],
   ];
-  for (const name of [...REQUEST_FIELDS, ...coverage.request]) {
+  for (const name of [...REQUEST_HEADERS, ...coverage.request]) {
     const value = single(fields, name);
     if (value !== undefined) lines.push([`"${name}";req`, value]);
   }
@@ -122,10 +123,11 @@ async function requestLines(request, authority, coverage) {
 
 async function responseLines(request, response, coverage) {
   const { status, fields, body } = response;
-  single(fields, "content-encoding") === undefined || coded();
-  const names = [...RESPONSE_FIELDS, ...coverage.response];
-  names.includes("content-range") || all(fields, "content-range").length === 0 || partial();
-  if (!hasContent(request.method, status) && body.length > 0) {
+  single(fields, "content-encoding") === undefined || failEncoded();
+  const names = [...RESPONSE_HEADERS, ...coverage.response];
+  const isPartial = valuesOf(fields, "content-range").length > 0;
+  if (isPartial && !names.includes("content-range")) failPartial();
+  if (!hasBody(request.method, status) && body.length > 0) {
     fail("content-unexpected", "content where HEAD, 204 and 304 have none");
   }
   const digest = await contentDigest(body);
@@ -136,7 +138,8 @@ async function responseLines(request, response, coverage) {
   for (const name of names) {
     if (name === "set-cookie") {
       // Its field lines stay apart, each a byte sequence (RFC 9421, section 2.1.3).
-      const cookies = all(fields, name).map((value) => `:${base64(ascii(covered(name, value)))}:`);
+      const encode = (value) => `:${base64(ascii(checkCovered(name, value)))}:`;
+      const cookies = valuesOf(fields, name).map(encode);
       if (cookies.length > 0) lines.push(['"set-cookie";bs', cookies.join(", ")]);
     } else {
       const value = single(fields, name);
@@ -151,10 +154,10 @@ function checkLines(status, lines) {
   if (!Number.isInteger(status) || status < 200 || status > 599) {
     fail("response-status", `status ${status} is not that of a final response`);
   }
-  for (const [name, value] of lines) covered(name, value);
+  for (const [name, value] of lines) checkCovered(name, value);
 }
 
-function covered(name, value) {
+function checkCovered(name, value) {
   return COVERED_VALUE.test(value) ? value : fail("field-value", `${name} is not trimmed ASCII`);
 }
 
@@ -170,8 +173,8 @@ function parseCoverage(value) {
     else coverage.response.push(item);
   }
   for (const [names, always] of [
-    [coverage.request, REQUEST_FIELDS],
-    [coverage.response, RESPONSE_FIELDS],
+    [coverage.request, REQUEST_HEADERS],
+    [coverage.response, RESPONSE_HEADERS],
   ]) {
     for (const [at, name] of names.entries()) {
       if (!TOKEN.test(name) || /[A-Z]/.test(name)) {
@@ -190,19 +193,19 @@ function parseCoverage(value) {
 
 /** Quorate's own fields, each once and in its one form. */
 function entryFacts(fields) {
-  const own = (name, read) => {
+  const readHeader = (name, read) => {
     const value = read(required(fields, name));
     return value ?? fail("field-malformed", `the field \`${name}\` is malformed`);
   };
   return {
-    index: own("quorate-index", number),
-    epoch: own("quorate-epoch", number),
-    time: own("quorate-time", number),
-    state: own("quorate-state", (value) => {
+    index: readHeader("quorate-index", number),
+    epoch: readHeader("quorate-epoch", number),
+    time: readHeader("quorate-time", number),
+    state: readHeader("quorate-state", (value) => {
       const bytes = value.startsWith("sha-256=") ? byteSequence(value.slice(8)) : undefined;
       return bytes?.length === 32 ? value : undefined;
     }),
-    salt: own("quorate-salt", (value) => {
+    salt: readHeader("quorate-salt", (value) => {
       const bytes = byteSequence(value);
       return bytes?.length === 16 ? bytes : undefined;
     }),
@@ -213,7 +216,7 @@ async function entryText({ index, epoch, time, state, salt }, lines) {
   const text = lines.map(([name, value]) => `${name}: ${value}\n`).join("");
   const names = lines.map(([name]) => name).join(" ");
   const exchange = ascii(`${text}"@signature-params": (${names});tag="quorate-exchange/1"`);
-  if (exchange.length > MOST.exchange) {
+  if (exchange.length > MAX.exchange) {
     fail("exchange-too-long", `the exchange has ${exchange.length} bytes; 65,535 are allowed`);
   }
   const digest = base64(await sha256(salt, exchange));
@@ -228,17 +231,17 @@ function parseProof(fields) {
   const bytes = byteSequence(required(fields, "quorate-proof"));
   const text = bytes && utf8(bytes);
   text !== undefined || fail("field-malformed", "the field `quorate-proof` is malformed");
-  bytes.length <= MOST.proof || fail("proof-too-long", "the proof has more than 64 KiB");
-  const form = (right) =>
-    right || fail("proof-malformed", "not a tlog-proof of the form used here");
-  const [front, note] = halves(text, "\n\n");
-  form(note !== undefined);
+  bytes.length <= MAX.proof || fail("proof-too-long", "the proof has more than 64 KiB");
+  const expectForm = (isValid) =>
+    isValid || fail("proof-malformed", "not a tlog-proof of the form used here");
+  const [front, note] = splitOnce(text, "\n\n");
+  expectForm(note !== undefined);
   const [first, second, ...hashes] = front.split("\n");
-  form(first === "c2sp.org/tlog-proof@v1" && second?.startsWith("index "));
+  expectForm(first === "c2sp.org/tlog-proof@v1" && second?.startsWith("index "));
   const index = number(second.slice(6));
   const path = hashes.map((line) => unbase64(line));
-  form(index !== undefined && path.length <= MOST.path);
-  form(path.every((hash) => hash?.length === 32));
+  expectForm(index !== undefined && path.length <= MAX.path);
+  expectForm(path.every((hash) => hash?.length === 32));
   const head = parseNote(note);
   index < head.size || fail("index-beyond-head", "the proof's index is beyond its head");
   return { index, path, ...head };
@@ -246,20 +249,20 @@ function parseProof(fields) {
 
 /** A C2SP checkpoint: the head's three lines, an empty one, and signature lines. */
 function parseNote(text) {
-  const form = (right) => right || fail("checkpoint-malformed",
+  const expectForm = (isValid) => isValid || fail("checkpoint-malformed",
     "not a signed head: three lines, an empty one, and signature lines");
-  const [head, rest] = halves(text, "\n\n");
-  form(rest?.endsWith("\n"));
+  const [head, rest] = splitOnce(text, "\n\n");
+  expectForm(rest?.endsWith("\n"));
   const [origin, stated, root, ...more] = head.split("\n");
   const size = number(stated ?? "");
-  form(isKeyName(origin) && size !== undefined && more.length === 0);
-  form(unbase64(root ?? "")?.length === 32);
+  expectForm(isKeyName(origin) && size !== undefined && more.length === 0);
+  expectForm(unbase64(root ?? "")?.length === 32);
   const lines = rest.slice(0, -1).split("\n");
-  form(lines.length <= MOST.signatures);
+  expectForm(lines.length <= MAX.signatures);
   const signatures = lines.map((line) => {
-    const [name, encoded] = halves(line.startsWith("\u2014 ") ? line.slice(2) : "", " ");
+    const [name, encoded] = splitOnce(line.startsWith("\u2014 ") ? line.slice(2) : "", " ");
     const bytes = unbase64(encoded ?? "");
-    form(isKeyName(name) && bytes?.length > 4);
+    expectForm(isKeyName(name) && bytes?.length > 4);
     return { name, id: hex(bytes.subarray(0, 4)), bytes: bytes.subarray(4) };
   });
   return { origin, size, root, head: `${head}\n`, signatures };
@@ -267,16 +270,16 @@ function parseNote(text) {
 
 /** RFC 9162, section 2.1.3.2; undefined where the path does not fit the place and the size. */
 async function rootOfPath(leaf, { index, size, path }) {
-  let [place, last, root] = [index, size - 1n, leaf];
+  let [position, last, root] = [index, size - 1n, leaf];
   for (const sibling of path) {
     if (last === 0n) return undefined;
-    if (place & 1n || place === last) {
+    if (position & 1n || position === last) {
       root = await sha256([1], sibling, root);
-      while (place !== 0n && !(place & 1n)) [place, last] = [place >> 1n, last >> 1n];
+      while (position !== 0n && !(position & 1n)) [position, last] = [position >> 1n, last >> 1n];
     } else {
       root = await sha256([1], root, sibling);
     }
-    [place, last] = [place >> 1n, last >> 1n];
+    [position, last] = [position >> 1n, last >> 1n];
   }
   return last === 0n ? root : undefined;
 }
@@ -285,28 +288,28 @@ async function rootOfPath(leaf, { index, size, path }) {
 async function checkHead(policy, { origin, head, signatures }) {
   origin === policy.origin || fail("origin-differs", "the head is that of another log");
   const signed = new Set();
-  let logged = false;
+  let isLogSigned = false;
   for (const { name, id, bytes } of signatures) {
     // Lines of others are passed over; a wrong line of a key that is known condemns the head.
     const known = policy.keys.get(`${name} ${id}`);
     if (known === undefined) continue;
     const wrong = () => fail("signature-wrong", `the signature of ${name} is wrong`);
-    const stamp = known.kind === LOG ? 0 : 8;
-    if (bytes.length !== stamp + 64) wrong();
-    const time = bytes.subarray(0, stamp).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
+    const timeBytes = known.kind === LOG ? 0 : 8;
+    if (bytes.length !== timeBytes + 64) wrong();
+    const time = bytes.subarray(0, timeBytes).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
     if (time >= 1n << 63n) wrong();
     const message = known.kind === LOG ? head : `cosignature/v1\ntime ${time}\n${head}`;
-    if (!(await isSigned(known.key, ascii(message), bytes.subarray(stamp)))) wrong();
-    if (known.kind === LOG) logged = true;
+    if (!(await isSigned(known.key, ascii(message), bytes.subarray(timeBytes)))) wrong();
+    if (known.kind === LOG) isLogSigned = true;
     else signed.add(known);
   }
-  logged || fail("log-signature-missing", "no log of the policy signed the head");
-  const asked = witnessesOf(policy.quorum);
-  const names = asked.filter((key) => signed.has(key)).map((key) => key.name);
-  const count = { signers: names.length, replicas: asked.length, names };
-  if (!isMet(policy.quorum, signed)) {
-    const of = `${count.signers} of ${count.replicas} replicas signed`;
-    fail("quorum-missing", `${of}, which is no quorum of the policy`);
+  isLogSigned || fail("log-signature-missing", "no log of the policy signed the head");
+  const witnesses = witnessesOf(policy.quorum);
+  const names = witnesses.filter((key) => signed.has(key)).map((key) => key.name);
+  const count = { signers: names.length, replicas: witnesses.length, names };
+  if (!isSatisfied(policy.quorum, signed)) {
+    const summary = `${count.signers} of ${count.replicas} replicas signed`;
+    fail("quorum-missing", `${summary}, which is no quorum of the policy`);
   }
   return count;
 }
@@ -336,15 +339,15 @@ class Policy {
 /** Reads a policy, strictly; the result can be given to `verify` many times. */
 export async function parsePolicy(text) {
   const bytes = typeof text === "string" ? new TextEncoder().encode(text) : text;
-  bytes.length <= MOST.policy || fail("policy-too-long", "the policy has more than 1 MiB");
-  const content = utf8(bytes);
-  const isText = content !== undefined && (typeof text !== "string" || content === text);
-  if (!isText || !content.endsWith("\n") || /[\x00-\x08\x0b-\x1f\x7f]/.test(content)) {
+  bytes.length <= MAX.policy || fail("policy-too-long", "the policy has more than 1 MiB");
+  const source = utf8(bytes);
+  const isText = source !== undefined && (typeof text !== "string" || source === text);
+  if (!isText || !source.endsWith("\n") || /[\x00-\x08\x0b-\x1f\x7f]/.test(source)) {
     fail("policy-malformed", "the policy is not lines of text");
   }
   const policy = new Policy();
   const seen = { keys: new Set(), cosigners: new Set(), members: new Set(), lines: {} };
-  for (const [at, line] of content.slice(0, -1).split("\n").entries()) {
+  for (const [at, line] of source.slice(0, -1).split("\n").entries()) {
     const words = line.split(/[ \t]+/).filter((word) => word !== "");
     if (words.length === 0 || words[0].startsWith("#")) continue;
     await policyLine(policy, seen, words, (code, what) => fail(code, `line ${at + 1}: ${what}`));
@@ -384,7 +387,7 @@ async function policyLine(policy, seen, words, wrong) {
   } else {
     wrong("policy-malformed", "none of log, witness, group and quorum");
   }
-  seen.lines[kind] <= MOST.lines || wrong("policy-too-many", "more than 1024 lines of a kind");
+  seen.lines[kind] <= MAX.lines || wrong("policy-too-many", "more than 1024 lines of a kind");
 }
 
 function policyGroup(policy, seen, [stated, ...members], wrong) {
@@ -400,15 +403,15 @@ function policyGroup(policy, seen, [stated, ...members], wrong) {
     return policy.names.get(member);
   });
   const depth = 1 + Math.max(...parts.map((part) => part.depth));
-  depth <= MOST.nesting || wrong("policy-nesting", "groups nest too deeply");
+  depth <= MAX.nesting || wrong("policy-nesting", "groups nest too deeply");
   return { threshold: Number(threshold), members: parts, depth };
 }
 
 /** `NAME+ID+BASE64`: a sound key of the kind asked for, that stood nowhere before. */
 async function policyKey(policy, seen, text, kind, wrong) {
   const malformed = () => wrong("key-malformed", "not a verifier key of the form NAME+ID+BASE64");
-  const [name, rest] = halves(text, "+");
-  const [stated, encoded] = halves(rest ?? "", "+");
+  const [name, rest] = splitOnce(text, "+");
+  const [stated, encoded] = splitOnce(rest ?? "", "+");
   const material = unbase64(encoded ?? "");
   if (!isKeyName(name) || encoded === undefined || !material?.length) malformed();
   if (material[0] !== LOG && material[0] !== COSIGNER) {
@@ -430,9 +433,9 @@ async function policyKey(policy, seen, text, kind, wrong) {
   return key;
 }
 
-function isMet(part, signed) {
+function isSatisfied(part, signed) {
   if (part.key !== undefined) return signed.has(part.key);
-  return part.members.filter((member) => isMet(member, signed)).length >= part.threshold;
+  return part.members.filter((member) => isSatisfied(member, signed)).length >= part.threshold;
 }
 
 function witnessesOf(part) {
@@ -447,7 +450,7 @@ export function parseRequest(file) {
   const [, method, path, query] =
     /^([!#$%&'*+.^_`|~A-Za-z0-9-]+) (\/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP\/1\.1$/.exec(start) ??
     fail("file-start-line", "the request line is not one of HTTP/1.1 in origin form");
-  all(fields, "host").length === 1 || fail("file-host", "a request has exactly one Host");
+  valuesOf(fields, "host").length === 1 || fail("file-host", "a request has exactly one Host");
   checkLength(fields, body);
   return { method, path, query: query ?? "?", fields, body };
 }
@@ -460,8 +463,8 @@ export function parseResponse(file, method) {
   digits.startsWith("1") && fail("file-interim", "an interim response was saved");
   /^[2-5]/.test(digits) || fail("file-start-line", `no status: ${digits}`);
   const status = Number(digits);
-  if (hasContent(method, status)) checkLength(fields, body);
-  else if (body.length > 0 || all(fields, "content-length").length > 1) badLength();
+  if (hasBody(method, status)) checkLength(fields, body);
+  else if (body.length > 0 || valuesOf(fields, "content-length").length > 1) failLength();
   return { status, fields, body };
 }
 
@@ -474,19 +477,19 @@ function messageParts(file) {
   const malformed = () => fail("file-header-line", "a header line is malformed");
   if (lines.some((line) => /[\x00-\x08\x0a-\x1f\x7f]/.test(line))) malformed();
   const fields = lines.slice(1).map((line) => {
-    const [name, value] = halves(line, ":");
+    const [name, value] = splitOnce(line, ":");
     return value !== undefined && TOKEN.test(name) ? [name, trimmed(value)] : malformed();
   });
-  if (all(fields, "transfer-encoding").length > 0) {
+  if (valuesOf(fields, "transfer-encoding").length > 0) {
     fail("file-transfer-encoding", "Transfer-Encoding has no place in a saved file");
   }
   return { start: lines[0], fields, body: file.slice(end + 4) };
 }
 
 function checkLength(fields, body) {
-  const values = all(fields, "content-length");
+  const values = valuesOf(fields, "content-length");
   const length = values.length === 0 ? 0n : number(values[0]);
-  if (values.length > 1 || length !== BigInt(body.length)) badLength();
+  if (values.length > 1 || length !== BigInt(body.length)) failLength();
 }
 
 // ---- Ed25519, by the strict rule -------------------------------------------------------------
@@ -539,16 +542,16 @@ function littleEndian(bytes) {
 
 /** Whether a number, not zero, has a root modulo P: its Jacobi symbol. */
 function isSquare(number) {
-  let [top, bottom, right] = [number, P, true];
+  let [top, bottom, isPositive] = [number, P, true];
   while (top !== 0n) {
     while (!(top & 1n)) {
       top >>= 1n;
-      if ([3n, 5n].includes(bottom & 7n)) right = !right;
+      if ([3n, 5n].includes(bottom & 7n)) isPositive = !isPositive;
     }
-    if ((top & 3n) === 3n && (bottom & 3n) === 3n) right = !right;
+    if ((top & 3n) === 3n && (bottom & 3n) === 3n) isPositive = !isPositive;
     [top, bottom] = [bottom % top, top];
   }
-  return right && bottom === 1n;
+  return isPositive && bottom === 1n;
 }
 
 // ---- Small forms -----------------------------------------------------------------------------
@@ -557,26 +560,26 @@ function fail(code, message) {
   throw new NotVerified(code, message);
 }
 
-const coded = () => fail("content-coded", "a coded content cannot be checked");
-const partial = () => fail("content-partial", "a part of a content cannot be checked");
-const badLength = () => fail("file-content-length", "Content-Length does not fit the content");
+const failEncoded = () => fail("content-coded", "a coded content cannot be checked");
+const failPartial = () => fail("content-partial", "a part of a content cannot be checked");
+const failLength = () => fail("file-content-length", "Content-Length does not fit the content");
 
 const isBytes = (value) => value instanceof Uint8Array;
-const hasContent = (method, status) => method !== "HEAD" && status !== 204 && status !== 304;
+const hasBody = (method, status) => method !== "HEAD" && status !== 204 && status !== 304;
 const trimmed = (value) => value.replace(/^[\t ]+/, "").replace(/(?<![\t ])[\t ]+$/, "");
 
 /** The trimmed values of all fields of a name. */
-function all(fields, name) {
-  const same = fields.filter(([other]) => other.length === name.length && lower(other) === name);
-  return same.map(([, value]) => trimmed(value));
+function valuesOf(fields, name) {
+  const hasName = ([other]) => other.length === name.length && lowerAscii(other) === name;
+  return fields.filter(hasName).map(([, value]) => trimmed(value));
 }
 
 /** Only ASCII letters: others have lower-case forms within ASCII. */
-const lower = (name) => name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+const lowerAscii = (name) => name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
 
 /** The value of a field that stands at most once. */
 function single(fields, name) {
-  const values = all(fields, name);
+  const values = valuesOf(fields, name);
   values.length < 2 || fail("field-repeated", `the field \`${name}\` is repeated`);
   return values[0];
 }
@@ -586,7 +589,7 @@ function required(fields, name) {
 }
 
 /** Around the first separator; the second half is undefined where there is none. */
-function halves(text, separator) {
+function splitOnce(text, separator) {
   const at = text.indexOf(separator);
   return at < 0 ? [text] : [text.slice(0, at), text.slice(at + separator.length)];
 }
@@ -614,8 +617,8 @@ function unbase64(text) {
 
 /** `:..:`, a byte sequence of RFC 8941. */
 function byteSequence(value) {
-  const isOne = value.length >= 2 && value.startsWith(":") && value.endsWith(":");
-  return isOne ? unbase64(value.slice(1, -1)) : undefined;
+  const hasColons = value.length >= 2 && value.startsWith(":") && value.endsWith(":");
+  return hasColons ? unbase64(value.slice(1, -1)) : undefined;
 }
 
 function latin1(bytes) {
@@ -639,13 +642,13 @@ function utf8(bytes) {
 }
 
 async function sha256(...parts) {
-  const whole = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
+  const joined = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
   let at = 0;
   for (const part of parts) {
-    whole.set(part, at);
+    joined.set(part, at);
     at += part.length;
   }
-  return new Uint8Array(await subtle().digest("SHA-256", whole));
+  return new Uint8Array(await subtle().digest("SHA-256", joined));
 }
 
 const contentDigest = async (body) => `sha-256=:${base64(await sha256(body))}:`;

@@ -13,7 +13,7 @@ const text = (bytes) => Buffer.from(bytes).toString("latin1");
 const bytes = (text) => new Uint8Array(Buffer.from(text, "latin1"));
 
 /** The verdict as one line, or the code of what is wrong. */
-async function judge(exchange) {
+async function verdictOf(exchange) {
   try {
     return sentence(await verify(exchange));
   } catch (error) {
@@ -47,17 +47,17 @@ test("the worked example is verified", async () => {
 test("rules about answers in the policy are comments", async () => {
   const rules = bytes("# quorate-answers/1 not-covered json-spelling\n# quorate-answers/1 x\n");
   const whole = example();
-  const verdict = await judge({ ...whole, policy: new Uint8Array([...rules, ...whole.policy]) });
-  assert.equal(verdict, "verified: 3 of 4 replicas, entry 5");
+  const policy = new Uint8Array([...rules, ...whole.policy]);
+  assert.equal(await verdictOf({ ...whole, policy }), "verified: 3 of 4 replicas, entry 5");
 });
 
-test("objects and a policy that was read before are verified as files are", async () => {
+test("parsed objects and a parsed policy give the same verdict as files", async () => {
   const { policy, request, response } = example();
-  const read = await parsePolicy(text(policy));
-  const asked = parseRequest(request);
-  assert.deepEqual([asked.method, asked.path, asked.query], ["POST", "/orders", "?"]);
+  const parsedPolicy = await parsePolicy(text(policy));
+  const parsed = parseRequest(request);
+  assert.deepEqual([parsed.method, parsed.path, parsed.query], ["POST", "/orders", "?"]);
   const verdict = await verify({
-    policy: read, request: asked, response: parseResponse(response, asked.method),
+    policy: parsedPolicy, request: parsed, response: parseResponse(response, parsed.method),
   });
   assert.deepEqual(verdict, await verify(example()));
 });
@@ -65,10 +65,10 @@ test("objects and a policy that was read before are verified as files are", asyn
 // ---- One byte changed, everywhere
 
 /** Fields of the example that no rule asks for; Host's value is one that does not matter. */
-const FREE = /^(User-Agent|Link|Server-Timing)$/i;
+const UNCHECKED = /^(User-Agent|Link|Server-Timing)$/i;
 
 /** Which bytes of a message's head may change how: "bound", "name", "free" or "host" each. */
-function places(file) {
+function byteKinds(file) {
   const whole = text(file);
   const kinds = Array(file.length).fill("bound");
   let at = 0;
@@ -79,7 +79,7 @@ function places(file) {
       kinds.fill("blank", at + reason - 1, at + reason);
     } else {
       const [name] = line.split(":");
-      const isFree = FREE.test(name);
+      const isFree = UNCHECKED.test(name);
       kinds.fill(isFree ? "free" : "name", at, at + name.length);
       const value = at + name.length + 2;
       const ignored = isFree || name === "Host";
@@ -114,10 +114,10 @@ for (const part of ["request", "response"]) {
   test(`every changed byte of the ${part} is refused, unless nothing covers it`, async () => {
     const whole = example();
     const policy = await parsePolicy(whole.policy);
-    const kinds = places(whole[part]);
+    const kinds = byteKinds(whole[part]);
     let refused = 0;
     for (const [at, how, file] of changes(whole[part])) {
-      const verdict = await judge({ ...whole, policy, [part]: file });
+      const verdict = await verdictOf({ ...whole, policy, [part]: file });
       if (!verdict.startsWith("verified")) {
         refused += 1;
         continue;
@@ -137,11 +137,11 @@ for (const part of ["request", "response"]) {
   });
 }
 
-test("every changed byte of the policy is refused, or changes only who is asked", async () => {
+test("every changed byte of the policy is refused, unless the change is harmless", async () => {
   const whole = example();
   const survivors = [];
   for (const [at, how, policy] of changes(whole.policy)) {
-    const verdict = await judge({ ...whole, policy });
+    const verdict = await verdictOf({ ...whole, policy });
     if (verdict.startsWith("verified")) survivors.push([at, how, verdict]);
   }
   // What survives: blanks around words, empty lines, and a threshold of at most 3. No key does,
@@ -184,8 +184,9 @@ const PLAIN = {
   },
 };
 
-test("without a key an answer is verified, and not fresh", async () => {
-  assert.equal(await judge(await sealed(PLAIN)), "verified, not fresh: 3 of 4 replicas, entry 5");
+test("without an idempotency key, a response is verified but not fresh", async () => {
+  const verdict = await verdictOf(await sealed(PLAIN));
+  assert.equal(verdict, "verified, not fresh: 3 of 4 replicas, entry 5");
 });
 
 test("a name below localhost has development keys", async () => {
@@ -200,7 +201,7 @@ test("a name below localhost has development keys", async () => {
   }
 });
 
-test("a service's own fields, cookies and queries are covered", async () => {
+test("a service's own headers, cookies and queries are covered", async () => {
   const covers = "x-api-key;req, x-total";
   const base = `"@method";req: GET\n"@authority";req: shop.example\n"@path";req: /a%2fb\n` +
     `"@query";req: ?q=%C3%A9&\n"accept";req: \n"idempotency-key";req: "a\\"b"\n` +
@@ -218,7 +219,7 @@ test("a service's own fields, cookies and queries are covered", async () => {
   const fields = [["x-total", "7"], ["Set-Cookie", "a=1"], ["set-cookie", "b=2 "],
     ["content-digest", EMPTY], ["Quorate-Covers", covers]];
   const whole = await sealed({ base, request, response: { status: 200, fields, body: bytes("") } });
-  assert.equal(await judge(whole), "verified: 3 of 4 replicas, entry 5");
+  assert.equal(await verdictOf(whole), "verified: 3 of 4 replicas, entry 5");
   const other = (fields, from, to) =>
     fields.map(([name, value]) => [name, name.toLowerCase() === from ? to : value]);
   for (const [side, name, value, code] of [
@@ -238,7 +239,7 @@ test("a service's own fields, cookies and queries are covered", async () => {
     ["response", "quorate-covers", "content-digest;req", "covers-reserved"],
   ]) {
     const part = { ...whole[side], fields: other(whole[side].fields, name, value) };
-    assert.equal(await judge({ ...whole, [side]: part }), code, `${name}: ${value}`);
+    assert.equal(await verdictOf({ ...whole, [side]: part }), code, `${name}: ${value}`);
   }
   for (const [side, fields, code] of [
     ["request", [["Accept", "a"]], "field-repeated"],
@@ -255,24 +256,24 @@ test("a service's own fields, cookies and queries are covered", async () => {
     ["response", [["X-Anything", "a"]], "verified: 3 of 4 replicas, entry 5"],
   ]) {
     const part = { ...whole[side], fields: [...whole[side].fields, ...fields] };
-    assert.equal(await judge({ ...whole, [side]: part }), code, `${fields}`);
+    assert.equal(await verdictOf({ ...whole, [side]: part }), code, `${fields}`);
   }
 });
 
-test("HEAD, 204 and 304 have no content", async () => {
+test("HEAD, 204 and 304 have no body", async () => {
   for (const [method, status] of [["HEAD", 200], ["PUT", 204], ["GET", 304]]) {
     const base = PLAIN.base.replace("GET", method).replace(": 200", `: ${status}`)
       .replace(await digestOf("hi"), EMPTY);
     const response = { status, fields: [["Content-Digest", EMPTY]], body: bytes("") };
     const request = { ...PLAIN.request, method };
     const whole = await sealed({ base, request, response });
-    assert.match(await judge(whole), /^verified, /);
+    assert.match(await verdictOf(whole), /^verified, /);
     whole.response.body = bytes("hi");
-    assert.equal(await judge(whole), "content-unexpected");
+    assert.equal(await verdictOf(whole), "content-unexpected");
   }
 });
 
-test("what cannot be a request or a final response is refused", async () => {
+test("an invalid request or final response is refused", async () => {
   const whole = await sealed(PLAIN);
   for (const [side, change, code] of [
     ["request", { method: "G T" }, "request-method"],
@@ -291,18 +292,18 @@ test("what cannot be a request or a final response is refused", async () => {
     ["response", { body: bytes("ho") }, "content-digest-wrong"],
     ["response", { fields: whole.response.fields.slice(1) }, "field-missing"],
   ]) {
-    assert.equal(await judge({ ...whole, [side]: { ...whole[side], ...change } }), code);
+    assert.equal(await verdictOf({ ...whole, [side]: { ...whole[side], ...change } }), code);
   }
   const long = { ...whole.request, path: `/${"a".repeat(65_535)}` };
-  assert.equal(await judge({ ...whole, request: long }), "exchange-too-long");
+  assert.equal(await verdictOf({ ...whole, request: long }), "exchange-too-long");
 });
 
 // ---- Numbers, base64, files
 
-test("Quorate's own fields have one form each", async () => {
+test("Quorate's own headers must be canonical", async () => {
   for (const value of ["05", "+5", "5 5", "5;a", "0x5", "", "-5", "9223372036854775808", "5.0"]) {
-    const code = await judge(replaced("response", "Quorate-Index: 5", `Quorate-Index: ${value}`));
-    assert.equal(code, "field-malformed", value);
+    const exchange = replaced("response", "Quorate-Index: 5", `Quorate-Index: ${value}`);
+    assert.equal(await verdictOf(exchange), "field-malformed", value);
   }
   for (const [from, to, code] of [
     ["Quorate-Index: 5", "Quorate-Index: 6", "index-differs"],
@@ -317,11 +318,11 @@ test("Quorate's own fields have one form each", async () => {
     ["Quorate-Proof: :Y", "Quorate-Proof: Y", "field-malformed"],
     ["Content-Digest: sha-256", "Content-Digest: sha-512=:AA==:, sha-256", "content-digest-wrong"],
   ]) {
-    assert.equal(await judge(replaced("response", from, to)), code, to);
+    assert.equal(await verdictOf(replaced("response", from, to)), code, to);
   }
 });
 
-test("files have one form", async () => {
+test("saved files must be canonical", async () => {
   for (const [part, from, to, code] of [
     ["request", "HTTP/1.1", "HTTP/1.0", "file-start-line"],
     ["request", "/orders", "http://a/orders", "file-start-line"],
@@ -342,24 +343,24 @@ test("files have one form", async () => {
     ["response", "Link:", "Transfer-Encoding: chunked\r\nLink:", "file-transfer-encoding"],
     ["response", "Link:", "Li\rnk:", "file-header-line"],
   ]) {
-    assert.equal(await judge(replaced(part, from, to)), code, to);
+    assert.equal(await verdictOf(replaced(part, from, to)), code, to);
   }
 });
 
 // ---- The proof's text and its signatures
 
 /** The example's exchange with another proof text around it. */
-async function judged(proof, lines) {
+async function verdictWithProof(proof, lines) {
   const { head, proof: text, fields } = await seal(PLAIN.base, quorum);
   const whole = await sealed(PLAIN);
   const own = fields(proof(text(lines ? await lines(head) : await signatures(quorum, head))));
   const response = { ...PLAIN.response, fields: [...PLAIN.response.fields, ...own] };
-  return judge({ ...whole, response });
+  return verdictOf({ ...whole, response });
 }
 
 const VERIFIED = "verified, not fresh: 3 of 4 replicas, entry 5";
 
-test("a proof's text has one form", async () => {
+test("the text of a proof must be canonical", async () => {
   const cases = [
     [(proof) => proof, VERIFIED],
     [(proof) => proof.slice(0, -1), "checkpoint-malformed"],
@@ -388,10 +389,12 @@ test("a proof's text has one form", async () => {
     [(proof) => proof + quorum.line({ name: "a\u00a0b", id: [1, 2, 3, 4] }, [5]),
       "checkpoint-malformed"],
   ];
-  for (const [change, outcome] of cases) assert.equal(await judged(change), outcome, `${change}`);
+  for (const [change, outcome] of cases) {
+    assert.equal(await verdictWithProof(change), outcome, `${change}`);
+  }
 });
 
-test("a signer counts once, strangers not at all, and a wrong line condemns the head", async () => {
+test("each known signer counts once, and one invalid signature invalidates the head", async () => {
   const log = (head) => quorum.logLine(0, head);
   const cosigned = (head, signers) => signatures(quorum, head, signers);
   const whole = (head) => cosigned(head, [0, 1, 2]);
@@ -420,7 +423,7 @@ test("a signer counts once, strangers not at all, and a wrong line condemns the 
       "quorum-missing"],
   ];
   for (const [lines, outcome] of cases) {
-    assert.equal(await judged((proof) => proof, lines), outcome, `${lines}`);
+    assert.equal(await verdictWithProof((proof) => proof, lines), outcome, `${lines}`);
   }
 });
 
@@ -435,17 +438,17 @@ test("S must be below L, and R an encoding of a point that is not of small order
     const [front, r, s] = [all.subarray(4, 12), all.subarray(12, 44), all.subarray(44)];
     return lines + quorum.line(quorum.witnesses[3], front, ...change(r, s));
   };
-  const outcome = (change) => judged((proof) => proof, altered(change));
+  const outcome = (change) => verdictWithProof((proof) => proof, altered(change));
   assert.equal(await outcome((r, s) => [r, s]), VERIFIED.replace("3 of", "4 of"));
   assert.equal(await outcome((r, s) => [r, little(number(s) + L)]), "signature-wrong");
-  for (const r of WEAK) {
-    assert.equal(await outcome((_, s) => [r, s]), "signature-wrong");
+  for (const r of WEAK_POINTS) {
+    assert.equal(await outcome((parsed, s) => [r, s]), "signature-wrong");
     assert.equal(await outcome(() => [r, Buffer.alloc(32)]), "signature-wrong");
   }
 });
 
 /** All encodings of points of small order, other ones than the canonical included. */
-const WEAK = [
+const WEAK_POINTS = [
   "00".repeat(32), `01${"00".repeat(31)}`, `${"00".repeat(31)}80`, `01${"00".repeat(30)}80`,
   `ec${"ff".repeat(30)}7f`, `ec${"ff".repeat(31)}`, `ed${"ff".repeat(30)}7f`,
   `ed${"ff".repeat(31)}`, `ee${"ff".repeat(30)}7f`, `ee${"ff".repeat(31)}`,
@@ -455,7 +458,7 @@ const WEAK = [
   "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc85",
 ].map((text) => Buffer.from(text, "hex"));
 
-test("a head is checked by itself, too", async () => {
+test("a head can be verified without an exchange", async () => {
   const { head } = await seal(PLAIN.base, quorum);
   const checkpoint = `${head}\n${await signatures(quorum, head)}`;
   const { signers, replicas, size } = await verifyCheckpoint({ policy: quorum.policy, checkpoint });
@@ -472,19 +475,19 @@ test("a head is checked by itself, too", async () => {
 
 // ---- The policy
 
-test("weak keys, and what is no point, are refused even where nothing uses them", async () => {
+test("weak keys and invalid points are refused even if nothing uses them", async () => {
   const beyond = Buffer.from(`f0${"ff".repeat(30)}7f`, "hex"); // p + 3, which would be sound
   const none = Buffer.from(`02${"00".repeat(31)}`, "hex"); // no point has this height
-  for (const key of [...WEAK, beyond, none]) {
+  for (const key of [...WEAK_POINTS, beyond, none]) {
     const weak = await named("weak.example", [4, ...key]);
     const policy = `${quorum.policy}witness weak ${weak.text}\n`;
-    const code = await judge({ ...(await sealed(PLAIN)), policy });
+    const code = await verdictOf({ ...(await sealed(PLAIN)), policy });
     assert.equal(code, "key-weak", key.toString("hex"));
   }
 });
 
-test("a policy has one meaning, or is refused", async () => {
-  const right = quorum.policy;
+test("an ambiguous or malformed policy is refused", async () => {
+  const valid = quorum.policy;
   const [first] = quorum.keys.split("\n");
   const cosigner = quorum.witnesses[0];
   const material = Buffer.from(cosigner.text.split("+").slice(2).join("+"), "base64");
@@ -529,20 +532,20 @@ test("a policy has one meaning, or is refused", async () => {
     [cosigner.text, cosigner.text.replace(/\+(?=[^+]*\+)/, "+ "), "key-malformed"],
   ];
   for (const [from, to, outcome] of changes) {
-    assert.ok(right.includes(from), from);
-    const policy = right.replace(from, to);
-    const verdict = await judge({ ...(await sealed(PLAIN)), policy });
+    assert.ok(valid.includes(from), from);
+    const policy = valid.replace(from, to);
+    const verdict = await verdictOf({ ...(await sealed(PLAIN)), policy });
     assert.equal(verdict, outcome, `${from} -> ${to}`);
   }
-  const empty = await judge({ ...(await sealed(PLAIN)), policy: "" });
+  const empty = await verdictOf({ ...(await sealed(PLAIN)), policy: "" });
   assert.equal(empty, "policy-malformed");
-  const alone = right.split("\n").filter((line) => !line.startsWith("log")).join("\n");
-  assert.equal(await judge({ ...(await sealed(PLAIN)), policy: alone }), "policy-no-log");
-  const long = await judge({ ...(await sealed(PLAIN)), policy: "#".repeat(1 << 20) + right });
+  const alone = valid.split("\n").filter((line) => !line.startsWith("log")).join("\n");
+  assert.equal(await verdictOf({ ...(await sealed(PLAIN)), policy: alone }), "policy-no-log");
+  const long = await verdictOf({ ...(await sealed(PLAIN)), policy: "#".repeat(1 << 20) + valid });
   assert.equal(long, "policy-too-long");
 });
 
-test("groups nest, and a group's count is that of the witnesses below it", async () => {
+test("groups nest, and the verdict counts the witnesses in them", async () => {
   const nested = (text) => `${quorum.keys}${text}`;
   const cases = [
     ["group a 2 r0 r1\ngroup b 2 r2 r3\ngroup c any a b\nquorum c\n", VERIFIED],
@@ -551,7 +554,7 @@ test("groups nest, and a group's count is that of the witnesses below it", async
       "verified, not fresh: 2 of 3 replicas, entry 5"],
   ];
   for (const [text, outcome] of cases) {
-    assert.equal(await judge({ ...(await sealed(PLAIN)), policy: nested(text) }), outcome);
+    assert.equal(await verdictOf({ ...(await sealed(PLAIN)), policy: nested(text) }), outcome);
   }
   const deep = (depth) => {
     const lines = ["group g1 1 r0"];
@@ -559,8 +562,8 @@ test("groups nest, and a group's count is that of the witnesses below it", async
     return nested(`${lines.join("\n")}\nquorum g${depth}\n`);
   };
   const whole = await sealed(PLAIN);
-  assert.match(await judge({ ...whole, policy: deep(32) }), /^verified, .* 1 of 1/);
-  assert.equal(await judge({ ...whole, policy: deep(33) }), "policy-nesting");
+  assert.match(await verdictOf({ ...whole, policy: deep(32) }), /^verified, .* 1 of 1/);
+  assert.equal(await verdictOf({ ...whole, policy: deep(33) }), "policy-nesting");
 });
 
 // ---- Platforms
@@ -582,10 +585,10 @@ test("without WebCrypto, or without Ed25519 in it, nothing is accepted", async (
       [{ subtle: without }, "ed25519-unavailable"],
     ]) {
       Object.defineProperty(globalThis, "crypto", { value: crypto, configurable: true });
-      assert.equal(await judge(example()), code);
+      assert.equal(await verdictOf(example()), code);
     }
   } finally {
     Object.defineProperty(globalThis, "crypto", original);
   }
-  assert.equal(await judge(example()), "verified: 3 of 4 replicas, entry 5");
+  assert.equal(await verdictOf(example()), "verified: 3 of 4 replicas, entry 5");
 });

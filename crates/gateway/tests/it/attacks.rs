@@ -1,8 +1,8 @@
 //! What no honest client sends. Each gets one problem with a code; nothing is ordered.
 
 use crate::{
-    backend::{AUTHORITY, Front},
-    client::{Client, problem, refused},
+    backend::{AUTHORITY, TestGateway},
+    client::{Client, expect_refusal, problem},
 };
 use tokio::io::AsyncWriteExt as _;
 
@@ -10,26 +10,26 @@ fn head(line: &str, headers: &str) -> String {
     format!("{line} HTTP/1.1\r\nHost: {AUTHORITY}\r\n{headers}\r\n")
 }
 
-async fn each_refused(front: &Front, cases: &[(String, u16, &str)]) {
+async fn assert_all_refused(gateway: &TestGateway, cases: &[(String, u16, &str)]) {
     for (bytes, status, code) in cases {
-        let seen = refused(front.address, bytes).await;
+        let seen = expect_refusal(gateway.address, bytes).await;
         assert_eq!(seen, (*status, (*code).to_owned()), "{bytes:.100?}");
     }
-    assert!(front.replicas.requests().is_empty());
-    assert_eq!(front.counters.refused(), cases.len() as u64);
+    assert!(gateway.replicas.requests().is_empty());
+    assert_eq!(gateway.counters.refused(), cases.len() as u64);
 }
 
 #[tokio::test]
 async fn ambiguous_framing_is_refused() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     let both = "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n";
-    let turned = "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n";
+    let reversed = "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n";
     let smuggled = "0\r\n\r\nGET /admin HTTP/1.1\r\nHost: shop.example\r\n\r\n";
-    each_refused(
-        &front,
+    assert_all_refused(
+        &gateway,
         &[
             (head("POST /a", both) + smuggled, 400, "framing-ambiguous"),
-            (head("POST /a", turned) + smuggled, 400, "framing-ambiguous"),
+            (head("POST /a", reversed) + smuggled, 400, "framing-ambiguous"),
             (
                 head("POST /a", &"Content-Length: 5\r\n".repeat(2)) + "hello",
                 400,
@@ -58,7 +58,7 @@ async fn ambiguous_framing_is_refused() {
 
 #[tokio::test]
 async fn bad_chunks_are_refused() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     let chunked = head("POST /echo", "Transfer-Encoding: chunked\r\n");
     for bad in [
         "x\r\n",
@@ -69,24 +69,24 @@ async fn bad_chunks_are_refused() {
         "0x5\r\nhello\r\n0\r\n\r\n",
         "5;a\nb\r\nhello\r\n0\r\n\r\n",
     ] {
-        let seen = refused(front.address, format!("{chunked}{bad}")).await;
+        let seen = expect_refusal(gateway.address, format!("{chunked}{bad}")).await;
         assert_eq!(seen, (400, "body-malformed".to_owned()), "{bad:?}");
     }
     for partial in [chunked + "5\r\nhel", head("POST /a", "Content-Length: 5\r\n") + "hel"] {
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         client.write(partial).await;
         client.socket.shutdown().await.unwrap();
         assert_eq!(problem(&client.read("POST").await), (400, "body-malformed".to_owned()));
         assert!(client.is_closed().await);
     }
-    assert!(front.replicas.requests().is_empty());
+    assert!(gateway.replicas.requests().is_empty());
 }
 
 #[tokio::test]
 async fn targets_in_other_forms_are_refused() {
-    let front = Front::start().await;
-    each_refused(
-        &front,
+    let gateway = TestGateway::start().await;
+    assert_all_refused(
+        &gateway,
         &[
             (head("GET http://other.example/a", ""), 421, "host-foreign"),
             (head("GET shop.example", ""), 400, "target-form"),
@@ -110,21 +110,21 @@ async fn targets_in_other_forms_are_refused() {
 }
 
 #[tokio::test]
-async fn a_refused_head_request_gets_no_content() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+async fn a_refused_head_request_gets_no_body() {
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     client.write(head("HEAD /a#b", "")).await;
-    let answer = client.read("HEAD").await;
-    assert_eq!((answer.status, answer.body.len()), (400, 0));
+    let response = client.read("HEAD").await;
+    assert_eq!((response.status, response.body.len()), (400, 0));
     assert!(client.is_closed().await);
 }
 
 #[tokio::test]
-async fn hosts_are_named_once_and_rightly() {
-    let front = Front::start().await;
+async fn a_request_must_name_exactly_one_known_host() {
+    let gateway = TestGateway::start().await;
     let get = |hosts: &str| format!("GET /a HTTP/1.1\r\n{hosts}\r\n");
-    each_refused(
-        &front,
+    assert_all_refused(
+        &gateway,
         &[
             (get(""), 400, "host-missing"),
             (get("Host: evil.example\r\n"), 421, "host-foreign"),
@@ -142,17 +142,17 @@ async fn hosts_are_named_once_and_rightly() {
         ],
     )
     .await;
-    let mut client = Client::connect(front.address).await;
+    let mut client = Client::connect(gateway.address).await;
     client.write("GET /a HTTP/1.1\r\nhOST: SHOP.example\r\n\r\n").await;
     assert_eq!(client.read("GET").await.status, 404);
 }
 
 #[tokio::test]
-async fn single_fields_stand_once_and_covered_ones_are_ascii() {
-    let front = Front::start().await;
-    let twice = |field: &str| head("GET /a", &format!("{field}\r\n{field}\r\n"));
-    each_refused(
-        &front,
+async fn covered_headers_must_be_ascii_and_single_ones_must_not_repeat() {
+    let gateway = TestGateway::start().await;
+    let twice = |header: &str| head("GET /a", &format!("{header}\r\n{header}\r\n"));
+    assert_all_refused(
+        &gateway,
         &[
             (twice("Content-Type: a/b"), 400, "field-repeated"),
             (twice("Authorization: Bearer x"), 400, "field-repeated"),
@@ -175,11 +175,11 @@ async fn single_fields_stand_once_and_covered_ones_are_ascii() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_ordered_is_refused() {
-    let front = Front::start().await;
+async fn a_request_that_cannot_be_ordered_is_refused() {
+    let gateway = TestGateway::start().await;
     let websocket = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
-    each_refused(
-        &front,
+    assert_all_refused(
+        &gateway,
         &[
             (head("GET /a", websocket), 501, "upgrade-unsupported"),
             (head("GET /a", "Accept: text/event-stream\r\n"), 501, "event-stream-unsupported"),
@@ -197,8 +197,8 @@ async fn what_cannot_be_ordered_is_refused() {
 }
 
 #[tokio::test]
-async fn garbage_is_refused_whatever_it_is() {
-    let front = Front::start().await;
+async fn garbage_is_refused() {
+    let gateway = TestGateway::start().await;
     for garbage in [
         &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"[..],
         b"PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n",
@@ -209,20 +209,20 @@ async fn garbage_is_refused_whatever_it_is() {
         b"\0\0\0\0\r\n\r\n",
         b"GET / HTTP/1.1\r\n\xff\xfe: a\r\n\r\n",
     ] {
-        let (status, code) = refused(front.address, garbage).await;
+        let (status, code) = expect_refusal(gateway.address, garbage).await;
         assert_eq!((status, code.as_str()), (400, "head-malformed"), "{garbage:?}");
     }
-    let mut client = Client::connect(front.address).await;
+    let mut client = Client::connect(gateway.address).await;
     client.write("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
     client.write([0xff; 1000]).await;
-    client.read_old().await;
+    client.read_to_end().await;
 }
 
 #[tokio::test]
-async fn heads_that_pass_the_guard_pass_the_library_too() {
+async fn hyper_accepts_every_head_that_the_guard_accepts() {
     // Random heads from pieces that matter: whatever happens, there is one answer with a code, or
     // an answer of the service.
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     let pieces = [
         "GET ",
         "PUT ",
@@ -271,24 +271,26 @@ async fn heads_that_pass_the_guard_pass_the_library_too() {
             headers.push_str("\r\n");
         }
         let bytes = format!("{line} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n");
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         client.write(&bytes).await;
-        let answer = client.read("GET").await;
-        if answer.status >= 400 && !answer.fields.iter().any(|(name, _)| name == "Quorate-Index") {
-            problem(&answer);
+        let response = client.read("GET").await;
+        if response.status >= 400
+            && !response.fields.iter().any(|(name, _)| name == "Quorate-Index")
+        {
+            problem(&response);
         }
     }
 }
 
 #[tokio::test]
 async fn a_hundred_megabytes_are_refused_before_they_are_read() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     client.write(head("PUT /kv/a", "Content-Length: 104857600\r\n")).await;
     assert_eq!(problem(&client.read("PUT").await), (413, "body-too-large".to_owned()));
     // A client that sends first and reads later still finds the answer.
     for framing in ["Content-Length: 104857600\r\n", "Transfer-Encoding: chunked\r\n"] {
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         client.write(head("PUT /kv/a", framing)).await;
         let chunk = format!("100000\r\n{}\r\n", "a".repeat(1 << 20));
         for _ in 0..5 {
@@ -296,24 +298,24 @@ async fn a_hundred_megabytes_are_refused_before_they_are_read() {
         }
         assert_eq!(problem(&client.read("PUT").await), (413, "body-too-large".to_owned()));
     }
-    assert!(front.replicas.requests().is_empty());
-    let most = "a".repeat(1 << 20);
-    let mut client = Client::connect(front.address).await;
-    client.write(head("PUT /kv/a", "Content-Length: 1048576\r\n") + &most).await;
+    assert!(gateway.replicas.requests().is_empty());
+    let largest = "a".repeat(1 << 20);
+    let mut client = Client::connect(gateway.address).await;
+    client.write(head("PUT /kv/a", "Content-Length: 1048576\r\n") + &largest).await;
     assert_eq!(client.read("PUT").await.status, 201);
-    let chunks = format!("80000\r\n{}\r\n", &most[..1 << 19]).repeat(2);
+    let chunks = format!("80000\r\n{}\r\n", &largest[..1 << 19]).repeat(2);
     client
         .write(head("POST /echo", "Transfer-Encoding: chunked\r\n") + &chunks + "0\r\n\r\n")
         .await;
-    assert_eq!(client.read("POST").await.body, most);
+    assert_eq!(client.read("POST").await.body, largest);
 }
 
 #[tokio::test]
-async fn floods_of_headers_are_refused_while_they_come() {
-    let front = Front::start().await;
+async fn a_flood_of_headers_is_refused_before_it_ends() {
+    let gateway = TestGateway::start().await;
     let long = "a".repeat(20_000);
-    each_refused(
-        &front,
+    assert_all_refused(
+        &gateway,
         &[
             (head(&format!("GET /{long}"), ""), 414, "target-too-long"),
             (head("GET /a", &format!("Cookie: {long}\r\n")), 431, "head-too-large"),
@@ -323,7 +325,7 @@ async fn floods_of_headers_are_refused_while_they_come() {
         ],
     )
     .await;
-    let mut client = Client::connect(front.address).await;
+    let mut client = Client::connect(gateway.address).await;
     client.write("GET /a HTTP/1.1\r\n").await;
     let line = format!("X: {}\r\n", "a".repeat(1 << 16));
     for _ in 0..64 {

@@ -25,7 +25,7 @@ const NOW: UnixMillis = UnixMillis(1_763_658_123_456);
 
 /// The replica behind the gateway.
 #[derive(Clone)]
-pub(crate) struct Replicas(Arc<Inner>);
+pub(crate) struct MockReplicas(Arc<Inner>);
 
 struct Inner {
     policy: Policy,
@@ -33,27 +33,27 @@ struct Inner {
     coverage: Coverage,
     cosigners: Vec<SigningKey>,
     logs: Vec<SigningKey>,
-    book: Mutex<Book>,
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
-struct Book {
+struct State {
     log: Frontier,
     map: BTreeMap<String, Bytes>,
     requests: Vec<Request>,
     fetched: Vec<Fetch>,
 }
 
-fn public(key: &SigningKey) -> PublicKey {
+fn public_key(key: &SigningKey) -> PublicKey {
     PublicKey(key.verifying_key().to_bytes())
 }
 
-impl Replicas {
+impl MockReplicas {
     pub(crate) fn new(coverage: Coverage) -> Self {
-        Self::under(ChainRules::V1, coverage)
+        Self::with_rules(ChainRules::V1, coverage)
     }
 
-    pub(crate) fn under(chain: ChainRules, coverage: Coverage) -> Self {
+    pub(crate) fn with_rules(chain: ChainRules, coverage: Coverage) -> Self {
         let keys = |first: u8| (first..first + 4).map(|n| SigningKey::from_bytes(&[n; 32]));
         let (cosigners, logs): (Vec<_>, Vec<_>) = (keys(1).collect(), keys(11).collect());
         let origin = Origin::parse(&format!("{AUTHORITY}/quorate/5f2c9a17d0e84b63/bft")).unwrap();
@@ -62,17 +62,17 @@ impl Replicas {
             .zip(&logs)
             .enumerate()
             .map(|(n, (cosigner, log))| {
-                (format!("org.example/r{n}"), public(cosigner), public(log))
+                (format!("org.example/r{n}"), public_key(cosigner), public_key(log))
             })
             .collect();
         let policy =
             Policy::parse(&(chain.policy_line().to_owned() + &flat_policy(&origin, &members, 3)));
         let policy = policy.unwrap();
-        let mut book = Book::default();
+        let mut state = State::default();
         let genesis = EntryKind::Policy(policy.digest());
-        book.log.push(entry(Index(0), genesis).leaf());
-        let book = Mutex::new(book);
-        Self(Arc::new(Inner { policy, chain, coverage, cosigners, logs, book }))
+        state.log.push(entry(Index(0), genesis).leaf());
+        let state = Mutex::new(state);
+        Self(Arc::new(Inner { policy, chain, coverage, cosigners, logs, state }))
     }
 
     pub(crate) fn policy(&self) -> &Policy {
@@ -81,24 +81,24 @@ impl Replicas {
 
     /// All requests that were ordered, in order.
     pub(crate) fn requests(&self) -> Vec<Request> {
-        self.0.book.lock().unwrap().requests.clone()
+        self.0.state.lock().unwrap().requests.clone()
     }
 
     /// All pages that were asked for, in order.
     pub(crate) fn fetched(&self) -> Vec<Fetch> {
-        self.0.book.lock().unwrap().fetched.clone()
+        self.0.state.lock().unwrap().fetched.clone()
     }
 
     fn order(&self, request: Request) -> Submitted {
         let inner = &*self.0;
-        let mut book = inner.book.lock().unwrap();
+        let mut state = inner.state.lock().unwrap();
         let rules = FieldRules { chain: inner.chain, coverage: &inner.coverage };
-        let response = rules.response(&request, execute(&mut book.map, &request));
+        let response = rules.response(&request, execute(&mut state.map, &request));
         let base = rules.base(AUTHORITY, &request, &response).unwrap();
-        let index = Index(book.log.size());
+        let index = Index(state.log.size());
         let entry = entry(index, EntryKind::Exchange(exchange_digest(&request.salt, &base)));
-        let path = book.log.append(&[entry.leaf()]).remove(0);
-        let head = Head { size: book.log.size(), root: book.log.root() };
+        let path = state.log.append(&[entry.leaf()]).remove(0);
+        let head = Head { size: state.log.size(), root: state.log.root() };
         let facts = EntryFacts {
             index,
             epoch: entry.epoch,
@@ -106,8 +106,8 @@ impl Replicas {
             state: entry.state,
             salt: request.salt,
         };
-        book.requests.push(request);
-        drop(book);
+        state.requests.push(request);
+        drop(state);
         let proof = proof_text(index, &path, &inner.checkpoint(&head));
         let timing = Timing { order_us: 1_500, exec_us: 20, sign_us: 300 };
         Submitted { proven: Proven { response, facts, proof }, timing }
@@ -169,7 +169,7 @@ fn execute(map: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
     }
 }
 
-impl Backend for Replicas {
+impl Backend for MockReplicas {
     async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
         match request.path.as_str() {
             "/never" => std::future::pending().await,
@@ -187,9 +187,9 @@ impl Backend for Replicas {
         }
     }
 
-    async fn fetch(&self, what: Fetch) -> Result<Fetched, Refusal> {
-        self.0.book.lock().unwrap().fetched.push(what);
-        match what {
+    async fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+        self.0.state.lock().unwrap().fetched.push(resource);
+        match resource {
             Fetch::Policy => Ok(Fetched {
                 content_type: "text/plain; charset=utf-8",
                 body: self.0.policy.text().to_owned().into(),
@@ -241,15 +241,15 @@ pub(crate) fn status() -> Status {
 }
 
 /// A running gateway; it ends with this value.
-pub(crate) struct Front {
+pub(crate) struct TestGateway {
     pub(crate) address: SocketAddr,
-    pub(crate) replicas: Replicas,
+    pub(crate) replicas: MockReplicas,
     pub(crate) counters: Counters,
     pub(crate) stop: Option<oneshot::Sender<()>>,
-    pub(crate) served: JoinHandle<()>,
+    pub(crate) task: JoinHandle<()>,
 }
 
-impl Front {
+impl TestGateway {
     pub(crate) async fn start() -> Self {
         Self::with(|_| {}).await
     }
@@ -260,14 +260,14 @@ impl Front {
         let mut config = GatewayConfig::new(AUTHORITY);
         config.aliases.push(address.to_string());
         change(&mut config);
-        let replicas = Replicas::under(config.chain, config.coverage.clone());
+        let replicas = MockReplicas::with_rules(config.chain, config.coverage.clone());
         let gateway = Gateway::new(&config, replicas.clone()).unwrap();
         let counters = gateway.counters();
         let (stop, stopped) = oneshot::channel();
-        let served = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let stopped = async { stopped.await.unwrap_or_default() };
             gateway.serve(listener, stopped).await;
         });
-        Self { address, replicas, counters, stop: Some(stop), served }
+        Self { address, replicas, counters, stop: Some(stop), task }
     }
 }

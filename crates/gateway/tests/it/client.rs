@@ -9,7 +9,7 @@ use tokio::{
 };
 
 /// How long a test waits for anything.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Client {
     pub(crate) socket: TcpStream,
@@ -23,7 +23,7 @@ impl Client {
 
     /// Writes as much as the server takes.
     pub(crate) async fn write(&mut self, bytes: impl AsRef<[u8]>) {
-        let _ = timeout(PATIENCE, self.socket.write_all(bytes.as_ref())).await.unwrap();
+        let _ = timeout(TIMEOUT, self.socket.write_all(bytes.as_ref())).await.unwrap();
     }
 
     /// The next answer.
@@ -34,14 +34,14 @@ impl Client {
     /// The next answer, or nothing when the connection ends before its first byte.
     pub(crate) async fn try_read(&mut self, method: &str) -> Option<ReceivedResponse> {
         loop {
-            if let Some(length) = self.answer_length(method) {
-                let answer: Vec<u8> = self.bytes.drain(..length).collect();
-                let text = String::from_utf8_lossy(&answer);
-                return Some(parse_response(&answer, method).unwrap_or_else(|error| {
+            if let Some(length) = self.response_length(method) {
+                let response: Vec<u8> = self.bytes.drain(..length).collect();
+                let text = String::from_utf8_lossy(&response);
+                return Some(parse_response(&response, method).unwrap_or_else(|error| {
                     panic!("not an answer ({error}): {text}");
                 }));
             }
-            if !self.more().await {
+            if !self.read_more().await {
                 assert!(self.bytes.is_empty(), "{}", String::from_utf8_lossy(&self.bytes));
                 return None;
             }
@@ -50,13 +50,12 @@ impl Client {
 
     /// Whether the server closes without another byte.
     pub(crate) async fn is_closed(&mut self) -> bool {
-        !self.more().await && self.bytes.is_empty()
+        !self.read_more().await && self.bytes.is_empty()
     }
 
-    async fn more(&mut self) -> bool {
+    async fn read_more(&mut self) -> bool {
         let mut buffer = [0; 65536];
-        match timeout(PATIENCE, self.socket.read(&mut buffer)).await.expect("the server is silent")
-        {
+        match timeout(TIMEOUT, self.socket.read(&mut buffer)).await.expect("the server is silent") {
             Ok(0) | Err(_) => false,
             Ok(read) => {
                 self.bytes.extend_from_slice(&buffer[..read]);
@@ -65,18 +64,22 @@ impl Client {
         }
     }
 
-    fn answer_length(&self, method: &str) -> Option<usize> {
+    fn response_length(&self, method: &str) -> Option<usize> {
         let head = self.bytes.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
         let text = std::str::from_utf8(&self.bytes[..head]).unwrap().to_ascii_lowercase();
-        let silent = method == "HEAD" || [" 204 ", " 304 "].iter().any(|s| text[..14].contains(s));
+        let has_no_body =
+            method == "HEAD" || [" 204 ", " 304 "].iter().any(|s| text[..14].contains(s));
         let length = text.lines().find_map(|line| line.strip_prefix("content-length: "));
-        let content = if silent { 0 } else { length.map_or(0, |text| text.parse().unwrap()) };
-        (self.bytes.len() >= head + content).then_some(head + content)
+        let body = if has_no_body { 0 } else { length.map_or(0, |text| text.parse().unwrap()) };
+        (self.bytes.len() >= head + body).then_some(head + body)
     }
 }
 
 /// Sends one request over its own connection.
-pub(crate) async fn ask(address: SocketAddr, request: &str) -> (SentRequest, ReceivedResponse) {
+pub(crate) async fn round_trip(
+    address: SocketAddr,
+    request: &str,
+) -> (SentRequest, ReceivedResponse) {
     let sent = parse_request(request.as_bytes()).unwrap();
     let mut client = Client::connect(address).await;
     client.write(request).await;
@@ -86,7 +89,7 @@ pub(crate) async fn ask(address: SocketAddr, request: &str) -> (SentRequest, Rec
 
 /// Sends bytes over their own connection, which must be answered once, by a problem of a code,
 /// and not proven.
-pub(crate) async fn refused(address: SocketAddr, bytes: impl AsRef<[u8]>) -> (u16, String) {
+pub(crate) async fn expect_refusal(address: SocketAddr, bytes: impl AsRef<[u8]>) -> (u16, String) {
     let mut client = Client::connect(address).await;
     client.write(&bytes).await;
     let method = if bytes.as_ref().starts_with(b"HEAD ") { "HEAD" } else { "GET" };
@@ -94,21 +97,21 @@ pub(crate) async fn refused(address: SocketAddr, bytes: impl AsRef<[u8]>) -> (u1
 }
 
 /// Status and code of a refusal.
-pub(crate) fn problem(answer: &ReceivedResponse) -> (u16, String) {
-    assert_eq!(field(answer, "quorate-index"), None, "{answer:?}");
-    assert_eq!(field(answer, "quorate-proof"), None, "{answer:?}");
-    assert_eq!(field(answer, "content-type"), Some("application/problem+json"), "{answer:?}");
-    let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+pub(crate) fn problem(response: &ReceivedResponse) -> (u16, String) {
+    assert_eq!(header(response, "quorate-index"), None, "{response:?}");
+    assert_eq!(header(response, "quorate-proof"), None, "{response:?}");
+    assert_eq!(header(response, "content-type"), Some("application/problem+json"), "{response:?}");
+    let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
     assert_eq!(json["proven"], false, "{json}");
-    assert_eq!(json["status"], answer.status, "{json}");
+    assert_eq!(json["status"], response.status, "{json}");
     let code = json["code"].as_str().unwrap();
     assert!(quorate_gateway::explain(code).is_some(), "{code} is not explained");
     assert!(!json["detail"].as_str().unwrap().is_empty(), "{json}");
-    (answer.status, code.to_owned())
+    (response.status, code.to_owned())
 }
 
-pub(crate) fn field<'a>(answer: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
-    let mut values = answer.fields.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
+pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
+    let mut values = response.fields.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
     let value = values.next().map(|(_, value)| value.as_str());
     assert!(values.next().is_none(), "{name} stands twice");
     value
@@ -116,8 +119,8 @@ pub(crate) fn field<'a>(answer: &'a ReceivedResponse, name: &str) -> Option<&'a 
 
 impl Client {
     /// Everything up to the end of the connection.
-    pub(crate) async fn read_old(&mut self) -> String {
-        while self.more().await {}
+    pub(crate) async fn read_to_end(&mut self) -> String {
+        while self.read_more().await {}
         String::from_utf8_lossy(&self.bytes).into_owned()
     }
 }

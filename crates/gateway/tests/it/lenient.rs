@@ -1,8 +1,8 @@
 //! What the RFCs allow is taken: whole URLs, packed content, HTTP/1.0, names with a port.
 
 use crate::{
-    backend::{AUTHORITY, Front},
-    client::{Client, ask, problem},
+    backend::{AUTHORITY, TestGateway},
+    client::{Client, problem, round_trip},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -11,58 +11,58 @@ use quorate_proof::{ChainRules, PublicUrl, Strict, content_digest, signature_par
 use quorate_types::PublicKey;
 use std::io::Write as _;
 
-fn packed(plain: &[u8]) -> Vec<u8> {
+fn gzip(plain: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(plain).unwrap();
     encoder.finish().unwrap()
 }
 
-async fn put(front: &Front, content: &[u8]) -> (u16, String) {
-    let mut client = Client::connect(front.address).await;
-    let length = content.len();
+async fn put(gateway: &TestGateway, body: &[u8]) -> (u16, String) {
+    let mut client = Client::connect(gateway.address).await;
+    let length = body.len();
     let head = format!(
         "PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Encoding: gzip\r\n\
          Content-Length: {length}\r\n\r\n"
     );
-    client.write([head.as_bytes(), content].concat()).await;
-    let answer = client.read("PUT").await;
-    if answer.status == 201 { (201, String::new()) } else { problem(&answer) }
+    client.write([head.as_bytes(), body].concat()).await;
+    let response = client.read("PUT").await;
+    if response.status == 201 { (201, String::new()) } else { problem(&response) }
 }
 
 #[tokio::test]
-async fn packed_content_reaches_the_service_plain_and_within_its_limit() {
-    let front = Front::with(|config| config.limits.body_bytes_max = 10_000).await;
-    assert_eq!(put(&front, &packed(&[b'a'; 10_000])).await.0, 201);
-    let seen = front.replicas.requests().remove(0);
+async fn a_gzip_body_is_decompressed_up_to_the_size_limit() {
+    let gateway = TestGateway::with(|config| config.limits.body_bytes_max = 10_000).await;
+    assert_eq!(put(&gateway, &gzip(&[b'a'; 10_000])).await.0, 201);
+    let seen = gateway.replicas.requests().remove(0);
     assert_eq!((seen.body.len(), seen.field("content-encoding")), (10_000, None));
-    assert_eq!(put(&front, &packed(&[b'a'; 10_001])).await, (413, "body-too-large".to_owned()));
-    assert_eq!(put(&front, b"not packed").await, (400, "body-malformed".to_owned()));
+    assert_eq!(put(&gateway, &gzip(&[b'a'; 10_001])).await, (413, "body-too-large".to_owned()));
+    assert_eq!(put(&gateway, b"not packed").await, (400, "body-malformed".to_owned()));
 }
 
 #[tokio::test]
-async fn a_whole_url_counts_as_its_path_and_its_host_as_the_host() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+async fn an_absolute_url_supplies_the_path_and_the_host() {
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     for line in ["GET http://shop.example/a?b", "GET https://SHOP.example/a?b"] {
         client.write(format!("{line} HTTP/1.1\r\nHost: ignored.example\r\n\r\n")).await;
         assert_eq!(client.read("GET").await.status, 404);
     }
-    let seen = front.replicas.requests();
+    let seen = gateway.replicas.requests();
     assert!(seen.iter().all(|it| (it.path.as_str(), it.query.as_str()) == ("/a", "?b")));
     assert_eq!(seen.len(), 2);
 }
 
 #[tokio::test]
 async fn http_1_0_needs_no_host() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     client.write("GET /.well-known/quorate/readyz HTTP/1.0\r\n\r\n").await;
-    assert!(client.read_old().await.contains(" 200 OK"));
+    assert!(client.read_to_end().await.contains(" 200 OK"));
 }
 
 #[tokio::test]
-async fn the_order_records_which_public_url_a_client_used_and_no_client_can_say_it() {
-    let front = Front::with(|config| {
+async fn the_ordered_request_records_the_public_url_and_a_client_cannot_forge_it() {
+    let gateway = TestGateway::with(|config| {
         config.chain = ChainRules::V2;
         let urls = ["https://shop.example", "https://shop.example:8443"];
         config.public_urls = urls.iter().filter_map(|url| PublicUrl::parse(url)).collect();
@@ -71,30 +71,30 @@ async fn the_order_records_which_public_url_a_client_used_and_no_client_can_say_
     for host in ["shop.example", "shop.example:443", "shop.example:8443"] {
         let forged = "Forwarded: host=\"evil.example\";proto=https";
         let text = format!("GET /a HTTP/1.1\r\nHost: {host}\r\n{forged}\r\n\r\n");
-        ask(front.address, &text).await;
+        round_trip(gateway.address, &text).await;
     }
-    let seen = front.replicas.requests();
+    let seen = gateway.replicas.requests();
     let recorded: Vec<_> = seen.iter().map(|request| request.field("forwarded")).collect();
     assert_eq!(recorded, [None, None, Some("host=\"shop.example:8443\";proto=https")]);
     let text =
         format!("GET {} HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n", quorate_gateway::PUBLIC_URLS);
-    let (_, page) = ask(front.address, &text).await;
+    let (_, page) = round_trip(gateway.address, &text).await;
     assert_eq!(page.body, "https://shop.example\nhttps://shop.example:8443\n");
 }
 
 const KEY: &str = "8e03978e-40d5-43e8-bc93-6894a57f9324";
 
 /// Sends `hello` with a key without quotes and these headers. Returns the code of a refusal.
-async fn refusal(front: &Front, headers: &str) -> Option<String> {
+async fn refusal(gateway: &TestGateway, headers: &str) -> Option<String> {
     let text = format!(
         "POST /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nIdempotency-Key: {KEY}\r\n{headers}\
          Content-Length: 5\r\n\r\nhello"
     );
-    let (sent, received) = ask(front.address, &text).await;
+    let (sent, received) = round_trip(gateway.address, &text).await;
     if received.status != 200 {
         return Some(problem(&received).1);
     }
-    assert!(verify(front.replicas.policy(), &Strict, &sent, &received).unwrap().fresh);
+    assert!(verify(gateway.replicas.policy(), &Strict, &sent, &received).unwrap().fresh);
     None
 }
 
@@ -112,7 +112,7 @@ fn signed(digest: &str) -> (String, String) {
 
 #[tokio::test]
 async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     for (offer, code) in [
         ("TLS/1.2", None),
         ("TLS/1.3, h2c", None),
@@ -120,26 +120,30 @@ async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
         ("h2c\r\nUpgrade: websocket", Some("upgrade-unsupported")),
     ] {
         let headers = format!("Connection: Upgrade\r\nUpgrade: {offer}\r\n");
-        assert_eq!(refusal(&front, &headers).await.as_deref(), code, "{offer}");
+        assert_eq!(refusal(&gateway, &headers).await.as_deref(), code, "{offer}");
     }
 }
 
 #[tokio::test]
 async fn digests_by_other_algorithms_are_ignored() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     let right = content_digest(b"hello");
     for value in [
         format!("{right}, sha-512=:AAAA:"),
         format!("sha-512=:AAAA:,{right}"),
         format!("md5=:AAAA:\r\nContent-Digest: {right}"),
     ] {
-        assert_eq!(refusal(&front, &format!("Content-Digest: {value}\r\n")).await, None, "{value}");
+        assert_eq!(
+            refusal(&gateway, &format!("Content-Digest: {value}\r\n")).await,
+            None,
+            "{value}"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_signature_of_a_proxy_is_ignored_and_never_hides_a_wrong_one_of_the_client() {
-    let front = Front::start().await;
+async fn a_proxy_signature_is_ignored_and_never_hides_a_malformed_client_signature() {
+    let gateway = TestGateway::start().await;
     let (input, value) = signed(&content_digest(b"hello"));
     let other = r#"proxy=("@method" "signature";key="sig");keyid="rsa, 2";alg="rsa-v1_5-sha256""#;
     let headers = |inputs: &str, values: &str| {
@@ -150,18 +154,18 @@ async fn a_signature_of_a_proxy_is_ignored_and_never_hides_a_wrong_one_of_the_cl
         (headers(other, "proxy=:AAAA:") + &headers(&input, &value), true),
         (headers(other, "proxy=:AAAA:"), false),
     ] {
-        assert_eq!(refusal(&front, &headers).await, None, "{headers}");
-        assert_eq!(front.replicas.requests().pop().unwrap().signature.is_some(), is_signed);
+        assert_eq!(refusal(&gateway, &headers).await, None, "{headers}");
+        assert_eq!(gateway.replicas.requests().pop().unwrap().signature.is_some(), is_signed);
     }
     for wrong in [input.replace("keyid=\"", "keyid=\"A"), input.replace("\"@path\" ", "")] {
         let headers = headers(&format!("{other}, {wrong}"), &format!("proxy=:AAAA:, {value}"));
-        assert_eq!(refusal(&front, &headers).await.unwrap(), "signature-malformed");
+        assert_eq!(refusal(&gateway, &headers).await.unwrap(), "signature-malformed");
     }
 }
 
 #[tokio::test]
 async fn a_signature_that_replicas_cannot_check_is_refused_with_the_reason() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     let right = content_digest(b"hello");
     let both = format!("{right}, sha-512=:AAAA:");
     for (covered, sent, coding, code) in [
@@ -173,6 +177,6 @@ async fn a_signature_that_replicas_cannot_check_is_refused_with_the_reason() {
         let headers = format!(
             "{coding}Content-Digest: {sent}\r\nSignature-Input: {input}\r\nSignature: {value}\r\n"
         );
-        assert_eq!(refusal(&front, &headers).await.as_deref(), code, "{headers}");
+        assert_eq!(refusal(&gateway, &headers).await.as_deref(), code, "{headers}");
     }
 }

@@ -1,8 +1,8 @@
 //! Time, connections and requests in progress are bounded.
 
 use crate::{
-    backend::{AUTHORITY, Front},
-    client::{Client, PATIENCE, field, problem},
+    backend::{AUTHORITY, TestGateway},
+    client::{Client, TIMEOUT, header, problem},
 };
 use quorate_gateway::{GatewayConfig, Limits};
 use std::time::{Duration, Instant};
@@ -12,31 +12,31 @@ fn get(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n")
 }
 
-fn quick(config: &mut GatewayConfig) {
+fn short_timeouts(config: &mut GatewayConfig) {
     config.limits.header_timeout_ms = 300;
     config.limits.body_timeout_ms = 300;
     config.limits.idle_timeout_ms = 600;
 }
 
 #[tokio::test]
-async fn a_head_that_drips_is_answered_408() {
-    let front = Front::with(quick).await;
-    let mut client = Client::connect(front.address).await;
-    let begun = Instant::now();
+async fn a_head_that_arrives_too_slowly_gets_408() {
+    let gateway = TestGateway::with(short_timeouts).await;
+    let mut client = Client::connect(gateway.address).await;
+    let started = Instant::now();
     for byte in get("/a").bytes().take(12) {
         client.write([byte]).await;
         sleep(Duration::from_millis(40)).await;
     }
     assert_eq!(problem(&client.read("GET").await), (408, "header-timeout".to_owned()));
     assert!(client.is_closed().await);
-    let lasted = begun.elapsed();
-    assert!(lasted >= Duration::from_millis(300), "{lasted:?}");
+    let elapsed = started.elapsed();
+    assert!(elapsed >= Duration::from_millis(300), "{elapsed:?}");
 }
 
 #[tokio::test]
-async fn the_second_head_of_a_connection_has_its_own_time() {
-    let front = Front::with(quick).await;
-    let mut client = Client::connect(front.address).await;
+async fn each_head_on_a_connection_has_its_own_timeout() {
+    let gateway = TestGateway::with(short_timeouts).await;
+    let mut client = Client::connect(gateway.address).await;
     for _ in 0..3 {
         let text = get("/a");
         client.write(&text[..10]).await;
@@ -49,10 +49,10 @@ async fn the_second_head_of_a_connection_has_its_own_time() {
 }
 
 #[tokio::test]
-async fn content_that_drips_is_answered_408() {
-    let front = Front::with(quick).await;
+async fn a_body_that_arrives_too_slowly_gets_408() {
+    let gateway = TestGateway::with(short_timeouts).await;
     for framing in ["Content-Length: 1000", "Transfer-Encoding: chunked"] {
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         client.write(format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\n{framing}\r\n\r\n")).await;
         for _ in 0..10 {
             client.write("1\r\na\r\n").await;
@@ -61,32 +61,32 @@ async fn content_that_drips_is_answered_408() {
         assert_eq!(problem(&client.read("PUT").await), (408, "body-timeout".to_owned()));
         assert!(client.is_closed().await);
     }
-    assert!(front.replicas.requests().is_empty());
+    assert!(gateway.replicas.requests().is_empty());
 }
 
 #[tokio::test]
-async fn a_silent_connection_is_closed_without_a_word() {
-    let front = Front::with(quick).await;
-    let mut silent = Client::connect(front.address).await;
+async fn a_silent_connection_is_closed_without_a_response() {
+    let gateway = TestGateway::with(short_timeouts).await;
+    let mut silent = Client::connect(gateway.address).await;
     assert!(silent.is_closed().await);
-    let mut idle = Client::connect(front.address).await;
-    let begun = Instant::now();
+    let mut idle = Client::connect(gateway.address).await;
+    let started = Instant::now();
     idle.write(get("/a")).await;
     idle.read("GET").await;
     assert!(idle.is_closed().await);
-    let lasted = begun.elapsed();
-    assert!(lasted >= Duration::from_millis(500), "{lasted:?}");
-    let mut preface = Client::connect(front.address).await;
+    let elapsed = started.elapsed();
+    assert!(elapsed >= Duration::from_millis(500), "{elapsed:?}");
+    let mut preface = Client::connect(gateway.address).await;
     preface.write("PRI * HT").await;
     assert_eq!(problem(&preface.read("GET").await), (408, "header-timeout".to_owned()));
 }
 
 #[tokio::test]
-async fn two_thousand_idle_connections_hold_nobody_up() {
-    let front = Front::with(|config| config.limits.header_timeout_ms = 600_000).await;
+async fn two_thousand_idle_connections_do_not_block_other_clients() {
+    let gateway = TestGateway::with(|config| config.limits.header_timeout_ms = 600_000).await;
     let mut idle = Vec::new();
     for n in 0..2_000 {
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         match n % 3 {
             0 => {}
             1 => client.write("GET / HT").await,
@@ -94,45 +94,45 @@ async fn two_thousand_idle_connections_hold_nobody_up() {
         }
         idle.push(client);
     }
-    let mut client = Client::connect(front.address).await;
+    let mut client = Client::connect(gateway.address).await;
     client.write(get("/a")).await;
     assert_eq!(client.read("GET").await.status, 404);
-    assert_eq!(front.counters.connections(), 2_001);
+    assert_eq!(gateway.counters.connections(), 2_001);
     drop(idle);
     let gone = async {
-        while front.counters.connections() > 1 {
+        while gateway.counters.connections() > 1 {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, gone).await.expect("idle connections stay open");
+    timeout(TIMEOUT, gone).await.expect("idle connections stay open");
 }
 
 #[tokio::test]
-async fn a_connection_above_the_limit_is_told_so() {
-    let front = Front::with(|config| config.limits.connections_max = 2).await;
+async fn a_connection_above_the_limit_gets_503() {
+    let gateway = TestGateway::with(|config| config.limits.connections_max = 2).await;
     let mut held = Vec::new();
     for _ in 0..2 {
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         client.write(get("/a")).await;
         client.read("GET").await;
         held.push(client);
     }
-    let mut third = Client::connect(front.address).await;
-    let answer = third.read("GET").await;
-    assert_eq!(problem(&answer), (503, "too-many-connections".to_owned()));
-    assert_eq!(field(&answer, "retry-after"), Some("1"));
+    let mut third = Client::connect(gateway.address).await;
+    let response = third.read("GET").await;
+    assert_eq!(problem(&response), (503, "too-many-connections".to_owned()));
+    assert_eq!(header(&response, "retry-after"), Some("1"));
     held.pop();
     let served = async {
         loop {
-            let mut client = Client::connect(front.address).await;
+            let mut client = Client::connect(gateway.address).await;
             client.write(get("/a")).await;
-            if matches!(client.try_read("GET").await, Some(answer) if answer.status == 404) {
+            if matches!(client.try_read("GET").await, Some(response) if response.status == 404) {
                 return;
             }
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, served).await.expect("a place that was given back stays taken");
+    timeout(TIMEOUT, served).await.expect("a place that was given back stays taken");
 }
 
 #[tokio::test]
@@ -141,24 +141,24 @@ async fn requests_in_progress_are_bounded_for_one_client_and_for_all() {
         (Limits { in_flight_per_client_max: 2, ..Limits::default() }, 429, "client-busy"),
         (Limits { in_flight_max: 2, ..Limits::default() }, 503, "gateway-busy"),
     ] {
-        let front = Front::with(|config| {
+        let gateway = TestGateway::with(|config| {
             config.limits = Limits { certify_timeout_ms: 1_000, ..change };
         })
         .await;
         let mut held = Vec::new();
         for _ in 0..2 {
-            let mut client = Client::connect(front.address).await;
+            let mut client = Client::connect(gateway.address).await;
             client.write(get("/never")).await;
             held.push(client);
         }
-        while front.counters.in_flight() < 2 {
+        while gateway.counters.in_flight() < 2 {
             sleep(Duration::from_millis(5)).await;
         }
-        let mut client = Client::connect(front.address).await;
+        let mut client = Client::connect(gateway.address).await;
         client.write(get("/a")).await;
-        let answer = client.read("GET").await;
-        assert_eq!(problem(&answer), (status, code.to_owned()));
-        assert_eq!(field(&answer, "retry-after"), Some("1"));
+        let response = client.read("GET").await;
+        assert_eq!(problem(&response), (status, code.to_owned()));
+        assert_eq!(header(&response, "retry-after"), Some("1"));
         let put = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 5\r\n\r\nhello");
         client.write(put).await;
         assert_eq!(problem(&client.read("PUT").await).0, status);
@@ -168,13 +168,13 @@ async fn requests_in_progress_are_bounded_for_one_client_and_for_all() {
         }
         client.write(get("/a")).await;
         assert_eq!(client.read("GET").await.status, 404);
-        assert_eq!(front.counters.in_flight(), 0);
+        assert_eq!(gateway.counters.in_flight(), 0);
     }
 }
 
 #[tokio::test]
-async fn content_in_progress_is_bounded_for_all_together() {
-    let front = Front::with(|config| {
+async fn the_total_size_of_bodies_in_progress_is_bounded() {
+    let gateway = TestGateway::with(|config| {
         config.limits.body_bytes_max = 1_000;
         config.limits.in_flight_body_bytes_max = 1_500;
     })
@@ -182,13 +182,13 @@ async fn content_in_progress_is_bounded_for_all_together() {
     let put = |length| {
         format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: {length}\r\n\r\n")
     };
-    let mut first = Client::connect(front.address).await;
+    let mut first = Client::connect(gateway.address).await;
     first.write(put(1_000)).await;
-    while front.counters.in_flight() < 1 {
+    while gateway.counters.in_flight() < 1 {
         sleep(Duration::from_millis(5)).await;
     }
     sleep(Duration::from_millis(50)).await;
-    let mut second = Client::connect(front.address).await;
+    let mut second = Client::connect(gateway.address).await;
     second.write(put(1_000)).await;
     assert_eq!(problem(&second.read("PUT").await), (503, "gateway-busy".to_owned()));
     first.write("a".repeat(1_000)).await;
@@ -196,14 +196,14 @@ async fn content_in_progress_is_bounded_for_all_together() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_no_answer_is_cut_off() {
-    let front = Front::with(|config| config.limits.write_timeout_ms = 300).await;
-    let mut client = Client::connect(front.address).await;
-    let content = "a".repeat(1 << 20);
+async fn a_client_that_reads_no_response_is_disconnected() {
+    let gateway = TestGateway::with(|config| config.limits.write_timeout_ms = 300).await;
+    let mut client = Client::connect(gateway.address).await;
+    let body = "a".repeat(1 << 20);
     client
         .write(format!(
-            "PUT /kv/a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: {}\r\n\r\n{content}",
-            content.len()
+            "PUT /kv/a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
         ))
         .await;
     assert_eq!(client.read("PUT").await.status, 201);
@@ -211,33 +211,33 @@ async fn a_client_that_takes_no_answer_is_cut_off() {
         client.write(get("/kv/a")).await;
     }
     let gone = async {
-        while front.counters.connections() > 0 || front.counters.in_flight() > 0 {
+        while gateway.counters.connections() > 0 || gateway.counters.in_flight() > 0 {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, gone).await.expect("the connection stays open");
+    timeout(TIMEOUT, gone).await.expect("the connection stays open");
 }
 
 #[tokio::test]
-async fn a_shutdown_lets_open_requests_end_and_takes_no_new_ones() {
-    let mut front = Front::with(|config| {
+async fn a_shutdown_finishes_open_requests_and_accepts_no_new_ones() {
+    let mut gateway = TestGateway::with(|config| {
         config.limits.certify_timeout_ms = 700;
         config.limits.shutdown_grace_ms = 600_000;
     })
     .await;
-    let mut idle = Client::connect(front.address).await;
+    let mut idle = Client::connect(gateway.address).await;
     idle.write(get("/a")).await;
     idle.read("GET").await;
-    let mut open = Client::connect(front.address).await;
+    let mut open = Client::connect(gateway.address).await;
     open.write(get("/never")).await;
-    while front.counters.in_flight() < 1 {
+    while gateway.counters.in_flight() < 1 {
         sleep(Duration::from_millis(5)).await;
     }
-    front.stop.take().unwrap().send(()).unwrap();
+    gateway.stop.take().unwrap().send(()).unwrap();
     assert!(idle.is_closed().await);
     assert_eq!(problem(&open.read("GET").await).0, 504);
-    timeout(PATIENCE, &mut front.served).await.unwrap().unwrap();
-    assert!(tokio::net::TcpStream::connect(front.address).await.is_err());
+    timeout(TIMEOUT, &mut gateway.task).await.unwrap().unwrap();
+    assert!(tokio::net::TcpStream::connect(gateway.address).await.is_err());
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! `cargo test --release -p quorate-gateway -- --ignored --nocapture load`
 
-use crate::backend::{self, AUTHORITY, Replicas};
+use crate::backend::{self, AUTHORITY, MockReplicas};
 use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
@@ -26,7 +26,7 @@ use std::{
 };
 use tokio::net::TcpListener;
 
-const LASTS: Duration = Duration::from_secs(3);
+const DURATION: Duration = Duration::from_secs(3);
 const CONNECTIONS: usize = 64;
 
 /// Answers every request by the same certified answer.
@@ -48,43 +48,43 @@ impl Backend for Canned {
 }
 
 /// A server on a thread of its own.
-struct Served {
+struct ServerThread {
     address: SocketAddr,
     /// Where Linux tells the thread's nanoseconds on a processor: what counts on a busy machine.
-    schedule: PathBuf,
+    schedstat: PathBuf,
 }
 
-impl Served {
+impl ServerThread {
     fn busy_ns(&self) -> f64 {
-        let text = std::fs::read_to_string(&self.schedule).unwrap_or_default();
+        let text = std::fs::read_to_string(&self.schedstat).unwrap_or_default();
         text.split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(f64::NAN)
     }
 }
 
-fn served<F>(serve: impl FnOnce(TcpListener) -> F + Send + 'static) -> Served
+fn spawn_server<F>(serve: impl FnOnce(TcpListener) -> F + Send + 'static) -> ServerThread
 where
     F: Future<Output = ()>,
 {
-    let (told, server) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     thread::spawn(move || {
         let thread = std::fs::read_link("/proc/thread-self").unwrap_or_default();
-        let schedule = Path::new("/proc").join(thread).join("schedstat");
+        let schedstat = Path::new("/proc").join(thread).join("schedstat");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            told.send(Served { address, schedule }).unwrap();
+            sender.send(ServerThread { address, schedstat }).unwrap();
             serve(listener).await;
         });
     });
-    server.recv().unwrap()
+    receiver.recv().unwrap()
 }
 
 /// Processor time of a request, in microseconds, over keep-alive connections that each wait for
 /// their answer.
-fn measured(name: &str, server: &Served, request: &[u8]) -> f64 {
+fn measure(name: &str, server: &ServerThread, request: &[u8]) -> f64 {
     let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
-    let (begun, busy, address) = (Instant::now(), server.busy_ns(), server.address);
+    let (started, busy, address) = (Instant::now(), server.busy_ns(), server.address);
     thread::scope(|scope| {
         for _ in 0..CONNECTIONS {
             scope.spawn(|| {
@@ -103,18 +103,18 @@ fn measured(name: &str, server: &Served, request: &[u8]) -> f64 {
                 }
             });
         }
-        thread::sleep(LASTS);
+        thread::sleep(DURATION);
         stop.store(true, Relaxed);
     });
     let served = count.load(Relaxed) as f64;
-    let rate = served / begun.elapsed().as_secs_f64();
+    let rate = served / started.elapsed().as_secs_f64();
     let cost_us = (server.busy_ns() - busy) / 1_000.0 / served;
     println!("{name}: {rate:.0} requests/s, {cost_us:.1} us of the server's thread each");
     cost_us
 }
 
 async fn canned() -> Submitted {
-    let replicas = Replicas::new(Coverage::default());
+    let replicas = MockReplicas::new(Coverage::default());
     let request = |method: &str| Request {
         method: method.to_owned(),
         path: "/kv/a".to_owned(),
@@ -130,36 +130,36 @@ async fn canned() -> Submitted {
 
 #[test]
 #[ignore = "slow"]
-fn the_bare_gateway_is_measured_slow() {
-    let content = "a".repeat(512);
+fn the_gateway_alone_is_measured_slow() {
+    let body = "a".repeat(512);
     let request = format!(
         "PUT /kv/a HTTP/1.1\r\nHost: {AUTHORITY}\r\nUser-Agent: quorate\r\nAccept: */*\r\n\
          Content-Type: application/octet-stream\r\n\
          Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\"\r\nContent-Length: 512\r\n\r\n\
-         {content}"
+         {body}"
     );
-    let gateway = served(|listener| async {
+    let gateway = spawn_server(|listener| async {
         let backend = Canned(Arc::new(canned().await));
         let gateway = Gateway::new(&GatewayConfig::new(AUTHORITY), backend).unwrap();
         gateway.serve(listener, std::future::pending()).await;
     });
-    let plain = served(|listener| async move {
-        let content = Bytes::from(vec![b'a'; 3_000]);
+    let plain = spawn_server(|listener| async move {
+        let body = Bytes::from(vec![b'a'; 3_000]);
         loop {
             let (socket, _) = listener.accept().await.unwrap();
             socket.set_nodelay(true).unwrap();
-            let content = content.clone();
+            let body = body.clone();
             let service = service_fn(move |_| {
-                let content = content.clone();
-                async move { Ok::<_, Infallible>(Response::new(Full::new(content))) }
+                let body = body.clone();
+                async move { Ok::<_, Infallible>(Response::new(Full::new(body))) }
             });
             let connection = http1::Builder::new().serve_connection(TokioIo::new(socket), service);
             tokio::spawn(connection);
         }
     });
-    let library = measured("the library alone, 3,000 bytes", &plain, request.as_bytes());
-    let whole = measured("the gateway", &gateway, request.as_bytes());
-    println!("the gateway adds {:.1} us a request", whole - library);
+    let library = measure("the library alone, 3,000 bytes", &plain, request.as_bytes());
+    let total = measure("the gateway", &gateway, request.as_bytes());
+    println!("the gateway adds {:.1} us a request", total - library);
     // Ten times what it took when this was written: only a mistake in kind goes beyond.
-    assert!(whole < 500.0);
+    assert!(total < 500.0);
 }

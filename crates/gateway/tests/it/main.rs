@@ -1,16 +1,16 @@
 //! The gateway over real sockets, in front of a backend that really signs.
 
-mod answers;
 mod attacks;
 mod backend;
 mod client;
+mod end_to_end_headers;
 #[path = "../../../proof/tests/it/example.rs"]
 mod example;
 mod lenient;
 mod limits;
 mod load;
 mod operations;
-mod passing;
+mod responses;
 #[expect(dead_code, reason = "the proof crate's tests use more of it")]
 #[path = "../../../proof/tests/it/sealed.rs"]
 mod sealed;

@@ -2,7 +2,7 @@
 
 use crate::{
     backend,
-    client::{Client, ask, field, problem},
+    client::{Client, header, problem, round_trip},
 };
 use quorate_gateway::{
     Fault, Fetch, Fetched, Limits, OperationsBackend, Status, codes, serve_operations,
@@ -33,8 +33,8 @@ impl OperationsBackend for Node {
         backend::status()
     }
 
-    async fn published(&self, what: Fetch) -> Result<Fetched, Refusal> {
-        if what == Fetch::Policy {
+    async fn published(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+        if resource == Fetch::Policy {
             let body = "quorum replicas\n".into();
             return Ok(Fetched { content_type: "text/plain; charset=utf-8", body });
         }
@@ -58,49 +58,47 @@ async fn start(node: Node) -> SocketAddr {
     address
 }
 
-fn request(line: &str, headers: &str, content: &str) -> String {
-    let length = content.len();
-    format!(
-        "{line} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {length}\r\n\r\n{content}"
-    )
+fn request(line: &str, headers: &str, body: &str) -> String {
+    let length = body.len();
+    format!("{line} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {length}\r\n\r\n{body}")
 }
 
 #[tokio::test]
-async fn the_pages_are_there() {
+async fn the_health_metrics_and_status_pages_are_served() {
     let address = start(Node::default()).await;
-    for (path, content) in
+    for (path, body) in
         [("/livez", "live\n"), ("/readyz", "ready\n"), ("/metrics", "quorate_height 17\n")]
     {
-        let (_, received) = ask(address, &request(&format!("GET {path}"), "", "")).await;
-        assert_eq!((received.status, &received.body[..]), (200, content.as_bytes()), "{path}");
+        let (_, received) = round_trip(address, &request(&format!("GET {path}"), "", "")).await;
+        assert_eq!((received.status, &received.body[..]), (200, body.as_bytes()), "{path}");
     }
-    let (_, received) = ask(address, &request("GET /status", "", "")).await;
+    let (_, received) = round_trip(address, &request("GET /status", "", "")).await;
     let status: Status = serde_json::from_slice(&received.body).unwrap();
     assert_eq!(status, backend::status());
     let address = start(Node { production: true, ..Node::default() }).await;
-    let (_, received) = ask(address, &request("GET /readyz", "", "")).await;
+    let (_, received) = round_trip(address, &request("GET /readyz", "", "")).await;
     assert_eq!(problem(&received), (503, "not-ready".to_owned()));
     assert!(String::from_utf8_lossy(&received.body).contains("catching up"));
 }
 
 #[tokio::test]
-async fn the_page_for_people_runs_no_script_but_its_own() {
+async fn the_web_page_runs_only_its_own_scripts() {
     let address = start(Node::default()).await;
     let mut seen = 0;
-    for (path, kind) in [
+    for (path, content_type) in [
         ("", "text/html; charset=utf-8"),
         ("/style.css", "text/css; charset=utf-8"),
         ("/icon.svg", "image/svg+xml"),
         ("/page.mjs", "text/javascript; charset=utf-8"),
-        ("/standing.mjs", "text/javascript; charset=utf-8"),
+        ("/status.mjs", "text/javascript; charset=utf-8"),
         ("/checker.mjs", "text/javascript; charset=utf-8"),
         ("/verify.mjs", "text/javascript; charset=utf-8"),
     ] {
-        let (_, received) = ask(address, &request(&format!("GET /ui{path}"), "", "")).await;
+        let (_, received) = round_trip(address, &request(&format!("GET /ui{path}"), "", "")).await;
         assert_eq!(received.status, 200, "{path}");
-        assert_eq!(field(&received, "content-type"), Some(kind));
-        assert_eq!(field(&received, "x-content-type-options"), Some("nosniff"));
-        let policy = field(&received, "content-security-policy").unwrap();
+        assert_eq!(header(&received, "content-type"), Some(content_type));
+        assert_eq!(header(&received, "x-content-type-options"), Some("nosniff"));
+        let policy = header(&received, "content-security-policy").unwrap();
         assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
         assert!(!policy.contains("unsafe"), "{policy}");
         let text = String::from_utf8(received.body.to_vec()).unwrap();
@@ -113,13 +111,14 @@ async fn the_page_for_people_runs_no_script_but_its_own() {
             .split('"')
             .filter_map(|word| word.strip_prefix("/ui/").or_else(|| word.strip_prefix("./")))
         {
-            let (_, received) = ask(address, &request(&format!("GET /ui/{named}"), "", "")).await;
+            let (_, received) =
+                round_trip(address, &request(&format!("GET /ui/{named}"), "", "")).await;
             assert_eq!(received.status, 200, "{path} names {named}");
             seen += 1;
         }
     }
     assert!(seen >= 6, "only {seen} names were seen");
-    let (_, received) = ask(address, &request("GET /ui/none.mjs", "", "")).await;
+    let (_, received) = round_trip(address, &request("GET /ui/none.mjs", "", "")).await;
     assert_eq!(problem(&received), (404, "not-found".to_owned()));
 }
 
@@ -128,7 +127,7 @@ async fn policy_and_log_are_public_and_exchanges_are_not() {
     let address = start(Node::default()).await;
     let get = async |path: &str| {
         let line = format!("GET /.well-known/quorate/{path}");
-        ask(address, &request(&line, "", "")).await.1
+        round_trip(address, &request(&line, "", "")).await.1
     };
     let policy = get("policy").await;
     assert_eq!((policy.status, &policy.body[..]), (200, &b"quorum replicas\n"[..]));
@@ -143,16 +142,16 @@ async fn faults_are_set_and_cleared() {
     let address = start(node.clone()).await;
     let json = "Content-Type: application/json\r\n";
     let set = request("POST /fault", json, r#"{"fault":"delay","ms":250}"#);
-    assert_eq!(ask(address, &set).await.1.status, 204);
+    assert_eq!(round_trip(address, &set).await.1.status, 204);
     assert_eq!(*node.fault.lock().unwrap(), Some(Fault::Delay { ms: 250 }));
-    for content in ["", "{}", r#"{"fault":"sleep"}"#, r#"{"fault":"delay"}"#] {
-        let (_, received) = ask(address, &request("POST /fault", json, content)).await;
-        assert_eq!(problem(&received), (400, "fault-malformed".to_owned()), "{content}");
+    for body in ["", "{}", r#"{"fault":"sleep"}"#, r#"{"fault":"delay"}"#] {
+        let (_, received) = round_trip(address, &request("POST /fault", json, body)).await;
+        assert_eq!(problem(&received), (400, "fault-malformed".to_owned()), "{body}");
     }
-    assert_eq!(ask(address, &request("DELETE /fault", "", "")).await.1.status, 204);
+    assert_eq!(round_trip(address, &request("DELETE /fault", "", "")).await.1.status, 204);
     assert_eq!(*node.fault.lock().unwrap(), None);
     let address = start(Node { production: true, ..Node::default() }).await;
-    let (_, received) = ask(address, &request("DELETE /fault", "", "")).await;
+    let (_, received) = round_trip(address, &request("DELETE /fault", "", "")).await;
     assert_eq!(problem(&received), (403, "faults-refused".to_owned()));
 }
 
@@ -163,28 +162,28 @@ async fn a_web_page_cannot_set_faults() {
     let mute = r#"{"fault":"mute"}"#;
     let json = "Content-Type: application/json\r\n";
     let (_, plain) =
-        ask(address, &request("POST /fault", "Content-Type: text/plain\r\n", mute)).await;
+        round_trip(address, &request("POST /fault", "Content-Type: text/plain\r\n", mute)).await;
     assert_eq!(problem(&plain), (400, "fault-malformed".to_owned()));
     let origin = format!("{json}Origin: http://localhost\r\n");
-    let (_, page) = ask(address, &request("POST /fault", &origin, mute)).await;
+    let (_, page) = round_trip(address, &request("POST /fault", &origin, mute)).await;
     assert_eq!(problem(&page), (403, "faults-refused".to_owned()));
     let rebound = request("POST /fault", json, mute).replace("localhost", "evil.example");
-    assert_eq!(problem(&ask(address, &rebound).await.1), (403, "faults-refused".to_owned()));
-    let (_, preflight) = ask(address, &request("OPTIONS /fault", &origin, "")).await;
+    assert_eq!(problem(&round_trip(address, &rebound).await.1), (403, "faults-refused".to_owned()));
+    let (_, preflight) = round_trip(address, &request("OPTIONS /fault", &origin, "")).await;
     assert_eq!(problem(&preflight), (403, "faults-refused".to_owned()));
     assert_eq!(*node.fault.lock().unwrap(), None);
 }
 
 #[tokio::test]
-async fn bad_requests_are_problems_here_too() {
+async fn bad_requests_get_problem_documents() {
     let address = start(Node::default()).await;
-    let (_, missing) = ask(address, &request("GET /ui/x", "", "")).await;
+    let (_, missing) = round_trip(address, &request("GET /ui/x", "", "")).await;
     assert_eq!(problem(&missing), (404, "not-found".to_owned()));
-    let (_, method) = ask(address, &request("PUT /livez", "", "")).await;
+    let (_, method) = round_trip(address, &request("PUT /livez", "", "")).await;
     assert_eq!(problem(&method), (405, "method-not-allowed".to_owned()));
-    assert_eq!(field(&method, "allow"), Some("GET, HEAD"));
-    let (_, method) = ask(address, &request("PUT /fault", "", "")).await;
-    assert_eq!(field(&method, "allow"), Some("POST, DELETE"));
+    assert_eq!(header(&method, "allow"), Some("GET, HEAD"));
+    let (_, method) = round_trip(address, &request("PUT /fault", "", "")).await;
+    assert_eq!(header(&method, "allow"), Some("POST, DELETE"));
     let mut client = Client::connect(address).await;
     client.write("GET /livez HTTP/1.1\r\n").await;
     assert_eq!(problem(&client.read("GET").await), (408, "header-timeout".to_owned()));
@@ -194,7 +193,7 @@ async fn bad_requests_are_problems_here_too() {
 }
 
 #[tokio::test]
-async fn a_fault_is_small_and_comes_at_once() {
+async fn the_body_of_a_fault_is_limited_in_size_and_time() {
     let address = start(Node::default()).await;
     let head = |framing: &str| {
         format!(

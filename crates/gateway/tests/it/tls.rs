@@ -1,8 +1,8 @@
 //! The operator's certificate: shown, renewed, and kept where the new one is broken.
 
 use crate::{
-    backend::{AUTHORITY, Replicas},
-    client::PATIENCE,
+    backend::{AUTHORITY, MockReplicas},
+    client::TIMEOUT,
 };
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -31,14 +31,14 @@ fn certificate(name: &str) -> CertificateDer<'static> {
 }
 
 /// A folder with a certificate that is in use, and a gateway that shows it.
-struct Site {
+struct TlsGateway {
     dir: tempfile::TempDir,
     tls: Tls,
     address: SocketAddr,
-    replicas: Replicas,
+    replicas: MockReplicas,
 }
 
-impl Site {
+impl TlsGateway {
     async fn start(change: impl FnOnce(&mut GatewayConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let files =
@@ -50,11 +50,11 @@ impl Site {
         let address = listener.local_addr().unwrap();
         let mut config = GatewayConfig::new(AUTHORITY);
         change(&mut config);
-        let replicas = Replicas::new(Coverage::default());
-        let gateway = Gateway::new(&config, replicas.clone()).unwrap();
+        let replicas = MockReplicas::new(Coverage::default());
+        let server = Gateway::new(&config, replicas.clone()).unwrap();
         let serving = tls.clone();
         tokio::spawn(async move {
-            gateway.serve_tls(listener, serving, std::future::pending()).await;
+            server.serve_tls(listener, serving, std::future::pending()).await;
         });
         Self { dir, tls, address, replicas }
     }
@@ -82,16 +82,16 @@ impl Site {
         let socket = TcpStream::connect(self.address).await.unwrap();
         let name = ServerName::try_from(AUTHORITY).unwrap();
         let connector = TlsConnector::from(Arc::new(config));
-        timeout(PATIENCE, connector.connect(name, socket)).await.unwrap().unwrap()
+        timeout(TIMEOUT, connector.connect(name, socket)).await.unwrap().unwrap()
     }
 
     /// Which certificate a new connection is shown.
-    async fn shown(&self) -> &'static str {
-        shown(&self.connect("http/1.1").await)
+    async fn presented(&self) -> &'static str {
+        presented(&self.connect("http/1.1").await)
     }
 
     /// Asks over a connection that stays open, and verifies the answer.
-    async fn ask(&self, stream: &mut TlsStream<TcpStream>) {
+    async fn round_trip(&self, stream: &mut TlsStream<TcpStream>) {
         let text = format!("GET /kv/a HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n");
         stream.write_all(text.as_bytes()).await.unwrap();
         let mut bytes = Vec::new();
@@ -99,7 +99,7 @@ impl Site {
             if let Ok(response) = parse_response(&bytes, "GET") {
                 break response;
             }
-            let read = timeout(PATIENCE, stream.read_buf(&mut bytes)).await.unwrap().unwrap();
+            let read = timeout(TIMEOUT, stream.read_buf(&mut bytes)).await.unwrap().unwrap();
             assert_ne!(read, 0, "{}", String::from_utf8_lossy(&bytes));
         };
         let sent = parse_request(text.as_bytes()).unwrap();
@@ -107,19 +107,19 @@ impl Site {
     }
 }
 
-fn shown(stream: &TlsStream<TcpStream>) -> &'static str {
+fn presented(stream: &TlsStream<TcpStream>) -> &'static str {
     let chain = stream.get_ref().1.peer_certificates().unwrap();
     ["one", "two"].into_iter().find(|name| chain[0] == certificate(name)).unwrap()
 }
 
 #[tokio::test]
-async fn answers_come_over_tls_in_both_versions_of_http() {
-    let site = Site::start(|_| {}).await;
-    let mut one = site.connect("http/1.1").await;
+async fn both_http_versions_work_over_tls() {
+    let gateway = TlsGateway::start(|_| {}).await;
+    let mut one = gateway.connect("http/1.1").await;
     assert_eq!(one.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
-    site.ask(&mut one).await;
-    site.ask(&mut one).await;
-    let two = site.connect("h2").await;
+    gateway.round_trip(&mut one).await;
+    gateway.round_trip(&mut one).await;
+    let two = gateway.connect("h2").await;
     assert_eq!(two.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(two))
@@ -128,7 +128,7 @@ async fn answers_come_over_tls_in_both_versions_of_http() {
     tokio::spawn(connection);
     let request = http::Request::put(format!("https://{AUTHORITY}/kv/a"));
     let request = request.body(Full::new(bytes::Bytes::from_static(b"x"))).unwrap();
-    let response = timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap();
+    let response = timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap();
     assert_eq!(response.status(), 201);
     assert!(response.headers().contains_key("quorate-proof"));
     response.into_body().collect().await.unwrap();
@@ -136,15 +136,15 @@ async fn answers_come_over_tls_in_both_versions_of_http() {
 
 #[tokio::test]
 async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
-    let site = Site::start(|_| {}).await;
-    let mut open = site.connect("http/1.1").await;
-    assert_eq!(shown(&open), "one");
-    assert!(!site.tls.reload().unwrap(), "nothing has changed");
-    site.renew("two");
-    assert!(site.tls.reload().unwrap());
-    assert_eq!(site.shown().await, "two");
-    site.ask(&mut open).await;
-    assert_eq!(shown(&open), "one", "what is open goes on as it began");
+    let gateway = TlsGateway::start(|_| {}).await;
+    let mut open = gateway.connect("http/1.1").await;
+    assert_eq!(presented(&open), "one");
+    assert!(!gateway.tls.reload().unwrap(), "nothing has changed");
+    gateway.renew("two");
+    assert!(gateway.tls.reload().unwrap());
+    assert_eq!(gateway.presented().await, "two");
+    gateway.round_trip(&mut open).await;
+    assert_eq!(presented(&open), "one", "what is open goes on as it began");
     let (one, one_key) = (fixture("one.pem"), fixture("one.key.pem"));
     let broken: [(&[u8], &[u8], &str); 5] = [
         (b"no certificate", &one_key, "tls-malformed"),
@@ -155,44 +155,44 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
         (&one, &fixture("two.key.pem"), "tls-unusable"),
     ];
     for (certificate, key, code) in broken {
-        site.write(certificate, key);
-        assert_eq!(site.tls.reload().unwrap_err().code(), code);
-        assert!(!site.tls.reload().unwrap(), "it is said once");
-        assert_eq!(site.shown().await, "two");
+        gateway.write(certificate, key);
+        assert_eq!(gateway.tls.reload().unwrap_err().code(), code);
+        assert!(!gateway.tls.reload().unwrap(), "it is said once");
+        assert_eq!(gateway.presented().await, "two");
     }
-    fs::remove_file(site.dir.path().join("key.pem")).unwrap();
-    assert_eq!(site.tls.reload().unwrap_err().code(), "tls-unreadable");
-    assert_eq!(site.shown().await, "two");
-    site.renew("one");
-    assert!(site.tls.reload().unwrap());
-    assert_eq!(site.shown().await, "one");
+    fs::remove_file(gateway.dir.path().join("key.pem")).unwrap();
+    assert_eq!(gateway.tls.reload().unwrap_err().code(), "tls-unreadable");
+    assert_eq!(gateway.presented().await, "two");
+    gateway.renew("one");
+    assert!(gateway.tls.reload().unwrap());
+    assert_eq!(gateway.presented().await, "one");
 }
 
 #[tokio::test]
 async fn a_change_of_the_files_is_noticed() {
-    let site = Site::start(|_| {}).await;
-    tokio::spawn(site.tls.clone().watch(Duration::from_millis(10)));
-    site.renew("two");
+    let gateway = TlsGateway::start(|_| {}).await;
+    tokio::spawn(gateway.tls.clone().watch(Duration::from_millis(10)));
+    gateway.renew("two");
     let noticed = async {
-        while site.shown().await != "two" {
+        while gateway.presented().await != "two" {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, noticed).await.unwrap();
+    timeout(TIMEOUT, noticed).await.unwrap();
 }
 
 #[tokio::test]
-async fn plain_http_and_silence_get_nothing_and_hold_nobody_up() {
-    let site = Site::start(|config| config.limits.header_timeout_ms = 2_000).await;
-    let mut silent = TcpStream::connect(site.address).await.unwrap();
-    let mut plain = TcpStream::connect(site.address).await.unwrap();
+async fn plain_http_and_silent_clients_get_no_response_and_block_nobody() {
+    let gateway = TlsGateway::start(|config| config.limits.header_timeout_ms = 2_000).await;
+    let mut silent = TcpStream::connect(gateway.address).await.unwrap();
+    let mut plain = TcpStream::connect(gateway.address).await.unwrap();
     let request = format!("GET /kv/a HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n");
     plain.write_all(request.as_bytes()).await.unwrap();
-    assert_eq!(site.shown().await, "one");
+    assert_eq!(gateway.presented().await, "one");
     for stream in [&mut silent, &mut plain] {
         let mut bytes = Vec::new();
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut bytes)).await.unwrap();
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut bytes)).await.unwrap();
         assert!(!String::from_utf8_lossy(&bytes).contains("HTTP"), "{bytes:?}");
     }
-    assert!(site.replicas.requests().is_empty());
+    assert!(gateway.replicas.requests().is_empty());
 }

@@ -46,9 +46,9 @@ fn exchanges() -> Vec<Files> {
 }
 
 /// The same numbers at every run, without a generator's crate.
-struct Numbers(u64);
+struct Lcg(u64);
 
-impl Numbers {
+impl Lcg {
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963);
         usize::try_from(self.0 >> 33).unwrap() % end
@@ -68,11 +68,11 @@ impl Numbers {
 
 fn cases() -> Vec<Files> {
     let originals = exchanges();
-    let mut numbers = Numbers(20_263);
+    let mut random = Lcg(20_263);
     let mutant = |_| {
-        let mut files = originals[numbers.below(originals.len())].clone();
-        let which = numbers.below(3);
-        numbers.mutate(&mut files[which]);
+        let mut files = originals[random.below(originals.len())].clone();
+        let which = random.below(3);
+        random.mutate(&mut files[which]);
         files
     };
     let mutants: Vec<Files> = (0..1000).map(mutant).collect();
@@ -80,12 +80,12 @@ fn cases() -> Vec<Files> {
 }
 
 /// The judge's answers, in order.
-fn ask(command: &mut Command, cases: &[Files]) -> Vec<Value> {
-    let question = |files: &Files| {
+fn run_verifier(command: &mut Command, cases: &[Files]) -> Vec<Value> {
+    let input_line = |files: &Files| {
         let [policy, request, response] = files.each_ref().map(|file| STANDARD.encode(file));
         format!("{}\n", json!({"policy": policy, "request": request, "response": response}))
     };
-    let lines: String = cases.iter().map(question).collect();
+    let lines: String = cases.iter().map(input_line).collect();
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let writer = std::thread::spawn(move || stdin.write_all(lines.as_bytes()));
@@ -96,12 +96,12 @@ fn ask(command: &mut Command, cases: &[Files]) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn assert_agreed(command: &mut Command) {
+fn assert_same_verdicts(command: &mut Command) {
     let cases = cases();
-    let answers = ask(command, &cases);
-    assert_eq!(answers.len(), cases.len());
+    let verdicts = run_verifier(command, &cases);
+    assert_eq!(verdicts.len(), cases.len());
     let mut verified = 0;
-    for ([policy, request, response], answer) in cases.iter().zip(answers) {
+    for ([policy, request, response], verdict) in cases.iter().zip(verdicts) {
         let ours = match judge(policy, request, response) {
             Ok(v) => json!({
                 "signers": v.signers, "replicas": v.replicas, "index": v.facts.index.0,
@@ -112,36 +112,36 @@ fn assert_agreed(command: &mut Command) {
         verified += usize::from(ours.get("refused").is_none());
         let shown =
             || [policy, request, response].map(|file| String::from_utf8_lossy(file).into_owned());
-        assert_eq!(answer, ours, "{:#?}", shown());
+        assert_eq!(verdict, ours, "{:#?}", shown());
     }
     assert!(verified > exchanges().len(), "only {verified} of {} verified", cases.len());
 }
 
-fn is_there(command: &mut Command) -> bool {
+fn succeeds(command: &mut Command) -> bool {
     command.output().is_ok_and(|output| output.status.success())
 }
 
-fn judge_file(name: &str) -> String {
-    format!("{}/tests/judges/{name}", env!("CARGO_MANIFEST_DIR"))
+fn script_path(name: &str) -> String {
+    format!("{}/tests/verifiers/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
 #[test]
 fn the_javascript_module_agrees_on_every_verdict_and_code() {
     let has_ed25519 = "crypto.subtle.generateKey('Ed25519', true, ['sign']).then(() => 0)";
-    if !is_there(Command::new("node").args(["-e", has_ed25519])) {
+    if !succeeds(Command::new("node").args(["-e", has_ed25519])) {
         println!("skipped: there is no Node with Ed25519 in WebCrypto");
         return;
     }
-    assert_agreed(Command::new("node").arg(judge_file("judge.mjs")));
+    assert_same_verdicts(Command::new("node").arg(script_path("run.mjs")));
 }
 
 #[test]
 fn the_python_module_agrees_on_every_verdict_and_code() {
-    if !is_there(Command::new("python3").args(["-c", "import cryptography"])) {
+    if !succeeds(Command::new("python3").args(["-c", "import cryptography"])) {
         let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
         assert!(!required, "python3 with cryptography is required and absent");
         println!("skipped: python3 has no cryptography");
         return;
     }
-    assert_agreed(Command::new("python3").arg(judge_file("judge.py")));
+    assert_same_verdicts(Command::new("python3").arg(script_path("run.py")));
 }

@@ -1,8 +1,8 @@
 //! HTTP/2 with prior knowledge makes the same entries as HTTP/1.1.
 
 use crate::{
-    backend::{AUTHORITY, Front},
-    client::{ask, field, problem},
+    backend::{AUTHORITY, TestGateway},
+    client::{header, problem, round_trip},
 };
 use bytes::Bytes;
 use http::{Request, Version};
@@ -28,12 +28,12 @@ async fn send(
 ) -> ReceivedResponse {
     let response = sender.send_request(request).await.unwrap();
     assert_eq!(response.version(), Version::HTTP_2);
-    let (head, content) = response.into_parts();
+    let (head, incoming) = response.into_parts();
     let fields = head.headers.iter();
     let fields = fields
         .map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()))
         .collect();
-    let body = content.collect().await.unwrap().to_bytes();
+    let body = incoming.collect().await.unwrap().to_bytes();
     ReceivedResponse { status: head.status.as_u16(), fields, body }
 }
 
@@ -55,8 +55,8 @@ fn request(
 
 #[tokio::test]
 async fn the_same_request_is_the_same_exchange_in_both_versions() {
-    let front = Front::start().await;
-    let mut sender = connect(front.address).await;
+    let gateway = TestGateway::start().await;
+    let mut sender = connect(gateway.address).await;
     let key = ("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\"");
     for (method, target, fields, body) in [
         ("PUT", "/kv/a", vec![key, ("content-type", "text/plain")], "hello"),
@@ -71,12 +71,12 @@ async fn the_same_request_is_the_same_exchange_in_both_versions() {
         let length = if body.is_empty() { "" } else { &length };
         let text =
             format!("{method} {target} HTTP/1.1\r\nHost: {AUTHORITY}\r\n{lines}{length}\r\n{body}");
-        let (sent, one) = ask(front.address, &text).await;
+        let (sent, one) = round_trip(gateway.address, &text).await;
         let two = send(&mut sender, request(method, target, &fields, body)).await;
-        let first = verify(front.replicas.policy(), &Strict, &sent, &one).unwrap();
-        let second = verify(front.replicas.policy(), &Strict, &sent, &two).unwrap();
+        let first = verify(gateway.replicas.policy(), &Strict, &sent, &one).unwrap();
+        let second = verify(gateway.replicas.policy(), &Strict, &sent, &two).unwrap();
         assert_eq!(second.facts.index.0, first.facts.index.0 + 1);
-        let mut ordered = front.replicas.requests().split_off(first.facts.index.0 as usize - 1);
+        let mut ordered = gateway.replicas.requests().split_off(first.facts.index.0 as usize - 1);
         for request in &mut ordered {
             request.salt = Salt([0; 16]);
         }
@@ -85,22 +85,22 @@ async fn the_same_request_is_the_same_exchange_in_both_versions() {
 }
 
 #[tokio::test]
-async fn a_head_request_gets_no_content_whoever_answers_it() {
-    let front = Front::start().await;
-    let mut sender = connect(front.address).await;
+async fn a_head_request_never_gets_a_body() {
+    let gateway = TestGateway::start().await;
+    let mut sender = connect(gateway.address).await;
     for (target, status) in [("/busy", 503), ("/.well-known/quorate/policy", 200), ("/a", 404)] {
         let received = send(&mut sender, request("HEAD", target, &[], "")).await;
         assert_eq!((received.status, received.body.len()), (status, 0), "{target}");
-        let own = target != "/a";
-        let length = field(&received, "content-length").and_then(|it| it.parse::<usize>().ok());
-        assert_eq!(length.is_some_and(|length| length > 50), own, "{target}");
+        let is_from_gateway = target != "/a";
+        let length = header(&received, "content-length").and_then(|it| it.parse::<usize>().ok());
+        assert_eq!(length.is_some_and(|length| length > 50), is_from_gateway, "{target}");
     }
 }
 
 #[tokio::test]
 async fn crumbs_of_a_cookie_are_joined() {
-    let front = Front::start().await;
-    let mut sender = connect(front.address).await;
+    let gateway = TestGateway::start().await;
+    let mut sender = connect(gateway.address).await;
     let crumbs = [("cookie", "a=1"), ("cookie", "b=2"), ("cookie", "c=3")];
     let received = send(&mut sender, request("GET", "/kv/a", &crumbs, "")).await;
     let sent = SentRequest {
@@ -110,13 +110,13 @@ async fn crumbs_of_a_cookie_are_joined() {
         fields: vec![("Cookie".to_owned(), "a=1; b=2; c=3".to_owned())],
         body: Bytes::new(),
     };
-    verify(front.replicas.policy(), &Strict, &sent, &received).unwrap();
+    verify(gateway.replicas.policy(), &Strict, &sent, &received).unwrap();
 }
 
 #[tokio::test]
-async fn what_http_1_refuses_http_2_refuses_by_the_same_code() {
-    let front = Front::start().await;
-    let mut sender = connect(front.address).await;
+async fn http_2_refuses_with_the_same_codes_as_http_1() {
+    let gateway = TestGateway::start().await;
+    let mut sender = connect(gateway.address).await;
     let long = "a".repeat(17_000);
     let flood: Vec<_> = (0..120).map(|_| ("x-a", "b")).collect();
     for (request, status, code) in [
@@ -147,34 +147,34 @@ async fn what_http_1_refuses_http_2_refuses_by_the_same_code() {
         (request("PUT", "/a", &[], &"a".repeat((1 << 20) + 1)), 413, "body-too-large"),
         (request("GET", "/busy", &[], ""), 503, "overloaded"),
     ] {
-        let asked = format!("{} {}", request.method(), request.uri().path());
+        let line = format!("{} {}", request.method(), request.uri().path());
         let received = send(&mut sender, request).await;
-        assert_eq!(problem(&received), (status, code.to_owned()), "{asked:.40}");
-        assert_eq!(field(&received, "connection"), None);
+        assert_eq!(problem(&received), (status, code.to_owned()), "{line:.40}");
+        assert_eq!(header(&received, "connection"), None);
     }
-    assert!(front.replicas.requests().is_empty());
+    assert!(gateway.replicas.requests().is_empty());
     let foreign = Request::get("http://evil.example/a").body(Full::default()).unwrap();
     assert_eq!(problem(&send(&mut sender, foreign).await), (421, "host-foreign".to_owned()));
 }
 
 #[tokio::test]
 async fn an_idle_http_2_connection_is_closed() {
-    let front = Front::with(|config| config.limits.idle_timeout_ms = 200).await;
-    let mut sender = connect(front.address).await;
+    let gateway = TestGateway::with(|config| config.limits.idle_timeout_ms = 200).await;
+    let mut sender = connect(gateway.address).await;
     let received = send(&mut sender, request("GET", "/a", &[], "")).await;
     assert_eq!(received.status, 404);
     let gone = async {
-        while front.counters.connections() > 0 {
+        while gateway.counters.connections() > 0 {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(crate::client::PATIENCE, gone).await.expect("it stays open");
+    tokio::time::timeout(crate::client::TIMEOUT, gone).await.expect("it stays open");
 }
 
 #[tokio::test]
-async fn an_http_2_client_without_window_is_cut_off() {
-    let front = Front::with(|config| config.limits.write_timeout_ms = 200).await;
-    let socket = TcpStream::connect(front.address).await.unwrap();
+async fn an_http_2_client_with_a_closed_window_is_disconnected() {
+    let gateway = TestGateway::with(|config| config.limits.write_timeout_ms = 200).await;
+    let socket = TcpStream::connect(gateway.address).await.unwrap();
     let (mut sender, connection) = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(10)
         .initial_connection_window_size(65_535)
@@ -187,34 +187,34 @@ async fn an_http_2_client_without_window_is_cut_off() {
     // Taken but not read: the window stays shut.
     let held = sender.send_request(request("GET", "/kv/a", &[], "")).await.unwrap();
     let gone = async {
-        while front.counters.connections() > 0 || front.counters.in_flight() > 0 {
+        while gateway.counters.connections() > 0 || gateway.counters.in_flight() > 0 {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(crate::client::PATIENCE, gone).await.expect("it stays open");
+    tokio::time::timeout(crate::client::TIMEOUT, gone).await.expect("it stays open");
     drop(held);
 }
 
 #[tokio::test]
-async fn a_stream_that_is_reset_keeps_its_turn_until_the_request_is_answered() {
-    let front = Front::with(|config| {
+async fn a_reset_stream_counts_as_in_progress_until_its_request_is_answered() {
+    let gateway = TestGateway::with(|config| {
         config.limits.in_flight_per_client_max = 3;
         config.limits.certify_timeout_ms = 500;
     })
     .await;
-    let mut sender = connect(front.address).await;
+    let mut sender = connect(gateway.address).await;
     for open in 1..=3 {
-        let asked = sender.send_request(request("GET", "/never", &[], ""));
-        let asked = tokio::spawn(asked);
-        while front.counters.in_flight() < open {
+        let response = sender.send_request(request("GET", "/never", &[], ""));
+        let response = tokio::spawn(response);
+        while gateway.counters.in_flight() < open {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
-        asked.abort();
+        response.abort();
     }
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     let received = send(&mut sender, request("GET", "/a", &[], "")).await;
     assert_eq!(problem(&received), (429, "client-busy".to_owned()));
-    while front.counters.in_flight() > 0 {
+    while gateway.counters.in_flight() > 0 {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     assert_eq!(send(&mut sender, request("GET", "/a", &[], "")).await.status, 404);

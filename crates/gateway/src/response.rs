@@ -33,7 +33,7 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// How the client wants its proof (`Prefer: proof=..`, RFC 7240).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Preference {
+pub(crate) enum ProofPreference {
     Inline,
     /// Inline, with one line for all cosignatures.
     Certificate,
@@ -41,9 +41,9 @@ pub(crate) enum Preference {
     None,
 }
 
-impl Preference {
+impl ProofPreference {
     /// The first `proof` preference that this gateway knows.
-    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
         let mut preferences = values.flat_map(|value| value.split(','));
         preferences.find_map(|preference| {
@@ -62,7 +62,7 @@ impl Preference {
         })
     }
 
-    fn applied(self) -> HeaderValue {
+    fn applied_header(self) -> HeaderValue {
         HeaderValue::from_static(match self {
             Self::Inline => "proof=inline",
             Self::Certificate => "proof=certificate",
@@ -74,19 +74,19 @@ impl Preference {
 
 /// How this gateway writes its answers.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct ResponseWriter {
     inline_proof_bytes_max: usize,
-    pages: Pages,
+    cors: Cors,
     challenge: HeaderValue,
 }
 
-impl Writer {
+impl ResponseWriter {
     /// A writer for a configuration that [`GatewayConfig::check`] accepted.
     pub(crate) fn new(config: &GatewayConfig) -> Self {
         let challenge = format!("Signature realm=\"{}\"", config.authority.replace('"', ""));
         Self {
             inline_proof_bytes_max: config.limits.inline_proof_bytes_max,
-            pages: Pages::new(config),
+            cors: Cors::new(config),
             challenge: HeaderValue::try_from(challenge)
                 .unwrap_or(HeaderValue::from_static("Signature")),
         }
@@ -102,7 +102,7 @@ impl Writer {
         submitted: Submitted,
         method: &str,
         origin: Option<&HeaderValue>,
-        preference: Option<Preference>,
+        preference: Option<ProofPreference>,
     ) -> Result<(Response<()>, Bytes), Refusal> {
         let Submitted { proven, timing } = submitted;
         self.certified(proven, Some(timing), method, origin, preference)
@@ -118,11 +118,11 @@ impl Writer {
         proven: Proven,
         method: &str,
         origin: Option<&HeaderValue>,
-        preference: Option<Preference>,
+        preference: Option<ProofPreference>,
     ) -> Result<(Response<()>, Bytes), Refusal> {
         let preference = match preference {
-            Some(Preference::Link) => None,
-            Some(Preference::Certificate) => Some(Preference::Inline),
+            Some(ProofPreference::Link) => None,
+            Some(ProofPreference::Certificate) => Some(ProofPreference::Inline),
             preference => preference,
         };
         self.certified(proven, None, method, origin, preference)
@@ -132,23 +132,23 @@ impl Writer {
     ///
     /// # Errors
     /// As [`Self::proven`].
-    pub(crate) fn promised(
+    pub(crate) fn sequenced(
         &self,
         response: Answer,
-        told: Vec<(HeaderName, String)>,
+        receipt_headers: Vec<(HeaderName, String)>,
         method: &str,
         origin: Option<&HeaderValue>,
     ) -> Result<(Response<()>, Bytes), Refusal> {
         let digest = content_digest(response_content(method, &response));
-        let (mut response, content) = bare(response, method)?;
-        let mut values = Values::with_capacity(512);
+        let (mut response, body) = without_proof(response, method)?;
+        let mut values = HeaderBuffer::with_capacity(512);
         values.add(CONTENT_DIGEST, |out| out.push_str(&digest));
-        for (name, value) in told {
+        for (name, value) in receipt_headers {
             values.add(name, |out| out.push_str(&value));
         }
         values.write(response.headers_mut())?;
-        self.pages.write(response.headers_mut(), origin);
-        Ok((response, content))
+        self.cors.write(response.headers_mut(), origin);
+        Ok((response, body))
     }
 
     /// `timing` and the link to the proof stand where the replica is this gateway's own.
@@ -158,19 +158,19 @@ impl Writer {
         timing: Option<Timing>,
         method: &str,
         origin: Option<&HeaderValue>,
-        preference: Option<Preference>,
+        preference: Option<ProofPreference>,
     ) -> Result<(Response<()>, Bytes), Refusal> {
         let digest = content_digest(response_content(method, &proven.response));
-        let (mut response, content) = bare(proven.response, method)?;
+        let (mut response, body) = without_proof(proven.response, method)?;
         let headers = response.headers_mut();
         // The service's own links are covered: a second line would break the proof. So the proof
         // that ours would lead to stands in the answer itself.
         let has_links = headers.contains_key(LINK);
         let preference = match preference {
-            Some(Preference::Link) if has_links => Some(Preference::Inline),
+            Some(ProofPreference::Link) if has_links => Some(ProofPreference::Inline),
             preference => preference,
         };
-        let mut values = Values::with_capacity(512 + proven.proof.len() * 4 / 3);
+        let mut values = HeaderBuffer::with_capacity(512 + proven.proof.len() * 4 / 3);
         let facts = proven.facts;
         values.add(CONTENT_DIGEST, |out| out.push_str(&digest));
         values.add_display(QUORATE_INDEX, facts.index);
@@ -178,11 +178,12 @@ impl Writer {
         values.add_display(QUORATE_TIME, facts.time);
         values.add(QUORATE_STATE, |out| push_binary(out, "sha-256=", &facts.state.0));
         values.add(QUORATE_SALT, |out| push_binary(out, "", &facts.salt.0));
-        let inline = self.inlines(&proven.proof, preference) || has_links && preference.is_none();
+        let inline =
+            self.should_inline(&proven.proof, preference) || has_links && preference.is_none();
         if inline {
             values.add(QUORATE_PROOF, |out| push_binary(out, "", proven.proof.as_bytes()));
         }
-        if timing.is_some() && !has_links && preference != Some(Preference::None) {
+        if timing.is_some() && !has_links && preference != Some(ProofPreference::None) {
             values.add(LINK, |out| {
                 let _ = write!(
                     out,
@@ -196,17 +197,17 @@ impl Writer {
         }
         values.write(headers)?;
         if let Some(preference) = preference {
-            headers.entry(PREFERENCE_APPLIED).or_insert_with(|| preference.applied());
+            headers.entry(PREFERENCE_APPLIED).or_insert_with(|| preference.applied_header());
         }
-        self.pages.write(headers, origin);
-        Ok((response, content))
+        self.cors.write(headers, origin);
+        Ok((response, body))
     }
 
     /// A proof goes into a header when asked for, and otherwise while it is small.
-    fn inlines(&self, proof: &str, preference: Option<Preference>) -> bool {
+    fn should_inline(&self, proof: &str, preference: Option<ProofPreference>) -> bool {
         match preference {
-            Some(Preference::Inline | Preference::Certificate) => true,
-            Some(Preference::Link | Preference::None) => false,
+            Some(ProofPreference::Inline | ProofPreference::Certificate) => true,
+            Some(ProofPreference::Link | ProofPreference::None) => false,
             None => proof.len().div_ceil(3) * 4 + 2 <= self.inline_proof_bytes_max,
         }
     }
@@ -225,36 +226,36 @@ impl Writer {
         if refusal.code == codes::CONTENT_ENCODING.name {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
-        self.pages.write(headers, origin);
+        self.cors.write(headers, origin);
         (response, body)
     }
 
     /// Something published, which caches may keep for ever or not at all.
-    pub(crate) fn fetched(
+    pub(crate) fn resource(
         &self,
         fetched: Fetched,
-        keep: bool,
+        is_immutable: bool,
         origin: Option<&HeaderValue>,
     ) -> (Response<()>, Bytes) {
         let mut response = Response::new(());
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(fetched.content_type));
-        let caching = if keep { "public, max-age=31536000, immutable" } else { "no-cache" };
+        let caching = if is_immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
         headers.insert(CACHE_CONTROL, HeaderValue::from_static(caching));
-        self.pages.write(headers, origin);
+        self.cors.write(headers, origin);
         (response, fetched.body)
     }
 
     /// Whether pages of this origin may read answers.
-    pub(crate) fn admits(&self, origin: &HeaderValue) -> bool {
-        self.pages.origins.as_ref().is_none_or(|origins| origins.contains(origin))
+    pub(crate) fn allows_origin(&self, origin: &HeaderValue) -> bool {
+        self.cors.origins.as_ref().is_none_or(|origins| origins.contains(origin))
     }
 
     /// Leave for a web page to send its request.
     pub(crate) fn preflight(&self, origin: Option<&HeaderValue>) -> Response<()> {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::NO_CONTENT;
-        self.pages.write_leave(response.headers_mut(), origin);
+        self.cors.write_preflight(response.headers_mut(), origin);
         response
     }
 }
@@ -296,19 +297,22 @@ pub(crate) fn problem(refusal: &Refusal) -> (Response<()>, Bytes) {
 }
 
 /// The service's answer as HTTP, before anything is said of its proof.
-pub(crate) fn bare(answer: Answer, method: &str) -> Result<(Response<()>, Bytes), Refusal> {
-    let silent = response_content(method, &answer).is_empty();
-    let content = if silent { Bytes::new() } else { answer.body.clone() };
+pub(crate) fn without_proof(
+    service_response: Answer,
+    method: &str,
+) -> Result<(Response<()>, Bytes), Refusal> {
+    let has_no_body = response_content(method, &service_response).is_empty();
+    let body = if has_no_body { Bytes::new() } else { service_response.body.clone() };
     let mut response = Response::new(());
-    *response.status_mut() = StatusCode::from_u16(answer.status).map_err(malformed)?;
+    *response.status_mut() = StatusCode::from_u16(service_response.status).map_err(malformed)?;
     let headers = response.headers_mut();
     headers.reserve(24);
-    write_fields(headers, answer)?;
-    Ok((response, content))
+    write_headers(headers, service_response)?;
+    Ok((response, body))
 }
 
-fn write_fields(headers: &mut HeaderMap, answer: Answer) -> Result<(), Refusal> {
-    for (name, value) in answer.fields {
+fn write_headers(headers: &mut HeaderMap, service_response: Answer) -> Result<(), Refusal> {
+    for (name, value) in service_response.fields {
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(malformed)?;
         let value = HeaderValue::from_maybe_shared(Bytes::from(value)).map_err(malformed)?;
         headers.append(name, value);
@@ -338,20 +342,20 @@ fn push_timing(out: &mut String, timing: Timing) {
 }
 
 /// Header values written one behind the other into one allocation.
-struct Values {
+struct HeaderBuffer {
     text: String,
-    places: Vec<(HeaderName, Range<usize>)>,
+    ranges: Vec<(HeaderName, Range<usize>)>,
 }
 
-impl Values {
+impl HeaderBuffer {
     fn with_capacity(bytes: usize) -> Self {
-        Self { text: String::with_capacity(bytes), places: Vec::with_capacity(9) }
+        Self { text: String::with_capacity(bytes), ranges: Vec::with_capacity(9) }
     }
 
     fn add(&mut self, name: HeaderName, write: impl FnOnce(&mut String)) {
         let start = self.text.len();
         write(&mut self.text);
-        self.places.push((name, start..self.text.len()));
+        self.ranges.push((name, start..self.text.len()));
     }
 
     fn add_display(&mut self, name: HeaderName, value: impl std::fmt::Display) {
@@ -362,8 +366,8 @@ impl Values {
 
     fn write(self, headers: &mut HeaderMap) -> Result<(), Refusal> {
         let text = Bytes::from(self.text);
-        for (name, place) in self.places {
-            let value = HeaderValue::from_maybe_shared(text.slice(place)).map_err(malformed)?;
+        for (name, range) in self.ranges {
+            let value = HeaderValue::from_maybe_shared(text.slice(range)).map_err(malformed)?;
             headers.insert(name, value);
         }
         Ok(())
@@ -372,21 +376,21 @@ impl Values {
 
 /// What web pages of other origins may do (the Fetch standard's CORS protocol).
 #[derive(Debug)]
-struct Pages {
+struct Cors {
     /// `None`: pages of all origins.
     origins: Option<Vec<HeaderValue>>,
     /// Request fields that a page may set.
-    headers: HeaderValue,
+    allowed_headers: HeaderValue,
     /// Response fields that a page may read.
-    exposed: HeaderValue,
+    exposed_headers: HeaderValue,
 }
 
-impl Pages {
+impl Cors {
     fn new(config: &GatewayConfig) -> Self {
-        let own = ["content-digest", "prefer", "signature", "signature-input"];
+        let own_request = ["content-digest", "prefer", "signature", "signature-input"];
         let settable = config.coverage.request_fields().filter(|&name| name != "cookie");
         let readable = config.coverage.response_fields().filter(|&name| name != "set-cookie");
-        let told = [
+        let own_response = [
             "content-digest",
             "date",
             "link",
@@ -401,51 +405,51 @@ impl Pages {
             "server-timing",
         ];
         // Browsers take the asterisk for all others, where no cookies go along.
-        let others = (config.chain > ChainRules::V1).then_some("*");
-        let all = config.cors_origins.iter().any(|origin| origin == "*");
+        let wildcard = (config.chain > ChainRules::V1).then_some("*");
+        let allows_all = config.cors_origins.iter().any(|origin| origin == "*");
         let origins = config.cors_origins.iter();
         let origins = origins.filter_map(|origin| HeaderValue::from_str(origin).ok()).collect();
         Self {
-            origins: (!all).then_some(origins),
-            headers: joined(settable.chain(own).chain(others)),
-            exposed: joined(readable.chain(told).chain(others)),
+            origins: (!allows_all).then_some(origins),
+            allowed_headers: header_list(settable.chain(own_request).chain(wildcard)),
+            exposed_headers: header_list(readable.chain(own_response).chain(wildcard)),
         }
     }
 
     /// Leave to read an answer.
     fn write(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
-        if self.admit(headers, origin) {
-            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
+        if self.allow_origin(headers, origin) {
+            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed_headers.clone());
         }
     }
 
     /// Leave to send a request.
-    fn write_leave(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
-        if self.admit(headers, origin) {
+    fn write_preflight(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
+        if self.allow_origin(headers, origin) {
             let methods = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS";
             headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(methods));
-            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, self.headers.clone());
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, self.allowed_headers.clone());
             headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
         }
     }
 
-    fn admit(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) -> bool {
+    fn allow_origin(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) -> bool {
         let Some(origins) = &self.origins else {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
             return true;
         };
         // A covered one stays as the service gave it.
         headers.entry(VARY).or_insert_with(|| HeaderValue::from(ORIGIN));
-        let known = origin.filter(|origin| origins.contains(origin));
-        if let Some(origin) = known {
+        let allowed = origin.filter(|origin| origins.contains(origin));
+        if let Some(origin) = allowed {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         }
-        known.is_some()
+        allowed.is_some()
     }
 }
 
 /// A list of field names as a header value; coverage holds plain names only.
-fn joined<'a>(names: impl Iterator<Item = &'a str>) -> HeaderValue {
+fn header_list<'a>(names: impl Iterator<Item = &'a str>) -> HeaderValue {
     let names: Vec<_> = names.collect();
     HeaderValue::try_from(names.join(", ")).unwrap_or(HeaderValue::from_static(""))
 }
@@ -454,21 +458,24 @@ fn joined<'a>(names: impl Iterator<Item = &'a str>) -> HeaderValue {
 mod tests {
     use super::*;
 
-    fn preference(values: &[&'static str]) -> Option<Preference> {
+    fn preference(values: &[&'static str]) -> Option<ProofPreference> {
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append(PREFER, HeaderValue::from_static(value));
         }
-        Preference::of(&headers)
+        ProofPreference::from_headers(&headers)
     }
 
     #[test]
-    fn the_first_proof_preference_counts() {
+    fn the_first_known_proof_preference_is_used() {
         assert_eq!(preference(&[]), None);
-        assert_eq!(preference(&["proof=link"]), Some(Preference::Link));
-        assert_eq!(preference(&["respond-async, Proof=\"none\"; a=b"]), Some(Preference::None));
-        assert_eq!(preference(&["wait=5", "proof=inline"]), Some(Preference::Inline));
-        assert_eq!(preference(&["proof=link, proof=inline"]), Some(Preference::Link));
+        assert_eq!(preference(&["proof=link"]), Some(ProofPreference::Link));
+        assert_eq!(
+            preference(&["respond-async, Proof=\"none\"; a=b"]),
+            Some(ProofPreference::None)
+        );
+        assert_eq!(preference(&["wait=5", "proof=inline"]), Some(ProofPreference::Inline));
+        assert_eq!(preference(&["proof=link, proof=inline"]), Some(ProofPreference::Link));
         assert_eq!(preference(&["proof=other", "proofs=link", "proof"]), None);
     }
 
@@ -493,10 +500,10 @@ mod tests {
     }
 
     #[test]
-    fn only_named_origins_read_answers_where_origins_are_named() {
+    fn only_configured_origins_may_read_responses() {
         let mut config = GatewayConfig::new("shop.example");
         config.cors_origins = vec!["https://a.example".to_owned()];
-        let writer = Writer::new(&config);
+        let writer = ResponseWriter::new(&config);
         for (origin, allowed) in [("https://a.example", true), ("https://b.example", false)] {
             let origin = HeaderValue::from_static(origin);
             let response = writer.preflight(Some(&origin));

@@ -1,31 +1,31 @@
 //! What a client gets: answers that verify, with the headers of the specification.
 
 use crate::{
-    backend::{AUTHORITY, Front},
-    client::{Client, ask, field, problem},
+    backend::{AUTHORITY, TestGateway},
+    client::{Client, header, problem, round_trip},
 };
 use quorate_proof::{Coverage, ReceivedResponse, SentRequest, Strict, verify};
 use quorate_types::{Index, PublicKey};
 
 const KEY: &str = "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\"";
 
-fn request(line: &str, headers: &str, content: &str) -> String {
-    let length = format!("Content-Length: {}\r\n", content.len());
-    let length = if content.is_empty() { "" } else { &length };
-    format!("{line} HTTP/1.1\r\nHost: {AUTHORITY}\r\n{headers}{length}\r\n{content}")
+fn request(line: &str, headers: &str, body: &str) -> String {
+    let length = format!("Content-Length: {}\r\n", body.len());
+    let length = if body.is_empty() { "" } else { &length };
+    format!("{line} HTTP/1.1\r\nHost: {AUTHORITY}\r\n{headers}{length}\r\n{body}")
 }
 
-fn verified(front: &Front, sent: &SentRequest, received: &ReceivedResponse) -> Index {
-    let verdict = verify(front.replicas.policy(), &Strict, sent, received);
+fn verify_index(gateway: &TestGateway, sent: &SentRequest, received: &ReceivedResponse) -> Index {
+    let verdict = verify(gateway.replicas.policy(), &Strict, sent, received);
     let verdict = verdict.unwrap_or_else(|error| panic!("{error}: {received:?}"));
     assert_eq!((verdict.signers, verdict.replicas), (3, 4));
     verdict.facts.index
 }
 
 #[tokio::test]
-async fn every_answer_of_the_service_verifies() {
-    let front = Front::start().await;
-    for (position, (line, headers, content, status)) in [
+async fn every_response_of_the_service_verifies() {
+    let gateway = TestGateway::start().await;
+    for (position, (line, headers, body, status)) in [
         ("PUT /kv/a", "", "hello", 201),
         ("PUT /kv/a", "", "world", 204),
         ("GET /kv/a", "", "", 200),
@@ -41,27 +41,27 @@ async fn every_answer_of_the_service_verifies() {
     .enumerate()
     {
         let headers = format!("{headers}{KEY}\r\nX-Uncovered: \u{fc}\r\n");
-        let text = request(line, &headers, content);
-        let (sent, received) = ask(front.address, &text).await;
+        let text = request(line, &headers, body);
+        let (sent, received) = round_trip(gateway.address, &text).await;
         assert_eq!(received.status, status, "{line}");
-        assert_eq!(verified(&front, &sent, &received).0, position as u64 + 1, "{line}");
-        assert_eq!(field(&received, "x-uncovered"), None);
-        assert!(field(&received, "content-digest").unwrap().starts_with("sha-256=:"));
-        let cached = field(&received, "cache-control");
+        assert_eq!(verify_index(&gateway, &sent, &received).0, position as u64 + 1, "{line}");
+        assert_eq!(header(&received, "x-uncovered"), None);
+        assert!(header(&received, "content-digest").unwrap().starts_with("sha-256=:"));
+        let cached = header(&received, "cache-control");
         assert_eq!(cached, Some("no-store, no-transform"), "{line}");
     }
 }
 
 #[tokio::test]
-async fn the_service_gets_the_target_and_the_covered_fields_as_they_were_sent() {
-    let front = Front::start().await;
+async fn the_service_gets_the_target_and_the_covered_headers_unchanged() {
+    let gateway = TestGateway::start().await;
     let headers = format!(
         "Accept:  text/plain ,\ttext/html \r\n{KEY}\r\nX-Forwarded-For: 1\r\nCookie: a=1\r\n\
          Quorate-Index: 5\r\nQuorate-Proof: :AA==:\r\nQuorate-Covers: x-forwarded-for;req\r\n\
          Content-Type: text/plain\r\nPrefer: proof=inline\r\nAUTHORIZATION: Basic eDp5\r\n"
     );
-    ask(front.address, &request("POST /a%2Fb/%2e./../c?d=e?f&&%", &headers, "x")).await;
-    let seen = front.replicas.requests().remove(0);
+    round_trip(gateway.address, &request("POST /a%2Fb/%2e./../c?d=e?f&&%", &headers, "x")).await;
+    let seen = gateway.replicas.requests().remove(0);
     assert_eq!((seen.path.as_str(), seen.query.as_str()), ("/a%2Fb/%2e./../c", "?d=e?f&&%"));
     let fields: Vec<_> = seen.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
     assert_eq!(
@@ -79,35 +79,36 @@ async fn the_service_gets_the_target_and_the_covered_fields_as_they_were_sent() 
 
 #[tokio::test]
 async fn salts_differ_from_request_to_request() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     for _ in 0..3 {
-        ask(front.address, &request("GET /a", "", "")).await;
+        round_trip(gateway.address, &request("GET /a", "", "")).await;
     }
-    let salts: Vec<_> = front.replicas.requests().iter().map(|request| request.salt).collect();
+    let salts: Vec<_> = gateway.replicas.requests().iter().map(|request| request.salt).collect();
     assert!(salts[0] != salts[1] && salts[1] != salts[2] && salts[0] != salts[2]);
 }
 
 #[tokio::test]
-async fn the_service_may_have_fields_of_its_own_covered() {
-    let front = Front::with(|config| {
+async fn the_service_can_have_its_own_headers_covered() {
+    let gateway = TestGateway::with(|config| {
         config.coverage = Coverage::parse("x-api-key;req, x-total").unwrap();
     })
     .await;
-    let (sent, received) = ask(front.address, &request("GET /total", "X-Api-Key: k\r\n", "")).await;
-    verified(&front, &sent, &received);
-    assert_eq!(field(&received, "x-total"), Some("17"));
-    assert_eq!(field(&received, "quorate-covers"), Some("x-api-key;req, x-total"));
-    assert!(field(&received, "access-control-expose-headers").unwrap().contains("x-total"));
-    let (sent, received) = ask(front.address, &request("GET /a", "", "")).await;
-    verified(&front, &sent, &received);
+    let (sent, received) =
+        round_trip(gateway.address, &request("GET /total", "X-Api-Key: k\r\n", "")).await;
+    verify_index(&gateway, &sent, &received);
+    assert_eq!(header(&received, "x-total"), Some("17"));
+    assert_eq!(header(&received, "quorate-covers"), Some("x-api-key;req, x-total"));
+    assert!(header(&received, "access-control-expose-headers").unwrap().contains("x-total"));
+    let (sent, received) = round_trip(gateway.address, &request("GET /a", "", "")).await;
+    verify_index(&gateway, &sent, &received);
     let text = request("GET /a", "X-Api-Key: k\r\nx-api-key: l\r\n", "");
-    let (_, received) = ask(front.address, &text).await;
+    let (_, received) = round_trip(gateway.address, &text).await;
     assert_eq!(problem(&received), (400, "field-repeated".to_owned()));
 }
 
 #[tokio::test]
-async fn the_proof_comes_as_the_client_prefers() {
-    let front = Front::with(|config| config.limits.inline_proof_bytes_max = 512).await;
+async fn the_proof_is_delivered_as_the_client_prefers() {
+    let gateway = TestGateway::with(|config| config.limits.inline_proof_bytes_max = 512).await;
     let link = "</.well-known/quorate/proof/1>; rel=\"describedby\"; type=\"text/plain\"";
     for (index, (prefer, inline, linked, applied)) in [
         ("", false, true, None),
@@ -119,54 +120,54 @@ async fn the_proof_comes_as_the_client_prefers() {
     .into_iter()
     .enumerate()
     {
-        let (sent, received) = ask(front.address, &request("GET /a", prefer, "")).await;
-        assert_eq!(field(&received, "quorate-proof").is_some(), inline, "{prefer}");
+        let (sent, received) = round_trip(gateway.address, &request("GET /a", prefer, "")).await;
+        assert_eq!(header(&received, "quorate-proof").is_some(), inline, "{prefer}");
         let link = link.replace('1', &(index + 1).to_string());
-        assert_eq!(field(&received, "link"), linked.then_some(link.as_str()), "{prefer}");
-        assert_eq!(field(&received, "preference-applied"), applied, "{prefer}");
+        assert_eq!(header(&received, "link"), linked.then_some(link.as_str()), "{prefer}");
+        assert_eq!(header(&received, "preference-applied"), applied, "{prefer}");
         if inline {
-            verified(&front, &sent, &received);
+            verify_index(&gateway, &sent, &received);
         }
     }
-    let front = Front::start().await;
-    let (sent, received) = ask(front.address, &request("GET /a", "", "")).await;
-    verified(&front, &sent, &received);
-    let timing = field(&received, "server-timing");
+    let gateway = TestGateway::start().await;
+    let (sent, received) = round_trip(gateway.address, &request("GET /a", "", "")).await;
+    verify_index(&gateway, &sent, &received);
+    let timing = header(&received, "server-timing");
     assert_eq!(timing, Some("order;dur=1.500, exec;dur=0.020, sign;dur=0.300"));
 }
 
 #[tokio::test]
-async fn what_the_replica_refuses_is_a_problem_without_an_index() {
-    let front = Front::start().await;
-    let (_, busy) = ask(front.address, &request("GET /busy", "", "")).await;
+async fn a_refusal_by_the_replica_is_a_problem_document_without_an_index() {
+    let gateway = TestGateway::start().await;
+    let (_, busy) = round_trip(gateway.address, &request("GET /busy", "", "")).await;
     assert_eq!(problem(&busy), (503, "overloaded".to_owned()));
-    assert_eq!(field(&busy, "retry-after"), Some("1"));
-    let (_, wrong) = ask(front.address, &request("GET /unsigned", "", "")).await;
+    assert_eq!(header(&busy, "retry-after"), Some("1"));
+    let (_, wrong) = round_trip(gateway.address, &request("GET /unsigned", "", "")).await;
     assert_eq!(problem(&wrong), (401, "client-signature-wrong".to_owned()));
-    assert!(field(&wrong, "www-authenticate").unwrap().contains(AUTHORITY));
-    let (_, broken) = ask(front.address, &request("GET /broken", "", "")).await;
+    assert!(header(&wrong, "www-authenticate").unwrap().contains(AUTHORITY));
+    let (_, broken) = round_trip(gateway.address, &request("GET /broken", "", "")).await;
     assert_eq!(problem(&broken), (503, "answer-malformed".to_owned()));
-    assert_eq!(front.counters.refused(), 3);
+    assert_eq!(gateway.counters.refused(), 3);
 }
 
 #[tokio::test]
-async fn an_answer_that_no_quorum_certifies_in_time_is_a_504() {
-    let front = Front::with(|config| config.limits.certify_timeout_ms = 100).await;
-    let (_, received) = ask(front.address, &request("GET /never", "", "")).await;
+async fn a_request_that_no_quorum_certifies_in_time_gets_504() {
+    let gateway = TestGateway::with(|config| config.limits.certify_timeout_ms = 100).await;
+    let (_, received) = round_trip(gateway.address, &request("GET /never", "", "")).await;
     assert_eq!(problem(&received), (504, "certify-timeout".to_owned()));
-    let (sent, received) = ask(front.address, &request("GET /a", "", "")).await;
-    verified(&front, &sent, &received);
+    let (sent, received) = round_trip(gateway.address, &request("GET /a", "", "")).await;
+    verify_index(&gateway, &sent, &received);
 }
 
 #[tokio::test]
 async fn a_signed_request_reaches_the_replicas_with_its_signature() {
-    let front = Front::start().await;
+    let gateway = TestGateway::start().await;
     let params = quorate_proof::signature_params(1_763_658_123, &PublicKey([9; 32]));
     let value = format!("{}==", "A".repeat(86));
     let headers = format!("Signature-Input: a={params}\r\nSignature: a=:{value}:\r\n{KEY}\r\n");
-    let (sent, received) = ask(front.address, &request("PUT /a", &headers, "x")).await;
-    verified(&front, &sent, &received);
-    let signature = front.replicas.requests().remove(0).signature.unwrap();
+    let (sent, received) = round_trip(gateway.address, &request("PUT /a", &headers, "x")).await;
+    verify_index(&gateway, &sent, &received);
+    let signature = gateway.replicas.requests().remove(0).signature.unwrap();
     assert_eq!((signature.key, signature.params), (PublicKey([9; 32]), params.clone()));
     for headers in [
         format!("Signature-Input: a={params}\r\n"),
@@ -176,20 +177,22 @@ async fn a_signed_request_reaches_the_replicas_with_its_signature() {
         format!("Signature-Input: a=(\"@path\")\r\nSignature: a=:{value}:\r\n"),
         format!("Signature-Input: a={params}\r\nSignature: a=:{value}:\r\nSignature: a=::\r\n"),
     ] {
-        let (_, received) = ask(front.address, &request("PUT /a", &headers, "x")).await;
+        let (_, received) = round_trip(gateway.address, &request("PUT /a", &headers, "x")).await;
         assert_eq!(problem(&received), (401, "signature-malformed".to_owned()), "{headers}");
     }
 }
 
 #[tokio::test]
-async fn a_content_digest_of_the_client_must_be_right() {
-    let front = Front::start().await;
+async fn the_content_digest_of_a_request_must_match_its_body() {
+    let gateway = TestGateway::start().await;
     let right = quorate_proof::content_digest(b"hello");
     let wrong = quorate_proof::content_digest(b"other");
-    let (sent, received) =
-        ask(front.address, &request("PUT /a", &format!("Content-Digest: {right}\r\n"), "hello"))
-            .await;
-    verified(&front, &sent, &received);
+    let (sent, received) = round_trip(
+        gateway.address,
+        &request("PUT /a", &format!("Content-Digest: {right}\r\n"), "hello"),
+    )
+    .await;
+    verify_index(&gateway, &sent, &received);
     for (value, code) in [
         (wrong.as_str(), "digest-mismatch"),
         ("sha-512=:AAAA:", "digest-unsupported"),
@@ -198,15 +201,15 @@ async fn a_content_digest_of_the_client_must_be_right() {
         (&format!("{right}, {}", quorate_proof::content_digest(b"jello")), "digest-mismatch"),
     ] {
         let text = request("PUT /a", &format!("Content-Digest: {value}\r\n"), "hello");
-        let (_, received) = ask(front.address, &text).await;
+        let (_, received) = round_trip(gateway.address, &text).await;
         assert_eq!(problem(&received), (400, code.to_owned()), "{value}");
     }
-    assert_eq!(front.replicas.requests().len(), 1);
+    assert_eq!(gateway.replicas.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn a_key_with_or_without_quotes_is_one_that_nobody_guesses() {
-    let front = Front::start().await;
+async fn an_idempotency_key_may_lack_quotes_but_must_be_hard_to_guess() {
+    let gateway = TestGateway::start().await;
     let long = format!("\"{}\"", "a".repeat(254));
     for (value, code) in [
         ("8e03978e-40d5-43e8-bc93-6894a57f9324", None),
@@ -220,37 +223,38 @@ async fn a_key_with_or_without_quotes_is_one_that_nobody_guesses() {
         ("\"short\"\r\nAuthorization: Bearer x", None),
     ] {
         let text = request("PUT /a", &format!("Idempotency-Key: {value}\r\n"), "x");
-        let (sent, received) = ask(front.address, &text).await;
+        let (sent, received) = round_trip(gateway.address, &text).await;
         match code {
             Some(code) => assert_eq!(problem(&received), (400, code.to_owned()), "{value}"),
-            None => drop(verified(&front, &sent, &received)),
+            None => drop(verify_index(&gateway, &sent, &received)),
         }
     }
 }
 
 #[tokio::test]
-async fn a_preflight_is_answered_here_and_orders_nothing() {
-    let front = Front::start().await;
+async fn the_gateway_answers_a_preflight_without_ordering_it() {
+    let gateway = TestGateway::start().await;
     let headers = "Origin: https://page.example\r\nAccess-Control-Request-Method: PUT\r\n";
-    let (_, received) = ask(front.address, &request("OPTIONS /kv/a", headers, "")).await;
+    let (_, received) = round_trip(gateway.address, &request("OPTIONS /kv/a", headers, "")).await;
     assert_eq!(received.status, 204);
-    assert_eq!(field(&received, "access-control-allow-origin"), Some("*"));
-    assert!(field(&received, "access-control-allow-methods").unwrap().contains("PUT"));
-    let allowed = field(&received, "access-control-allow-headers").unwrap();
+    assert_eq!(header(&received, "access-control-allow-origin"), Some("*"));
+    assert!(header(&received, "access-control-allow-methods").unwrap().contains("PUT"));
+    let allowed = header(&received, "access-control-allow-headers").unwrap();
     assert!(allowed.contains("idempotency-key") && allowed.contains("authorization"));
-    assert_eq!(field(&received, "quorate-index"), None);
-    assert!(front.replicas.requests().is_empty());
+    assert_eq!(header(&received, "quorate-index"), None);
+    assert!(gateway.replicas.requests().is_empty());
     let (sent, received) =
-        ask(front.address, &request("OPTIONS /a", "Origin: https://page.example\r\n", "")).await;
-    verified(&front, &sent, &received);
-    let exposed = field(&received, "access-control-expose-headers").unwrap();
+        round_trip(gateway.address, &request("OPTIONS /a", "Origin: https://page.example\r\n", ""))
+            .await;
+    verify_index(&gateway, &sent, &received);
+    let exposed = header(&received, "access-control-expose-headers").unwrap();
     assert!(exposed.contains("quorate-proof") && exposed.contains("etag"));
 }
 
 #[tokio::test]
-async fn a_connection_carries_many_requests_pipelined_too() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+async fn a_connection_carries_many_pipelined_requests() {
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     let chunked = format!(
         "POST /echo HTTP/1.1\r\nHost: {AUTHORITY}\r\nTransfer-Encoding: chunked\r\n\r\n\
          5\r\nhello\r\n6;a=b\r\n world\r\n0\r\nX-Trailer: dropped\r\n\r\n"
@@ -271,23 +275,24 @@ async fn a_connection_carries_many_requests_pipelined_too() {
         } else {
             client.write(text).await;
         }
-        let mut contents = Vec::new();
+        let mut bodies = Vec::new();
         for _ in &requests {
-            let answer = client.read("GET").await;
-            contents.push(answer.body);
+            let response = client.read("GET").await;
+            bodies.push(response.body);
         }
-        assert_eq!(contents[1], "hello world");
-        assert_eq!(contents[2], "12345");
-        assert!(contents[3].starts_with(b"{"));
+        assert_eq!(bodies[1], "hello world");
+        assert_eq!(bodies[2], "12345");
+        assert!(bodies[3].starts_with(b"{"));
     }
 }
 
 #[tokio::test]
-async fn content_is_asked_for_where_the_client_waits_to_be_asked() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+async fn a_client_that_expects_100_continue_gets_it() {
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     let head = format!(
-        "POST /echo HTTP/1.1\r\nHost: {AUTHORITY}\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n"
+        "POST /echo HTTP/1.1\r\nHost: {AUTHORITY}\r\nExpect: 100-continue\r\n\
+         Content-Length: 5\r\n\r\n"
     );
     client.write(&head).await;
     let mut interim = [0; 25];
@@ -299,12 +304,15 @@ async fn content_is_asked_for_where_the_client_waits_to_be_asked() {
 
 #[tokio::test]
 async fn an_old_client_without_keep_alive_is_served() {
-    let front = Front::start().await;
-    let mut client = Client::connect(front.address).await;
+    let gateway = TestGateway::start().await;
+    let mut client = Client::connect(gateway.address).await;
     client.write(format!("GET /kv/a HTTP/1.0\r\nHost: {AUTHORITY}\r\n\r\n")).await;
-    let answer = client.read_old().await;
-    assert!(answer.starts_with("HTTP/1.0 404") || answer.starts_with("HTTP/1.1 404"), "{answer}");
-    let mut client = Client::connect(front.address).await;
+    let response = client.read_to_end().await;
+    assert!(
+        response.starts_with("HTTP/1.0 404") || response.starts_with("HTTP/1.1 404"),
+        "{response}"
+    );
+    let mut client = Client::connect(gateway.address).await;
     client.write(request("GET /kv/a", "Connection: close\r\n", "")).await;
     assert_eq!(client.read("GET").await.status, 404);
     assert!(client.is_closed().await);

@@ -3,16 +3,16 @@
 /// Whether a path may lead a server to one of these, however it is written: with escapes, doubled
 /// slashes, dots, in another case, or with a slash at its end.
 #[must_use]
-pub fn leads_to(own: &[String], path: &str) -> bool {
-    !own.is_empty() && {
-        let path = plain(path);
-        own.iter().any(|own| plain(own) == path)
+pub fn leads_to(internal_paths: &[String], path: &str) -> bool {
+    !internal_paths.is_empty() && {
+        let path = normalize(path);
+        internal_paths.iter().any(|internal| normalize(internal) == path)
     }
 }
 
 /// A path as the most lenient server reads it.
-fn plain(path: &str) -> String {
-    let decoded = decoded(path).to_lowercase();
+fn normalize(path: &str) -> String {
+    let decoded = percent_decode(path).to_lowercase();
     let mut parts = Vec::new();
     for part in decoded.split(['/', '\\']) {
         match part.split(';').next().unwrap_or_default() {
@@ -26,7 +26,7 @@ fn plain(path: &str) -> String {
     parts.join("/")
 }
 
-fn decoded(path: &str) -> String {
+fn percent_decode(path: &str) -> String {
     let mut bytes = path.bytes();
     let mut decoded = Vec::with_capacity(path.len());
     while let Some(byte) = bytes.next() {
@@ -48,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_known_in_every_spelling() {
-        let own = ["/admin/reset".to_owned()];
+    fn an_internal_path_is_recognised_in_every_spelling() {
+        let internal_paths = ["/admin/reset".to_owned()];
         for same in [
             "/admin/reset",
             "/admin//reset/",
@@ -58,10 +58,10 @@ mod tests {
             "/admin/reset;a=1",
             "\\admin\\reset",
         ] {
-            assert!(leads_to(&own, same), "{same}");
+            assert!(leads_to(&internal_paths, same), "{same}");
         }
         for other in ["/", "/admin", "/admin/reset/x", "/admin/%zzreset", "/reset"] {
-            assert!(!leads_to(&own, other), "{other}");
+            assert!(!leads_to(&internal_paths, other), "{other}");
         }
         assert!(!leads_to(&[], "/"));
     }

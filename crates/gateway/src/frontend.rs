@@ -2,15 +2,15 @@
 //! counts it, reads it whole. And how it refuses.
 
 use crate::{
-    admission::{self, Admission, Passing},
-    answer::Writer,
+    admission::{self, Admission, HeaderFilter},
     backend::Fetched,
     codes, coding,
     config::{ConfigError, GatewayConfig},
-    connection::{Answers, Connection, InFlightRequest},
+    connection::{Connection, InFlightRequest, Responder},
     counters::Counters,
     limits::Limits,
-    quota::{ContentBytes, Quota},
+    quota::{BodyPermit, Quota},
+    response::ResponseWriter,
     server::Server,
     tls::Tls,
     well_known::PUBLIC_URLS,
@@ -28,40 +28,43 @@ use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// How much content of a refused request is passed over, and for how long, to keep a connection.
-const SKIP_BYTES_MOST: u64 = 64 << 10;
-const SKIP_TIME_MOST: Duration = Duration::from_millis(50);
+const DISCARD_BYTES_MAX: u64 = 64 << 10;
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// An answer's head with its content beside it, and the turn that it ends.
-pub(crate) type Answered = (Response<()>, Bytes, Option<InFlightRequest>);
+pub(crate) type Reply = (Response<()>, Bytes, Option<InFlightRequest>);
 
 /// What becomes of a request by its head alone.
 pub(crate) enum Opened {
     /// It is answered.
-    Answered(Answered),
+    Reply(Reply),
     /// It has its turn.
     InFlightRequest(InFlightRequest),
 }
 
 /// See the module.
-pub(crate) struct Reception {
+pub(crate) struct Frontend {
     admission: Admission,
-    pub(crate) writer: Writer,
+    pub(crate) writer: ResponseWriter,
     pub(crate) limits: Arc<Limits>,
     quota: Arc<Quota>,
     pub(crate) counters: Counters,
 }
 
-impl Reception {
+impl Frontend {
     /// A reception by a configuration, passing on these fields.
     ///
     /// # Errors
     /// [`ConfigError`] for a configuration that cannot work.
-    pub(crate) fn new(config: &GatewayConfig, passing: Passing) -> Result<Self, ConfigError> {
+    pub(crate) fn new(
+        config: &GatewayConfig,
+        header_filter: HeaderFilter,
+    ) -> Result<Self, ConfigError> {
         config.check()?;
         let quota = Arc::new(Quota::default());
         Ok(Self {
-            admission: Admission::new(config, passing),
-            writer: Writer::new(config),
+            admission: Admission::new(config, header_filter),
+            writer: ResponseWriter::new(config),
             limits: Arc::new(config.limits.clone()),
             counters: Counters::new(quota.clone()),
             quota,
@@ -70,9 +73,9 @@ impl Reception {
 
     /// The listener's loop for whoever answers behind this reception; without a certificate it
     /// speaks plain HTTP.
-    pub(crate) fn server<A: Answers>(&self, answers: A, tls: Option<Tls>) -> Server<A> {
+    pub(crate) fn server<A: Responder>(&self, responder: A, tls: Option<Tls>) -> Server<A> {
         Server {
-            answers,
+            responder,
             tls,
             limits: self.limits.clone(),
             quota: self.quota.clone(),
@@ -91,45 +94,45 @@ impl Reception {
     ) -> Result<Opened, Refusal> {
         // The guard's stand-in for a head that it refused.
         if head.uri.path() == "*"
-            && let Some(refusal) = connection.refused.take()
+            && let Some(refusal) = connection.pending_refusal.take()
         {
             return Err(refusal);
         }
         self.admission.check(head)?;
         if admission::is_preflight(head) {
             let response = self.writer.preflight(head.headers.get(ORIGIN));
-            return Ok(Opened::Answered((response, Bytes::new(), None)));
+            return Ok(Opened::Reply((response, Bytes::new(), None)));
         }
         if head.uri.path() == PUBLIC_URLS
             && matches!(head.method, Method::GET | Method::HEAD)
             && let Some(urls) = self.admission.public_urls()
         {
             let page = Fetched { content_type: "text/plain; charset=utf-8", body: urls.into() };
-            let (response, bytes) = self.writer.fetched(page, false, head.headers.get(ORIGIN));
-            return Ok(Opened::Answered((response, bytes, None)));
+            let (response, bytes) = self.writer.resource(page, false, head.headers.get(ORIGIN));
+            return Ok(Opened::Reply((response, bytes, None)));
         }
-        Ok(Opened::InFlightRequest(connection.begin()?))
+        Ok(Opened::InFlightRequest(connection.start_request()?))
     }
 
     /// The request, its content read whole.
     ///
     /// # Errors
     /// A refusal.
-    pub(crate) async fn request(
+    pub(crate) async fn read_request(
         &self,
         head: &Parts,
-        content: &mut Incoming,
-        held: &mut ContentBytes,
+        bytes: &mut Incoming,
+        body_permit: &mut BodyPermit,
     ) -> Result<Request, Refusal> {
-        let draft = self.admission.draft(head)?;
-        let content = self.read(head, content, held).await?;
-        let length = content.len();
-        let mut request = self.admission.complete(draft, content)?;
-        if coding::is_zipped(&head.headers)? {
-            let (packed, most) = (request.body, self.limits.body_bytes_max);
-            held.hold(length.saturating_add(most), &self.limits)?;
-            let unpacking = tokio::task::spawn_blocking(move || coding::unzipped(&packed, most));
-            let plain = unpacking.await.map_err(|error| {
+        let partial = self.admission.parse_head(head)?;
+        let bytes = self.read_body(head, bytes, body_permit).await?;
+        let length = bytes.len();
+        let mut request = self.admission.complete(partial, bytes)?;
+        if coding::is_gzip(&head.headers)? {
+            let (compressed, bytes_max) = (request.body, self.limits.body_bytes_max);
+            body_permit.reserve(length.saturating_add(bytes_max), &self.limits)?;
+            let task = tokio::task::spawn_blocking(move || coding::gunzip(&compressed, bytes_max));
+            let plain = task.await.map_err(|error| {
                 codes::NOT_READY.refusal(format!("the content was not unpacked: {error}"))
             })?;
             request.body = plain?;
@@ -140,13 +143,13 @@ impl Reception {
     /// Writes what came of a request.
     pub(crate) async fn finish(
         &self,
-        result: Result<Answered, Refusal>,
+        result: Result<Reply, Refusal>,
         head: &Parts,
-        content: &mut Incoming,
+        body: &mut Incoming,
     ) -> Response<Full<Bytes>> {
-        let (mut response, mut bytes, turn) = match result {
-            Ok(answered) => answered,
-            Err(refusal) => self.refuse(&refusal, head, content).await,
+        let (mut response, mut bytes, in_flight) = match result {
+            Ok(reply) => reply,
+            Err(refusal) => self.refuse(&refusal, head, body).await,
         };
         if head.method == Method::HEAD && !bytes.is_empty() {
             // HTTP/2 sends what it is given, which breaks the stream.
@@ -154,8 +157,8 @@ impl Reception {
             response.headers_mut().entry(CONTENT_LENGTH).or_insert(length);
             bytes.clear();
         }
-        let bytes = match turn {
-            Some(turn) => turn.answer(bytes),
+        let bytes = match in_flight {
+            Some(in_flight) => in_flight.attach_to(bytes),
             None => bytes,
         };
         response.map(|()| Full::new(bytes))
@@ -163,14 +166,14 @@ impl Reception {
 
     /// Answers by a refusal. An HTTP/1 connection lives on only if the rest of the content is at
     /// hand and small; else nobody could tell where the next request begins.
-    async fn refuse(&self, refusal: &Refusal, head: &Parts, content: &mut Incoming) -> Answered {
+    async fn refuse(&self, refusal: &Refusal, head: &Parts, body: &mut Incoming) -> Reply {
         self.counters.count_refusal(refusal.code);
         tracing::debug!(code = refusal.code, detail = refusal.detail, "refused");
         let (mut response, bytes) = self.writer.refusal(refusal, head.headers.get(ORIGIN));
-        if head.version != Version::HTTP_2 && !content.is_end_stream() {
+        if head.version != Version::HTTP_2 && !body.is_end_stream() {
             // A client that waits to be asked for its content must not be asked now.
-            let waits = head.headers.contains_key(EXPECT);
-            if waits || !skip(content).await {
+            let expects_continue = head.headers.contains_key(EXPECT);
+            if expects_continue || !discard_body(body).await {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
         }
@@ -178,45 +181,45 @@ impl Reception {
     }
 
     /// Reads the content whole, within its limit and time. Trailers are dropped.
-    async fn read(
+    async fn read_body(
         &self,
         head: &Parts,
-        content: &mut Incoming,
-        held: &mut ContentBytes,
+        body: &mut Incoming,
+        body_permit: &mut BodyPermit,
     ) -> Result<Bytes, Refusal> {
-        let stated = admission::content_length(&head.headers)?;
-        let most = self.limits.body_bytes_max;
+        let content_length = admission::content_length(&head.headers)?;
+        let bytes_max = self.limits.body_bytes_max;
         let too_large =
-            || codes::BODY_TOO_LARGE.refusal(format!("the content may have {most} bytes"));
-        let length = usize::try_from(stated.unwrap_or(0)).unwrap_or(usize::MAX);
-        if length > most {
+            || codes::BODY_TOO_LARGE.refusal(format!("the content may have {bytes_max} bytes"));
+        let length = usize::try_from(content_length.unwrap_or(0)).unwrap_or(usize::MAX);
+        if length > bytes_max {
             return Err(too_large());
         }
-        if content.is_end_stream() {
+        if body.is_end_stream() {
             return Ok(Bytes::new());
         }
-        held.hold(length, &self.limits)?;
-        let mut whole = Gathered::default();
-        let began = Instant::now();
+        body_permit.reserve(length, &self.limits)?;
+        let mut buffer = BodyBuffer::default();
+        let started = Instant::now();
         loop {
-            let allowed = self.limits.body_time(whole.len(), began.elapsed());
-            let late = |_| {
-                let (bytes, ms) = (whole.len(), allowed.as_millis());
+            let allowed = self.limits.body_deadline(buffer.len(), started.elapsed());
+            let timed_out = |_| {
+                let (bytes, ms) = (buffer.len(), allowed.as_millis());
                 let detail = format!("only {bytes} bytes of the body came within {ms} ms");
                 codes::BODY_TIMEOUT.refusal(detail)
             };
-            let frame = timeout_at(began + allowed, content.frame()).await.map_err(late)?;
-            let Some(frame) = frame else { return Ok(whole.into_bytes()) };
+            let frame = timeout_at(started + allowed, body.frame()).await.map_err(timed_out)?;
+            let Some(frame) = frame else { return Ok(buffer.into_bytes()) };
             let frame = frame.map_err(|_| {
                 codes::BODY_MALFORMED.refusal("the body ended early or is malformed")
             })?;
             let Ok(data) = frame.into_data() else { continue };
-            let bytes = whole.len() + data.len();
-            if bytes > most {
+            let bytes = buffer.len() + data.len();
+            if bytes > bytes_max {
                 return Err(too_large());
             }
-            held.hold(bytes, &self.limits)?;
-            whole.push(data, length);
+            body_permit.reserve(bytes, &self.limits)?;
+            buffer.push(data, length);
         }
     }
 }
@@ -228,50 +231,50 @@ impl Reception {
 ///
 /// # Errors
 /// The refusal that was the answer.
-pub(crate) async fn outlast<T: Send + 'static>(
+pub(crate) async fn run_to_completion<T: Send + 'static>(
     version: Version,
-    turn: InFlightRequest,
-    held: ContentBytes,
-    asking: impl Future<Output = Result<T, Refusal>> + Send + 'static,
+    in_flight: InFlightRequest,
+    body_permit: BodyPermit,
+    future: impl Future<Output = Result<T, Refusal>> + Send + 'static,
 ) -> Result<(T, InFlightRequest), Refusal> {
-    let going_on = async move { asking.await.map(|answer| (answer, turn, held)) };
-    let ended = if version == Version::HTTP_2 {
-        tokio::spawn(going_on).await.map_err(|error| {
+    let task = async move { future.await.map(|answer| (answer, in_flight, body_permit)) };
+    let result = if version == Version::HTTP_2 {
+        tokio::spawn(task).await.map_err(|error| {
             codes::NOT_READY.refusal(format!("the task of this request failed: {error}"))
         })?
     } else {
-        going_on.await
+        task.await
     };
-    ended.map(|(answer, turn, _)| (answer, turn))
+    result.map(|(answer, in_flight, _)| (answer, in_flight))
 }
 
 /// Passes over the rest of the content, if that is little and comes at once.
-async fn skip(content: &mut Incoming) -> bool {
-    let mut left = SKIP_BYTES_MOST;
-    if content.size_hint().lower() > left {
+async fn discard_body(body: &mut Incoming) -> bool {
+    let mut remaining = DISCARD_BYTES_MAX;
+    if body.size_hint().lower() > remaining {
         return false;
     }
-    let skipping = async {
-        while let Some(frame) = content.frame().await {
+    let discarding = async {
+        while let Some(frame) = body.frame().await {
             let data = frame.map(|frame| frame.data_ref().map_or(0, |data| data.len() as u64));
-            match data.ok().and_then(|bytes| left.checked_sub(bytes)) {
-                Some(rest) => left = rest,
+            match data.ok().and_then(|bytes| remaining.checked_sub(bytes)) {
+                Some(rest) => remaining = rest,
                 None => return false,
             }
         }
         true
     };
-    tokio::time::timeout(SKIP_TIME_MOST, skipping).await.unwrap_or(false)
+    tokio::time::timeout(DISCARD_TIMEOUT, discarding).await.unwrap_or(false)
 }
 
 /// Content as it comes in: one piece stays where it is, several are joined.
 #[derive(Default)]
-struct Gathered {
+struct BodyBuffer {
     first: Bytes,
     joined: BytesMut,
 }
 
-impl Gathered {
+impl BodyBuffer {
     fn len(&self) -> usize {
         self.first.len() + self.joined.len()
     }

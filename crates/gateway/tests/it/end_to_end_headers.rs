@@ -1,13 +1,13 @@
 //! On chains of the second rules: end-to-end fields pass both ways, and the proof binds them.
 
 use crate::{
-    backend::{AUTHORITY, Front},
-    client::{ask, field, problem},
+    backend::{AUTHORITY, TestGateway},
+    client::{header, problem, round_trip},
 };
 use quorate_proof::{ChainRules, Strict, VerifyError, verify};
 
-async fn front() -> Front {
-    Front::with(|config| config.chain = ChainRules::V2).await
+async fn start_gateway() -> TestGateway {
+    TestGateway::with(|config| config.chain = ChainRules::V2).await
 }
 
 fn request(line: &str, headers: &str) -> String {
@@ -22,10 +22,10 @@ const SENT: &str = "X-CSRFToken: t\r\nOrigin: https://a.example\r\nRange: bytes=
     Quorate-Seed: 5\r\nUser-Agent: u\r\n";
 
 #[tokio::test]
-async fn the_service_gets_all_fields_that_speak_of_the_request_and_none_that_a_proxy_would_say() {
-    let front = front().await;
-    let (sent, received) = ask(front.address, &request("GET /page", SENT)).await;
-    let seen = front.replicas.requests().remove(0);
+async fn the_service_gets_all_end_to_end_headers_and_no_proxy_headers() {
+    let gateway = start_gateway().await;
+    let (sent, received) = round_trip(gateway.address, &request("GET /page", SENT)).await;
+    let seen = gateway.replicas.requests().remove(0);
     let fields: Vec<_> = seen.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
     let expected = [
         ("accept", "text/html, text/plain"),
@@ -40,16 +40,16 @@ async fn the_service_gets_all_fields_that_speak_of_the_request_and_none_that_a_p
     ];
     assert_eq!(fields, expected);
     // A field that is covered by its value may stand once for who verifies.
-    let refused = verify(front.replicas.policy(), &Strict, &sent, &received).unwrap_err();
+    let refused = verify(gateway.replicas.policy(), &Strict, &sent, &received).unwrap_err();
     assert_eq!(refused.code(), "field-repeated");
 }
 
 #[tokio::test]
-async fn a_client_finds_out_whether_its_fields_reached_the_service() {
-    let front = front().await;
+async fn a_client_can_verify_that_its_headers_reached_the_service() {
+    let gateway = start_gateway().await;
     let headers = SENT.replace("ACCEPT: text/plain\r\n", "");
-    let (mut sent, received) = ask(front.address, &request("GET /page", &headers)).await;
-    let policy = front.replicas.policy();
+    let (mut sent, received) = round_trip(gateway.address, &request("GET /page", &headers)).await;
+    let policy = gateway.replicas.policy();
     verify(policy, &Strict, &sent, &received).unwrap();
     let at = sent.fields.iter().position(|(name, _)| name == "X-CSRFToken").unwrap();
     sent.fields[at].1 = "u".to_owned();
@@ -61,11 +61,12 @@ async fn a_client_finds_out_whether_its_fields_reached_the_service() {
 }
 
 #[tokio::test]
-async fn a_client_gets_all_fields_that_speak_of_the_answer_and_the_proof_covers_them() {
-    let front = front().await;
+async fn a_client_gets_all_end_to_end_response_headers_and_the_proof_covers_them() {
+    let gateway = start_gateway().await;
     for line in ["GET /page", "HEAD /page"] {
-        let (sent, received) = ask(front.address, &request(line, "Prefer: proof=link\r\n")).await;
-        verify(front.replicas.policy(), &Strict, &sent, &received).unwrap();
+        let (sent, received) =
+            round_trip(gateway.address, &request(line, "Prefer: proof=link\r\n")).await;
+        verify(gateway.replicas.policy(), &Strict, &sent, &received).unwrap();
         for (name, value) in [
             ("vary", Some("Accept-Encoding")),
             ("link", Some("</page/2>; rel=\"next\", </page/9>; rel=\"last\"")),
@@ -78,15 +79,15 @@ async fn a_client_gets_all_fields_that_speak_of_the_answer_and_the_proof_covers_
             ("content-length", Some("6")),
             ("preference-applied", Some("proof=inline")),
         ] {
-            assert_eq!(field(&received, name), value, "{line} {name}");
+            assert_eq!(header(&received, name), value, "{line} {name}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_single_field_that_is_repeated_is_still_refused() {
-    let front = front().await;
+async fn a_repeated_single_value_header_is_still_refused() {
+    let gateway = start_gateway().await;
     let text = request("GET /a", "Authorization: a\r\nAuthorization: b\r\n");
-    let (_, received) = ask(front.address, &text).await;
+    let (_, received) = round_trip(gateway.address, &text).await;
     assert_eq!(problem(&received), (400, "field-repeated".to_owned()));
 }

@@ -1,0 +1,64 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import {
+  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine,
+} from "./status.mjs";
+
+const charge = { id: 3, evidence: { charge: "wrong-result" } };
+const status = (standing, ...divergent) => ({
+  replica: 0, copy: { url: "http://127.0.0.1:9000", standing }, divergent,
+});
+
+test("a service inside the replicas has no instances", () => {
+  assert.equal(describeInstance(0, { replica: 0, divergent: [charge] }), undefined);
+});
+
+test("an instance that gave the agreed responses is shown as healthy", () => {
+  assert.deepEqual(describeInstance(0, status("in-step")), { text: "in step", kind: "good" });
+  const agrees = { text: "agrees", kind: "good" };
+  assert.deepEqual(describeInstance(1, status("in-step")), agrees);
+  assert.deepEqual(describeInstance(3, status("in-step", charge)), agrees);
+});
+
+test("the local instance is shown with the state that its replica reports", () => {
+  assert.deepEqual(describeInstance(0, status("restoring")), { text: "restoring", kind: "warn" });
+  const silent = { id: 0, evidence: { copy: "silent", slot: 7 } };
+  const expected = { text: "fenced, gave no answer in slot 7", kind: "bad" };
+  assert.deepEqual(describeInstance(0, status("fenced", silent)), expected);
+});
+
+test("a differing instance is shown, and its replica does not count as Byzantine", () => {
+  const differs = { id: 2, evidence: { copy: "differs", slot: 9 } };
+  const expected = { text: "answered otherwise in slot 9", kind: "bad" };
+  assert.deepEqual(describeInstance(2, status("fenced", differs)), expected);
+  assert.deepEqual([isByzantine(differs), isByzantine(charge)], [false, true]);
+  assert.equal(describeEvidence(differs.evidence), "has a copy of the service that answered otherwise");
+  assert.equal(describeEvidence(charge.evidence), "diverged: wrong-result");
+  assert.equal(describeEvidence(undefined), "diverged: see the evidence");
+});
+
+test("layer 2 is shown with its heights and its leader, if it has one", () => {
+  const layer2 = {
+    leader: "s0", epoch: 2, paired: true, soft: 120, final: 118,
+    unposted_bytes: 900, oldest_pending_ms: 40,
+    members: [{ name: "s0", role: "leading" }, { name: "s1", role: "standby" }],
+  };
+  assert.deepEqual(describeLayer2(layer2), {
+    sequencer: "s0 leads in epoch 2, s1 standby",
+    heights: "soft height 120, final height 118; 900 bytes wait for 40 ms",
+    kind: "good",
+  });
+  const silent = [{ name: "s0" }, { name: "s1", role: "standby" }];
+  const { sequencer, kind } = describeLayer2({ ...layer2, leader: null, members: silent });
+  assert.deepEqual([sequencer, kind], ["nobody leads, s0 does not answer, s1 standby", "bad"]);
+});
+
+test("a lane is shown beside its owner", () => {
+  const lanes = [[0, 0], [1, 9], [0, 0], [null, 0]]
+    .map(([leader, probation], owner) => ({ owner, leader, probation }));
+  assert.deepEqual(lanes.flatMap(({ owner }) => describeLane(owner, { lanes })), [
+    "leads its lane", "leads its lane, on probation", "r0 leads its lane",
+    "its lane changes its view",
+  ]);
+  assert.deepEqual(describeLane(0, {}), []);
+});
