@@ -1,8 +1,7 @@
-//! From an HTTP request to the request that is ordered, or a refusal.
+//! Turns an HTTP request into the request that replicas order, or refuses it.
 //!
-//! Nothing is repaired on the way. The target is taken byte for byte; a field keeps its value but
-//! for outer blanks, and lists that stand in several lines are joined; what does not pass by the
-//! chain's rules is left out.
+//! Admission repairs nothing. It takes the target byte for byte, trims header values, and joins
+//! lists that span several lines. It drops the headers that the chain's rules exclude.
 
 use crate::{
     codes,
@@ -30,20 +29,20 @@ use quorate_proof::{
 use quorate_types::{Refusal, Request, Salt};
 use std::collections::BTreeMap;
 
-/// The covered request fields that are lists.
+/// The covered request headers whose values are lists.
 const LIST_HEADERS: [HeaderName; 4] = [ACCEPT, ACCEPT_LANGUAGE, IF_MATCH, IF_NONE_MATCH];
 
-/// Which request fields go on.
+/// Selects the request headers that admission keeps.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum HeaderFilter {
-    /// Those that pass by the chain's rules: all that replicas ever see.
+    /// The headers that the chain's rules allow. Replicas see no others.
     Covered,
-    /// All that speak of the request and not of a connection: a relay does not know which further
-    /// ones the service has covered, and the gateways behind it drop the rest.
+    /// All end-to-end headers. A relay does not know which additional headers the service covers,
+    /// and the upstream gateways drop the rest.
     EndToEnd,
 }
 
-/// Fields that end at a relay: of the connection, or its own to write.
+/// The headers that a relay drops, because they are hop-by-hop or the relay writes them itself.
 const RELAY_DROPPED_HEADERS: [&str; 16] = [
     "connection",
     "content-digest",
@@ -71,14 +70,14 @@ pub(crate) struct Admission {
     public_urls: Vec<PublicUrl>,
     chain: ChainRules,
     coverage: Coverage,
-    /// The covered request fields, in the order of coverage.
+    /// The names of the covered request headers, in the order of coverage.
     covered_names: Vec<HeaderName>,
     internal_paths: Vec<String>,
     head_bytes_max: usize,
     header_lines_max: usize,
 }
 
-/// A request whose content is still to come.
+/// A request whose body has not been read yet.
 #[derive(Debug)]
 pub(crate) struct PartialRequest {
     request: Request,
@@ -86,7 +85,7 @@ pub(crate) struct PartialRequest {
 }
 
 impl Admission {
-    /// Rules for a configuration that [`GatewayConfig::check`] accepted.
+    /// Creates the rules for a configuration that [`GatewayConfig::check`] accepted.
     pub(crate) fn new(config: &GatewayConfig, header_filter: HeaderFilter) -> Self {
         let authorities = std::iter::once(&config.authority).chain(&config.aliases);
         let names = config.coverage.request_fields();
@@ -105,18 +104,15 @@ impl Admission {
         }
     }
 
-    /// What holds for every request, whoever answers it: size, target, host, method.
-    ///
-    /// # Errors
-    /// A refusal.
+    /// Checks the size, target, host and method. This applies to every request, on any path.
     pub(crate) fn check(&self, head: &Parts) -> Result<(), Refusal> {
         if head.version == Version::HTTP_2 {
             self.check_size(head)?;
         }
         self.check_target(head)?;
         match self.host(head) {
-            // Load balancers ask without a host, or by the address of their target. The answer is
-            // no exchange, and the same for everybody.
+            // Load balancers send no host, or their target's address. That is safe here, because
+            // the response has no proof and is the same for every client.
             Err(refusal) if is_health_check(head) && is_host_refusal(&refusal) => {}
             checked => _ = checked?,
         }
@@ -126,10 +122,7 @@ impl Admission {
         Ok(())
     }
 
-    /// The request to order, as far as the head tells it.
-    ///
-    /// # Errors
-    /// A refusal.
+    /// Builds the request to order from its head.
     pub(crate) fn parse_head(&self, head: &Parts) -> Result<PartialRequest, Refusal> {
         let headers = &head.headers;
         check_unsupported(headers)?;
@@ -162,10 +155,7 @@ impl Admission {
         Ok(PartialRequest { request, digests })
     }
 
-    /// Adds the body, which must be what a `Content-Digest` of the client says.
-    ///
-    /// # Errors
-    /// Those of [`Digests::check`].
+    /// Adds the body, and checks it against the client's `Content-Digest`.
     pub(crate) fn complete(
         &self,
         partial: PartialRequest,
@@ -177,7 +167,7 @@ impl Admission {
         Ok(request)
     }
 
-    /// The public URLs, one per line; `None` where none is configured.
+    /// Returns the public URLs, one per line, or `None` if none is configured.
     pub(crate) fn public_urls(&self) -> Option<String> {
         let line = |url: &PublicUrl| format!("{}://{}\n", url.scheme(), url.authority);
         (!self.public_urls.is_empty()).then(|| self.public_urls.iter().map(line).collect())
@@ -200,14 +190,14 @@ impl Admission {
         framing::check_target(head.method.as_str(), target)
     }
 
-    /// What a client calls this gateway, if it says that: `HTTP/1.0` need not.
+    /// Checks and returns the host that the request names. HTTP/1.0 may omit it.
     fn host<'a>(&self, head: &'a Parts) -> Result<Option<&'a str>, Refusal> {
         let header = single_value(&head.headers, &HOST, &codes::HOST_AMBIGUOUS)?;
         let header = header.map(|host| ascii_value(&HOST, host)).transpose()?;
         let authority = head.uri.authority().map(http::uri::Authority::as_str);
         let is_http2 = head.version == Version::HTTP_2;
         let host = match (authority, header) {
-            // In HTTP/1 a whole URL counts, whatever Host says (RFC 9112, section 3.2.2).
+            // In HTTP/1, an absolute URL overrides Host (RFC 9112, section 3.2.2).
             (Some(authority), Some(header))
                 if is_http2 && !authority.eq_ignore_ascii_case(header) =>
             {
@@ -226,7 +216,7 @@ impl Admission {
         Err(codes::HOST_FOREIGN.refusal(format!("this gateway does not serve {host}")))
     }
 
-    /// The URL that the client used, where it is not the usual one.
+    /// Returns a `Forwarded` header if the client used another public URL than the default one.
     fn forwarded_header(&self, head: &Parts) -> Result<Option<(String, String)>, Refusal> {
         let Some(host) = self.host(head)? else { return Ok(None) };
         let used = self.public_urls.iter().position(|url| url.is_host(host));
@@ -235,7 +225,7 @@ impl Admission {
         Ok(url.map(|url| (FORWARDED.to_owned(), url.forwarded())))
     }
 
-    /// The covered fields that are present, in the order of coverage.
+    /// Returns the covered headers that are present, in the order of coverage.
     fn covered_headers(
         &self,
         headers: &HeaderMap,
@@ -258,7 +248,7 @@ impl Admission {
         Ok(covered)
     }
 
-    /// What a relay passes on beside the covered fields, line by line.
+    /// Returns the header lines that a relay forwards in addition to the covered ones.
     fn relayed_headers(&self, headers: &HeaderMap) -> Result<Vec<(String, String)>, Refusal> {
         let hop_by_hop = connection_options(headers);
         let is_dropped = |name: &HeaderName| {
@@ -278,25 +268,23 @@ impl Admission {
     }
 }
 
-/// Whether somebody asks no more than whether the gateway is ready.
 fn is_health_check(head: &Parts) -> bool {
     let page = head.uri.path().strip_prefix(PREFIX);
     page == Some(READY) && matches!(head.method, Method::GET | Method::HEAD)
 }
 
-/// Whether a request was refused for the host that it names, or does not name.
 fn is_host_refusal(refusal: &Refusal) -> bool {
     [codes::HOST_MISSING, codes::HOST_FOREIGN].iter().any(|code| code.name == refusal.code)
 }
 
-/// Whether a web page's browser asks for leave: the gateway answers that, and orders nothing.
+/// Returns whether this is a CORS preflight, which the gateway answers without ordering it.
 pub(crate) fn is_preflight(head: &Parts) -> bool {
     head.method == Method::OPTIONS
         && head.headers.contains_key(ORIGIN)
         && head.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// The content's length where the head states it; hyper has checked the number.
+/// Returns the `Content-Length`, if present. hyper has already validated the number.
 pub(crate) fn content_length(headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
     let value = single_value(headers, &CONTENT_LENGTH, &codes::FRAMING_AMBIGUOUS)?;
     Ok(value.and_then(|value| value.to_str().ok()?.parse().ok()))
@@ -304,7 +292,7 @@ pub(crate) fn content_length(headers: &HeaderMap) -> Result<Option<u64>, Refusal
 
 fn check_unsupported(headers: &HeaderMap) -> Result<(), Refusal> {
     // A server may ignore an offer to upgrade (RFC 9110, section 7.8), and clients offer h2c and
-    // TLS with ordinary requests. A WebSocket's handshake is of no use without the upgrade.
+    // TLS with ordinary requests. But a WebSocket handshake is useless without the upgrade.
     let offers = headers.get_all(UPGRADE).iter().filter_map(|value| value.to_str().ok());
     let mut names = offers.flat_map(|value| value.split([',', '/'])).map(str::trim);
     if names.any(|name| name.eq_ignore_ascii_case("websocket")) {
@@ -322,7 +310,7 @@ fn check_unsupported(headers: &HeaderMap) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The only value of a field; `code` refuses a second one.
+/// Returns the value of a header. Refuses with `code` if the header is repeated.
 fn single_value<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
@@ -335,7 +323,7 @@ fn single_value<'a>(
     }
 }
 
-/// A value as an exchange holds it: ASCII, without outer blanks.
+/// Returns a header value in the form that an exchange stores: trimmed ASCII.
 fn ascii_value<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str, Refusal> {
     let text = value.to_str().map_err(|_| {
         codes::FIELD_VALUE.refusal(format!("the field {name} is not printable ASCII"))
@@ -343,14 +331,14 @@ fn ascii_value<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str,
     Ok(text.trim_matches([' ', '\t']))
 }
 
-/// The fields that `Connection` names, which therefore end here.
+/// Returns the header names that `Connection` lists as hop-by-hop.
 fn connection_options(headers: &HeaderMap) -> Vec<&str> {
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim).collect()
 }
 
-/// The fields that pass beside the covered ones, in the order of their names. Values that are not
-/// printable ASCII cannot be bound by a proof, so that the service must not see them.
+/// Returns the headers that the service gets in addition to the covered ones, sorted by name. Drops
+/// values that are not printable ASCII, because a proof cannot bind them.
 fn additional_headers<'a>(
     headers: &'a HeaderMap,
     rules: FieldRules<'a>,
@@ -365,7 +353,7 @@ fn additional_headers<'a>(
     joined_fields(values).into_iter()
 }
 
-/// A covered list, which may stand in several lines (RFC 9110, section 5.3).
+/// Joins the lines of a covered list header (RFC 9110, section 5.3).
 fn joined_list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, Refusal> {
     let lines =
         headers.get_all(name).iter().map(|value| Ok((name.as_str(), ascii_value(name, value)?)));
@@ -373,7 +361,7 @@ fn joined_list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>,
     Ok(joined_fields(lines.into_iter()).remove(name.as_str()))
 }
 
-/// The crumbs of an HTTP/2 cookie, joined (RFC 9113, section 8.2.3).
+/// Joins the crumbs of an HTTP/2 cookie (RFC 9113, section 8.2.3).
 fn joined_cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let mut joined: Option<String> = None;
     for crumb in headers.get_all(COOKIE) {

@@ -1,4 +1,4 @@
-//! What the gateway asks of the replica behind it: its questions, and the shapes of the answers.
+//! The interface from a gateway to its replica, and the types of the replica's status.
 
 use bytes::Bytes;
 use quorate_proof::Policy;
@@ -6,101 +6,102 @@ use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
 use std::{future::Future, path::PathBuf};
 
-/// The replica, as the gateway sees it. A clone is a handle to the same replica.
+/// The replica behind a gateway. A clone is a handle to the same replica.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// Has the request ordered, executed and certified.
+    /// Submits a request to be ordered, executed and certified.
     ///
-    /// May take for ever: the gateway gives up after `Limits::certify_timeout_ms` and drops the
-    /// future, which must free what waited for the answer but never un-orders the request.
+    /// The future may never complete. The gateway drops it after `Limits::certify_timeout_ms`.
+    /// Dropping it must free the state that waits for the response, but never cancels the request.
     ///
     /// # Errors
-    /// A [`Refusal`] when the replica did not take the request: overloaded (503), not ready (503),
-    /// a wrong client signature (401), the same key still running (409), a malformed request (400).
+    /// A [`Refusal`] if the replica does not accept the request: it is overloaded or not ready
+    /// (503), the client's signature is wrong (401), a request with the same key is in progress
+    /// (409), or the request is malformed (400).
     fn submit(&self, request: Request) -> impl Future<Output = Result<Submitted, Refusal>> + Send;
 
-    /// Reads something that the replica publishes, below `/.well-known/quorate/`.
+    /// Reads a resource that the replica publishes under `/.well-known/quorate/`.
     ///
     /// # Errors
-    /// A [`Refusal`]: 404 for what is not there (yet), 403 for an exchange that the operator does
-    /// not show, 503 while it cannot be read.
+    /// A [`Refusal`]: 404 if the resource does not exist (yet), 403 for an exchange that the
+    /// operator does not publish, 503 if it cannot be read now.
     fn fetch(&self, resource: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
 
-    /// How the replica is.
+    /// Returns the replica's status.
     fn status(&self) -> impl Future<Output = Status> + Send;
 
-    /// The policy that its proofs are of. Without one they keep a line for each cosignature.
+    /// Returns the policy for the replica's proofs. Without it, the gateway cannot compact a
+    /// proof's cosignatures into one line.
     fn policy(&self) -> Option<&Policy> {
         None
     }
 }
 
-/// A certified answer and how long it took.
+/// A certified response, and how long it took.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Submitted {
     /// The response with its proof.
     pub proven: Proven,
-    /// For `Server-Timing`.
+    /// The values for `Server-Timing`.
     pub timing: Timing,
 }
 
-/// Where the time of a request went, in microseconds. All zero for a retry answered from the log.
+/// The duration of each stage of a request. All are zero for a retry answered from the log.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Timing {
-    /// From submission to commit.
+    /// The time from submission to commit.
     pub order_us: u64,
-    /// Execution of the request's slot.
+    /// The time to execute the request's slot.
     pub exec_us: u64,
-    /// From execution to a quorum of cosignatures.
+    /// The time from execution until a quorum has cosigned.
     pub sign_us: u64,
 }
 
-/// Something that a replica publishes.
+/// Identifies a resource that a replica publishes.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Fetch {
-    /// The policy text, the trust root.
+    /// The text of the policy, which is the root of trust.
     Policy,
     /// The C2SP tlog-proof text of an entry, with a head that covers it.
     Proof(Index),
-    /// Request, response and salt of an entry, for callers whom the operator allows.
+    /// The request, response and salt of an entry, for callers that the operator allows.
     Exchange(Index),
-    /// What the state digest of the slot that ends with an entry holds of the engine's own state.
+    /// The engine's part of the state digest, for the slot that ends with this entry.
     Engine(Index),
     /// The newest certified head as a C2SP checkpoint.
     Checkpoint,
-    /// A C2SP tile of hashes: `level` 0 to 63, tile number `n`, `width` 1 to 256 hashes, of which
-    /// 256 make a full one.
+    /// A C2SP tile of hashes.
     Tile {
-        /// 0 holds leaf hashes, each level above one hash for 256 below.
+        /// The level, 0 to 63. Level 0 has leaf hashes. Each higher hash covers 256 below it.
         level: u8,
-        /// Which tile of its level.
+        /// The tile's number within its level.
         n: u64,
-        /// How many hashes of it; 256 for a full tile.
+        /// The number of hashes, from 1 to 256 for a full tile.
         width: u16,
     },
-    /// A C2SP entry bundle: `width` entries (256: full) from entry `256 * n` on.
+    /// A C2SP entry bundle, which starts at entry `256 * n`.
     Entries {
-        /// Which bundle.
+        /// The bundle's number.
         n: u64,
-        /// How many entries of it; 256 for a full bundle.
+        /// The number of entries, which is 256 for a full bundle.
         width: u16,
     },
 }
 
-/// What was fetched.
+/// The body of a published resource.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Fetched {
-    /// Its media type.
+    /// The media type.
     pub content_type: &'static str,
-    /// Its bytes.
+    /// The bytes.
     pub body: Bytes,
 }
 
-/// How a replica is: what `quorate status` prints and `/status` serves, by these names.
+/// A replica's status, which `/status` serves and `quorate status` prints.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Status {
-    /// This replica's number.
+    /// This replica's id.
     pub replica: u16,
-    /// How many replicas there are.
+    /// The number of replicas.
     pub replicas: u16,
     /// The chain's origin, `NAME/quorate/CHAIN/MODEL`.
     pub origin: String,
@@ -114,48 +115,48 @@ pub struct Status {
     pub development: bool,
     /// Whether a request sent here would be ordered.
     pub ready: bool,
-    /// Why not, when not.
+    /// The reason why the replica is not ready.
     pub reason: Option<String>,
-    /// The reason's code, of which `quorate explain` tells more.
+    /// The reason's code, for `quorate explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason_code: Option<String>,
     /// The engine's view.
     pub view: u64,
-    /// The replica that leads it.
+    /// The primary of that view.
     pub primary: u16,
     /// The last slot that this replica executed.
     pub height: u64,
-    /// How many slots it knows to be certified elsewhere above its own height.
+    /// The number of slots above `height` that are known to be certified elsewhere.
     pub lag: u64,
     /// The other replicas, in order.
     pub peers: Vec<Peer>,
     /// The newest certified head.
     pub last_head: Option<LastHead>,
-    /// Replicas that signed something wrong, with the evidence, and those whose instances of the
-    /// service answered otherwise than was agreed on, or not at all.
+    /// The replicas that signed something wrong, and those whose service instances gave no response
+    /// or one that differs from the agreed one.
     pub divergent: Vec<Divergent>,
-    /// Evidence that the operator has seen to, which stays on record.
+    /// The evidence that the operator has acknowledged, which stays on record.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acknowledged: Vec<Divergent>,
-    /// By how many milliseconds the time that the replicas agreed on is ahead of this one's clock.
+    /// How far the agreed time is ahead of this replica's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agreed_time_ahead_ms: Option<u64>,
-    /// This replica's instance of the service, where that runs outside.
+    /// This replica's service instance, if the service is a separate program.
     #[serde(rename = "copy", default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<InstanceStatus>,
-    /// New versions of the service's program; none before the first was proposed.
+    /// The state of deployments. It is absent until the first version is proposed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<DeploymentStatus>,
-    /// The rules about answers that the policy holds; none where it says nothing of them.
+    /// The policy's rules about responses, if it has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<AnswerStatus>,
-    /// What the log keeps of requests and answers, where that is limited.
+    /// The exchanges that the log retains, if retention is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogStatus>,
-    /// Each replica's lane, where every replica proposes.
+    /// Each replica's lane, if the engine lets every replica propose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<Lane>,
-    /// How layer 2 is, where the replica knows its members' gateways.
+    /// The status of layer 2, if the replica knows the sequencers' gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layer2: Option<Layer2Status>,
     /// The version of the software.
@@ -164,84 +165,84 @@ pub struct Status {
     pub operations: Option<String>,
 }
 
-/// The lane in which one replica proposes.
+/// The status of the lane in which one replica proposes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Lane {
-    /// Whose it is.
+    /// The replica that owns the lane.
     pub owner: u16,
-    /// The view that it is in, or on its way to.
+    /// The lane's current view, or the view that it is changing to.
     pub view: u64,
-    /// Who leads it; none while its view changes.
+    /// The lane's leader. It is absent during a view change.
     pub leader: Option<u16>,
-    /// How many of its batches and no-ops the log has passed.
+    /// The number of the lane's batches and no-ops that the log has processed.
     pub batches: u64,
-    /// How many more are ordered only after the lane has decided on them.
+    /// The number of further batches that are ordered only after the lane has decided them.
     pub probation: u64,
 }
 
-/// How layer 2 is, by its members' own word.
+/// The status of layer 2, as its sequencers report it.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Layer2Status {
-    /// The name of who leads; none where nobody says so.
+    /// The leader's name. It is absent if no sequencer claims to lead.
     pub leader: Option<String>,
-    /// The leader's run.
+    /// The leader's term.
     #[serde(rename = "epoch")]
     pub epoch: u64,
-    /// Whether a standby has every answer, too.
+    /// Whether a standby also has every response.
     pub paired: bool,
-    /// How many places are filled.
+    /// The number of filled positions.
     pub soft: u64,
-    /// How many of them a quorum executed.
+    /// The number of positions that a quorum has executed.
     #[serde(rename = "final")]
     pub settled: u64,
-    /// How many bytes the requests in the others have.
+    /// The size of the requests at the remaining positions.
     pub unposted_bytes: u64,
-    /// For how many milliseconds the oldest of them waits.
+    /// How long the oldest of those requests has waited.
     pub oldest_pending_ms: u64,
-    /// The members.
+    /// The sequencers.
     #[serde(rename = "members")]
     pub members: Vec<SequencerStatus>,
 }
 
-/// A member of layer 2.
+/// The status of a sequencer of layer 2.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SequencerStatus {
-    /// Its name in the policy.
+    /// The sequencer's name in the policy.
     pub name: String,
-    /// Its gateway.
+    /// The URL of its gateway.
     pub url: String,
-    /// What it does: `leading`, `standby` or something in between; none where it does not answer.
+    /// `leading`, `standby` or a transitional role. It is absent if the sequencer does not respond.
     pub role: Option<String>,
 }
 
-/// What a replica's log keeps of requests and answers.
+/// The exchanges that a replica's log retains.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LogStatus {
-    /// The first entry whose request and answer are kept.
+    /// The first entry whose request and response are retained.
     pub kept_from: u64,
-    /// Why more is kept than the configuration says.
+    /// The reason why the log retains more than is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The reason's code, of which `quorate explain` tells more.
+    /// The reason's code, for `quorate explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
 
-/// Another replica, as this one sees it.
+/// The status of another replica, as this one sees it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Peer {
-    /// Its number.
+    /// The peer's id.
     pub id: u16,
-    /// Whether a link to it is up.
+    /// Whether the link to the peer is up.
     pub connected: bool,
-    /// Its operations listener as a URL, where known.
+    /// The URL of the peer's operations listener, if known.
     pub operations: Option<String>,
 }
 
 /// The newest certified head.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LastHead {
-    /// How many entries the log has.
+    /// The number of entries in the log.
     pub size: u64,
     /// The RFC 6962 root, in base64.
     pub root: String,
@@ -249,92 +250,92 @@ pub struct LastHead {
     pub time: u64,
 }
 
-/// A replica's instance of a service that runs outside.
+/// The status of a replica's service instance.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InstanceStatus {
-    /// Where it is.
+    /// The instance's URL.
     pub url: String,
     /// `in-step`, `restoring`, `stopped` or `fenced`.
     #[serde(rename = "standing")]
     pub standing: String,
-    /// The place of the log before which it executed every request; none if stopped or fenced.
+    /// The log position of the next request to execute. It is absent if stopped or fenced.
     pub next: Option<u64>,
-    /// Why it is out of step; none while it is in step.
+    /// The reason why the instance is not in step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The code of that reason, for `quorate explain`.
+    /// The reason's code, for `quorate explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// The version of its program, where the replica runs that itself: 64 hex digits.
+    /// The program's version as 64 hex digits, if the replica runs the program itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// How its replay differs from the log, while that keeps it from serving.
+    /// The difference between replay and log that keeps the instance from serving, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub difference: Option<DifferenceStatus>,
-    /// What the sandbox of that program enforces.
+    /// The status of the program's sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<SandboxStatus>,
 }
 
-/// What the sandbox of a replica's program enforces on its system.
+/// The protections that the sandbox of a replica's program enforces on this system.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SandboxStatus {
-    /// The kernel's Landlock ABI; 0 without Landlock.
+    /// The kernel's Landlock ABI version, or 0 without Landlock.
     pub landlock_abi: u8,
     /// Whether the program's system calls are filtered.
     pub seccomp: bool,
-    /// Whether the program has a root and a `/tmp` of its own.
+    /// Whether the program has its own root directory and `/tmp`.
     pub namespaces: bool,
-    /// Why not, when not.
+    /// The reason why namespaces are unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces_reason: Option<String>,
-    /// The names of the protections that hold.
+    /// The names of the enforced protections.
     pub enforced: Vec<String>,
-    /// Those that do not.
+    /// The protections that are not enforced.
     pub not_enforced: Vec<SandboxGap>,
-    /// What the program cannot do here that it can do with namespaces.
+    /// The restrictions on the program that would not apply with namespaces.
     pub restrictions: Vec<String>,
 }
 
-/// A protection that does not hold.
+/// A protection that the sandbox does not enforce.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SandboxGap {
-    /// Its name.
+    /// The protection's name.
     pub name: String,
-    /// What follows from that, and what it would take.
+    /// The consequence, and what is needed to enforce the protection.
     pub reason: String,
 }
 
-/// The first entry that an instance's replay answers differently, and that is not accepted.
+/// The first unaccepted difference between an instance's replay and the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DifferenceStatus {
-    /// The entry.
+    /// The index of the entry that differs.
     pub entry: u64,
     /// The method of its request.
     pub method: String,
     /// The parts that differ: `status`, `headers`, `body` or `no-answer`.
     pub differs: Vec<String>,
-    /// How they differ, without quoting the request or an answer.
+    /// A description of the difference, which quotes neither request nor response.
     pub summary: String,
-    /// How many later entries are known to differ too.
+    /// The number of later entries that are also known to differ.
     pub later: u64,
-    /// How many attempts have failed.
+    /// The number of failed attempts.
     pub attempts: u32,
     /// The command that accepts all of these differences.
     pub accept: String,
-    /// The replicas whose operators accept the first one.
+    /// The replicas whose operators accept the first difference.
     pub accepted_by: Vec<u16>,
-    /// How many must accept it.
+    /// The number of replicas that must accept it.
     pub needed: usize,
-    /// Acceptances before this entry are counted.
+    /// The entry before which all acceptances have been counted.
     pub checked: u64,
 }
 
-/// The differences that an operator accepts, as it gives them to its replica.
+/// An operator's request to its replica to accept differences.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewAcceptance {
-    /// The entry whose answer may differ.
+    /// The entry whose response may differ.
     pub entry: u64,
     /// The parts that may differ, separated by commas.
     pub differs: String,
@@ -342,96 +343,96 @@ pub struct NewAcceptance {
     pub through: u64,
     /// The methods of those later entries.
     pub methods: Vec<String>,
-    /// What their paths begin with.
+    /// The prefix of their paths.
     pub path: String,
     /// A signature by the replica's vote key, as in [`NewVersion`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
 }
 
-/// What became of a [`NewAcceptance`].
+/// The result of a [`NewAcceptance`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RecordedAcceptance {
-    /// The entry of the log that holds it.
+    /// The log entry that records the acceptance.
     pub entry: u64,
 }
 
-/// Which version of the service's program the replicas agreed on, and who accepts the next one.
+/// The agreed version of the service's program, and the approvals for the next one.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DeploymentStatus {
-    /// How many deployments there were.
+    /// The number of deployments so far.
     pub count: u64,
-    /// The version that the last one brought: 64 hex digits.
+    /// The version of the last deployment, as 64 hex digits.
     pub version: Option<String>,
-    /// The entry of the log that decided it.
+    /// The log entry that decided that deployment.
     pub decided: Option<u64>,
-    /// What replicas' operators accept as the next version.
+    /// The versions that operators accept as the next one.
     pub accepted: Vec<AcceptedVersion>,
-    /// How many have to accept the same.
+    /// The number of replicas that must accept the same version.
     pub needed: usize,
 }
 
-/// What one replica's operator accepts.
+/// The version that one replica's operator accepts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AcceptedVersion {
     /// The replica.
     pub replica: u16,
-    /// The version: 64 hex digits.
+    /// The version, as 64 hex digits.
     pub version: String,
 }
 
-/// A version of the service's program, as an operator gives it to the own replica.
+/// A version of the service's program, which an operator submits to its replica.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewVersion {
-    /// Its command line.
+    /// The program's command line.
     pub run: String,
-    /// The folder of its files, which the replica must be able to read.
+    /// The directory with the program's files, which the replica must be able to read.
     pub files: Option<PathBuf>,
-    /// `copy.ready_output` for this version, in place of the configured text. Empty for none.
+    /// Overrides `copy.ready_output` for this version. An empty text disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_output: Option<String>,
-    /// `copy.start_wait_ms` for this version, in place of the configured wait.
+    /// Overrides `copy.start_wait_ms` for this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_wait_ms: Option<u64>,
-    /// Whether the operator accepts it. Else the replica only takes it in.
+    /// Whether the operator accepts the version. Otherwise the replica only stores it.
     pub accept: bool,
-    /// By the replica's vote key, so that nobody else on the machine speaks for the operator; not
-    /// needed in development clusters.
+    /// A signature by the replica's vote key, so that other users of the machine cannot act as the
+    /// operator. Development clusters do not need it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
 }
 
-/// What became of a [`NewVersion`].
+/// The result of a [`NewVersion`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct TakenVersion {
-    /// Its name, a hash over command line and files: 64 hex digits.
+    /// The version: a hash of the command line and the files, as 64 hex digits.
     pub version: String,
     /// Whether the replica did not have it before.
     pub is_new: bool,
-    /// Whether it is the version that the service runs, or one of the log that this replica lacked.
+    /// Whether the service runs this version, or the log names it and this replica lacked it.
     pub is_running: bool,
 }
 
-/// Rules about a service's answers, which all members share, by the names that they have in a
-/// replica's configuration.
+/// The rules about a service's responses, which all replicas share. The names are those of the
+/// configuration.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AnswerStatus {
-    /// Whether JSON contents are put into one spelling.
+    /// Whether JSON bodies are canonicalised.
     pub canonical_json: bool,
-    /// Response fields that are dropped.
+    /// The response headers that are dropped.
     pub volatile_fields: Vec<String>,
-    /// Further request fields that are covered.
+    /// The additional request headers that are covered.
     pub request_fields: Vec<String>,
-    /// Further response fields that are covered.
+    /// The additional response headers that are covered.
     pub response_fields: Vec<String>,
 }
 
-/// A replica that provably diverged.
+/// A replica that provably diverged, or whose service instance differed or was silent.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Divergent {
-    /// Its number.
+    /// The replica's id.
     pub id: u16,
-    /// What convinces a third party, or names where it lies.
+    /// Evidence that a third party can check, or a pointer to it.
     pub evidence: serde_json::Value,
 }

@@ -1,25 +1,25 @@
-//! Every code that a gateway or the replica behind it refuses with, and what it means.
+//! The error codes of a gateway and its replica, with their explanations.
 //!
-//! A code is a stable word: scripts compare it, `quorate explain CODE` prints its paragraph.
-//! Refusals are built from a [`Code`], so one that is not in [`ALL`] cannot be sent from here.
+//! A code is stable: scripts compare it, and `quorate explain CODE` prints its explanation. This
+//! crate builds each refusal from a [`Code`], so it sends only codes that are in [`ALL`].
 
 use quorate_types::Refusal;
 
 /// A kind of refusal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Code {
-    /// The stable word.
+    /// The stable name.
     pub name: &'static str,
-    /// The HTTP status that it comes with.
+    /// The HTTP status.
     pub status: u16,
-    /// Seconds for `Retry-After`, where another try makes sense.
+    /// The value of `Retry-After`, if a retry can succeed.
     pub retry_after_s: Option<u32>,
-    /// One paragraph for a person: what happened, and what to do about it.
+    /// One paragraph that says what happened and what to do.
     pub explanation: &'static str,
 }
 
 impl Code {
-    /// A refusal of this kind; `detail` is one sentence about this case.
+    /// Builds a refusal with this code. `detail` is one sentence about the specific case.
     #[must_use]
     pub fn refusal(&self, detail: impl Into<String>) -> Refusal {
         let refusal = Refusal::new(self.status, self.name, detail);
@@ -30,7 +30,7 @@ impl Code {
     }
 }
 
-/// The code of that name.
+/// Looks up a code by its name.
 #[must_use]
 pub fn explain(name: &str) -> Option<&'static Code> {
     ALL.iter().find(|code| code.name == name)
@@ -49,7 +49,7 @@ macro_rules! codes {
                 explanation: $text,
             };
         )*
-        /// All codes, in the order of a request's way through the gateway.
+        /// All codes, in the order in which a request can encounter them.
         pub const ALL: &[Code] = &[$($ident),*];
     };
     (@retry) => { None };

@@ -1,4 +1,4 @@
-//! Request content that came compressed. Exchanges cover the plain content.
+//! Decompresses request bodies. An exchange covers the uncompressed body.
 
 use crate::codes;
 use bytes::Bytes;
@@ -7,10 +7,7 @@ use http::{HeaderMap, header::CONTENT_ENCODING};
 use quorate_types::Refusal;
 use std::io::{self, Read};
 
-/// Whether the content is compressed.
-///
-/// # Errors
-/// `content-encoding` for any other coding than gzip.
+/// Returns whether the body is compressed with gzip. Refuses any other encoding.
 pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Refusal> {
     let mut gzip = false;
     for value in headers.get_all(CONTENT_ENCODING) {
@@ -26,11 +23,11 @@ pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Refusal> {
     Ok(gzip)
 }
 
-/// What a decoder makes of a content; `None` for more than `most` bytes, which are not unpacked: a
-/// small content may unpack to any length.
+/// Reads a decoder's output. Stops and returns `None` after more than `bytes_max` bytes, because a
+/// small input can expand to any size.
 ///
 /// # Errors
-/// What the decoder says of broken data.
+/// The decoder's error, if the data is corrupt.
 pub fn unpack(decoder: impl Read, bytes_max: usize) -> io::Result<Option<Bytes>> {
     let mut plain = Vec::new();
     let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX).saturating_add(1);
@@ -38,10 +35,7 @@ pub fn unpack(decoder: impl Read, bytes_max: usize) -> io::Result<Option<Bytes>>
     Ok((length <= bytes_max).then(|| plain.into()))
 }
 
-/// The plain content of a request, of at most `most` bytes.
-///
-/// # Errors
-/// `body-malformed` or `body-too-large`.
+/// Decompresses a request body. Refuses corrupt data, and output above `bytes_max`.
 pub(crate) fn gunzip(body: &[u8], bytes_max: usize) -> Result<Bytes, Refusal> {
     if body.is_empty() {
         return Ok(Bytes::new());

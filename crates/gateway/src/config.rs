@@ -1,4 +1,4 @@
-//! What one gateway serves, and under which names.
+//! The configuration of a gateway, and its validation.
 
 use crate::{framing::HEADER_LINES_MAX, limits::Limits};
 use http::{HeaderName, HeaderValue, header};
@@ -8,27 +8,27 @@ use std::{error::Error, fmt};
 /// The configuration of a gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
-    /// NAME of the origin: the public authority, which every exchange names whatever `Host` said.
+    /// The public authority (NAME in the origin). Every exchange names it, regardless of `Host`.
     pub authority: String,
-    /// Further values of `Host` that mean NAME, compared without regard to case (`host:port`).
+    /// Other accepted values of `Host` (`host:port`). The comparison ignores case.
     pub aliases: Vec<String>,
-    /// The URLs under which clients reach the service, the usual one first. The order records which
-    /// one a client used, and the service sees it as its own.
+    /// The URLs at which clients reach the service, the default one first. The ordered request
+    /// records which one the client used, and the service sees that as its own URL.
     pub public_urls: Vec<PublicUrl>,
-    /// The rules of the chain, which decide what passes.
+    /// The chain's rules, which decide which headers reach the service and the client.
     pub chain: ChainRules,
-    /// The service's own extra fields.
+    /// The additional headers that proofs cover for this service.
     pub coverage: Coverage,
-    /// Paths of the service that are the replica's own: 403 for every client.
+    /// The paths of the service that only the replica may call. Clients get 403.
     pub own_paths: Vec<String>,
-    /// Web origins whose pages may read answers. `*`, the default, is all of them: a page gets
-    /// nothing that another client would not get, and no cookies go with its requests.
+    /// The web origins whose pages may read responses. The default `*` allows all: a page gets
+    /// nothing that another client would not get, and its requests carry no cookies.
     pub cors_origins: Vec<String>,
-    /// The bounds.
+    /// The limits and timeouts.
     pub limits: Limits,
 }
 
-/// What is wrong with a configuration.
+/// The reason why a configuration is invalid.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ConfigError(String);
 
@@ -41,7 +41,7 @@ impl fmt::Display for ConfigError {
 impl Error for ConfigError {}
 
 impl GatewayConfig {
-    /// A gateway of that authority, without aliases or extra fields, with default limits.
+    /// Creates a configuration with default limits, and without aliases or additional headers.
     #[must_use]
     pub fn new(authority: impl Into<String>) -> Self {
         Self {
@@ -56,10 +56,10 @@ impl GatewayConfig {
         }
     }
 
-    /// Whether a gateway can be made of this.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// [`ConfigError`], naming the value.
+    /// A [`ConfigError`] that names the invalid value.
     pub fn check(&self) -> Result<(), ConfigError> {
         for name in std::iter::once(&self.authority).chain(&self.aliases) {
             let plain = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
@@ -87,7 +87,7 @@ impl GatewayConfig {
     }
 }
 
-/// Fields that a connection or a gateway has its own of, so that no replica can agree on them.
+/// Returns whether a header depends on the connection or gateway, so replicas cannot agree on it.
 fn is_gateway_header(name: &str, chain: ChainRules) -> bool {
     const NAMES: [HeaderName; 12] = [
         header::CONNECTION,
@@ -103,7 +103,7 @@ fn is_gateway_header(name: &str, chain: ChainRules) -> bool {
         HeaderName::from_static("keep-alive"),
         HeaderName::from_static("server-timing"),
     ];
-    // By the second rules these are the service's, as on any other server.
+    // From version 2 of the rules on, the service controls these, as on any other server.
     const V1_NAMES: [HeaderName; 5] = [
         header::ALLOW,
         header::CONTENT_RANGE,
@@ -135,7 +135,7 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
     {
         return Err(ConfigError(format!("{name} is {value}, less than {minimum}")));
     }
-    // An exchange holds 65,535 bytes, a good part of them the head's.
+    // An exchange has at most 65,535 bytes, and the head can fill most of them.
     if limits.head_bytes_max > 60_000 {
         return Err(ConfigError(format!(
             "head_bytes_max is {}, above 60000",
@@ -149,7 +149,8 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
         ("write_timeout_ms", limits.write_timeout_ms),
         ("certify_timeout_ms", limits.certify_timeout_ms),
     ];
-    // A day: more would be a slip, and no sum of them overflows a clock.
+    // More than a day is probably a mistake, and this bound keeps sums of timeouts from
+    // overflowing.
     match timeouts.iter().find(|(_, timeout_ms)| !(1..=86_400_000).contains(timeout_ms)) {
         Some((name, timeout_ms)) => {
             Err(ConfigError(format!("{name} is {timeout_ms}, not 1 to 86400000")))

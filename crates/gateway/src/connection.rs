@@ -1,4 +1,4 @@
-//! One connection: what its requests share, and the loop that serves it.
+//! Serves one connection, and holds the state that its requests share.
 
 use crate::{
     date,
@@ -34,12 +34,12 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Who answers the requests of a connection.
+/// Responds to the requests of a connection.
 pub(crate) trait Responder: Clone + Send + Sync + 'static {
-    /// The content of its answers.
+    /// The type of the response bodies.
     type Body: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static;
 
-    /// Answers one request. Every failure is an answer too.
+    /// Responds to one request. A failure also results in a response.
     fn respond(
         &self,
         connection: Arc<Connection>,
@@ -47,17 +47,16 @@ pub(crate) trait Responder: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Response<Self::Body>> + Send;
 }
 
-/// What the requests of one connection share.
+/// The state that the requests of one connection share.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) pending_refusal: PendingRefusal,
     pub(crate) limits: Arc<Limits>,
     permit: ConnectionPermit,
-    /// Requests begun so far, and those of them in progress.
     requests_started: AtomicU64,
     requests_open: AtomicUsize,
     unsent: UnsentResponses,
-    /// Bytes that the client took since answers were last looked at.
+    /// The bytes that the client has accepted since the watchdog's last check.
     bytes_written: Arc<AtomicUsize>,
 }
 
@@ -74,10 +73,7 @@ impl Connection {
         }
     }
 
-    /// A turn for one request, unless too much is in progress.
-    ///
-    /// # Errors
-    /// 429 or 503.
+    /// Counts a request as in progress. Refuses with 429 or 503 if there are too many.
     pub(crate) fn start_request(self: &Arc<Self>) -> Result<InFlightRequest, Refusal> {
         let permit = self.permit.start_request(&self.limits)?;
         self.requests_started.fetch_add(1, Relaxed);
@@ -86,7 +82,7 @@ impl Connection {
     }
 }
 
-/// A request in progress, until the last byte of its answer was handed to the socket.
+/// Counts a request as in progress until the last byte of its response reaches the socket.
 #[derive(Debug)]
 pub(crate) struct InFlightRequest {
     connection: Arc<Connection>,
@@ -95,13 +91,13 @@ pub(crate) struct InFlightRequest {
 }
 
 impl InFlightRequest {
-    /// An account for the request's content.
+    /// Returns an empty permit for the request's body.
     pub(crate) fn body_permit(&self) -> BodyPermit {
         self.permit.body_permit()
     }
 
-    /// Ties the turn to the content of its answer: it ends when nobody holds these bytes any more,
-    /// which for HTTP/2 is after the client's flow control let them go.
+    /// Keeps the request in progress until the returned bytes are dropped. In HTTP/2, that happens
+    /// only after the client's flow control has let them through.
     pub(crate) fn attach_to(mut self, body: Bytes) -> Bytes {
         if body.is_empty() {
             return body;
@@ -131,8 +127,8 @@ impl AsRef<[u8]> for ResponseBody {
     }
 }
 
-/// Answers that clients have not taken yet, by the tick at which they were ready. Three generations
-/// are enough to find one that is older than a whole tick.
+/// Counts the responses that the client has not read yet, by the tick in which they became ready.
+/// Three generations are enough to detect one that is older than a full tick.
 #[derive(Debug, Default)]
 struct UnsentResponses {
     generation: AtomicUsize,
@@ -150,7 +146,7 @@ impl UnsentResponses {
         self.counts[generation % 3].fetch_sub(1, Relaxed);
     }
 
-    /// Moves on by a tick; whether an answer is older than a whole one.
+    /// Advances by one tick, unless a response is older than a full tick. Returns whether one is.
     fn tick(&self) -> bool {
         let next = self.generation.load(Relaxed).wrapping_add(1);
         let stuck = self.counts[next % 3].load(Relaxed) > 0;
@@ -161,14 +157,14 @@ impl UnsentResponses {
     }
 }
 
-/// The library's settings for all connections of a listener.
+/// Returns hyper's settings for all connections of a listener.
 pub(crate) fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new()).title_case_headers(true);
     builder
         .http1()
         .timer(TokioTimer::new())
-        // The guard keeps the time of heads, answers 408 and spares idle connections; this clock
-        // would cost each request a timer and end connections without a word.
+        // The guard times out heads, responds with 408, and exempts idle connections. hyper's
+        // timeout would cost a timer per request, and close connections without a response.
         .header_read_timeout(None)
         .half_close(true)
         .max_buf_size(limits.head_bytes_max.max(64 << 10));
@@ -176,7 +172,7 @@ pub(crate) fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(limits.streams_max)
-        // Above the head's own limit, so that a head between the two gets a problem document.
+        // This exceeds our own limit, so that a head between the two gets a problem document.
         .max_header_list_size(u32::try_from(limits.head_bytes_max * 4).unwrap_or(u32::MAX))
         .max_pending_accept_reset_streams(20)
         .max_local_error_reset_streams(1024)
@@ -185,8 +181,7 @@ pub(crate) fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
     builder
 }
 
-/// Serves one connection to its end, where there is a certificate behind a handshake that may take
-/// as long as a request's head.
+/// Serves a connection until it closes. A TLS handshake must finish within the header timeout.
 pub(crate) async fn serve_connection<A: Responder>(
     tls: Option<Tls>,
     builder: Arc<auto::Builder<TokioExecutor>>,
@@ -213,7 +208,7 @@ pub(crate) async fn serve_connection<A: Responder>(
     serve_stream(builder, responder, socket, connection, stop).await;
 }
 
-/// Serves one connection to its end, over whatever carries it.
+/// Serves HTTP on a plain or encrypted stream until it closes.
 async fn serve_stream<A: Responder, S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     builder: Arc<auto::Builder<TokioExecutor>>,
     responder: A,
@@ -264,14 +259,14 @@ async fn serve_stream<A: Responder, S: AsyncRead + AsyncWrite + Send + Unpin + '
     }
 }
 
-/// Looks after a connection from outside, for what no socket's clock sees: HTTP/2 connections
-/// without requests, and streams whose answer nobody takes.
+/// Detects what the socket's timeouts miss: HTTP/2 connections without requests, and streams whose
+/// response the client does not read.
 struct Watchdog {
     next_tick: Instant,
     period: Duration,
     next_response_check: Instant,
     write_timeout: Duration,
-    /// For how long the oldest answer has been overdue.
+    /// How long the oldest response has been overdue.
     overdue: Duration,
     idle_timeout: Duration,
     idle_since: Instant,
@@ -301,8 +296,8 @@ impl Watchdog {
         }
     }
 
-    /// An overdue answer may go on while the client takes bytes at the lowest rate, for as long as
-    /// the largest body needs at that rate.
+    /// An overdue response may continue while the client reads at the minimum rate or faster, but
+    /// no longer than the largest body takes at that rate.
     fn is_stuck(&mut self, is_overdue: bool, bytes_written: usize, limits: &Limits) -> bool {
         self.overdue = if is_overdue { self.overdue + self.write_timeout } else { Duration::ZERO };
         let is_slow = transfer_time(bytes_written) < self.write_timeout;

@@ -1,5 +1,5 @@
-//! Answers as the gateway writes them, with their proofs and without, for `examples/proof_cost.rs`
-//! alone: what a proof costs is measured on the code that serves.
+//! Exposes the response writer to `examples/proof_cost.rs`, so that it measures the cost of a proof
+//! on the production code.
 
 use crate::{
     backend::Submitted,
@@ -10,21 +10,21 @@ use bytes::Bytes;
 use http::Response;
 use quorate_types::{self as types, Refusal};
 
-/// Writes answers.
+/// Builds responses with and without their proofs.
 #[derive(Debug)]
 pub struct Answers(ResponseWriter);
 
 impl Answers {
-    /// As a gateway of this configuration does.
+    /// Creates the writer that a gateway with this configuration uses.
     #[must_use]
     pub fn new(config: &GatewayConfig) -> Self {
         Self(ResponseWriter::new(config))
     }
 
-    /// A certified answer, everything about its proof included.
+    /// Builds a certified response with all proof headers.
     ///
     /// # Errors
-    /// A refusal when it cannot be written as HTTP.
+    /// A refusal if the response is not valid HTTP.
     pub fn proven(
         &self,
         submitted: Submitted,
@@ -33,7 +33,7 @@ impl Answers {
         self.0.proven(submitted, method, None, None)
     }
 
-    /// The same answer, as a gateway would write it that knew of no proofs.
+    /// Builds the same response without the proof headers.
     ///
     /// # Errors
     /// As [`Self::proven`].

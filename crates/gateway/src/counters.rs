@@ -1,4 +1,4 @@
-//! What a gateway counts, for the metrics.
+//! The counters behind a gateway's metrics.
 
 use crate::{codes, quota::Quota};
 use quorate_system::metrics::{Kind, declare, sample, single};
@@ -7,7 +7,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// Counters of one gateway, shared by all who hold a clone.
+/// The counters of one gateway. All clones share them.
 #[derive(Clone, Debug)]
 pub struct Counters(Arc<Inner>);
 
@@ -16,7 +16,7 @@ struct Inner {
     quota: Arc<Quota>,
     requests: AtomicU64,
     proven: AtomicU64,
-    /// By position in [`codes::ALL`]; the last one is for codes that stand in no table.
+    /// Indexed like [`codes::ALL`], with one more counter for all other codes.
     refused: Vec<AtomicU64>,
     rejected_connections: AtomicU64,
 }
@@ -33,42 +33,42 @@ impl Counters {
         }))
     }
 
-    /// Requests that reached the gateway.
+    /// Returns the number of requests received.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.0.requests.load(Relaxed)
     }
 
-    /// Answers sent with a proof.
+    /// Returns the number of responses sent with a proof.
     #[must_use]
     pub fn proven(&self) -> u64 {
         self.0.proven.load(Relaxed)
     }
 
-    /// Refusals, of whatever code.
+    /// Returns the number of refusals.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.0.refused.iter().map(|count| count.load(Relaxed)).sum()
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.0.quota.connections()
     }
 
-    /// Requests in progress.
+    /// Returns the number of requests in progress.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.0.quota.in_flight()
     }
 
-    /// Appends all counters in Prometheus' text form.
+    /// Appends all counters in the Prometheus text format.
     pub fn write_metrics(&self, out: &mut String) {
         self.write_metrics_of("quorate_gateway", out);
     }
 
-    /// As [`Self::write_metrics`], each name beginning with `of`.
+    /// Like [`Self::write_metrics`], but starts each name with `prefix`.
     pub fn write_metrics_of(&self, prefix: &str, out: &mut String) {
         let rejected_connections = self.0.rejected_connections.load(Relaxed);
         for (name, kind, help, value) in [

@@ -1,7 +1,7 @@
-//! The `Date` of answers, by this machine's clock.
+//! Formats the `Date` header from this machine's clock.
 //!
-//! The HTTP library writes one too, but keeps it until its time is over: after a clock that was an
-//! hour ahead is set right, answers would be dated an hour ahead for an hour.
+//! hyper also writes one, but caches it until the next second is reached. If the clock is set back
+//! by an hour, hyper would send the old date for an hour.
 
 use http::HeaderValue;
 use std::{
@@ -10,11 +10,11 @@ use std::{
 };
 
 thread_local! {
-    /// The last one made by this thread, and its second.
+    /// The last value that this thread formatted, with its Unix time in seconds.
     static CACHE: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
 }
 
-/// The value for an answer that is sent now.
+/// Returns the `Date` for a response that is sent now.
 pub(crate) fn now() -> HeaderValue {
     format_cached(SystemTime::now())
 }

@@ -1,41 +1,39 @@
-//! Where an HTTP/1.1 request ends, read strictly.
+//! Determines strictly where an HTTP/1.1 request ends.
 //!
-//! The HTTP library behind this file forgives: it drops a `Content-Length` beside chunks, joins two
-//! equal ones, cuts a fragment off the target, takes a bare line feed for a line's end. Each is a
-//! place where another server on the way may read another request. So a head is examined here
-//! first, byte for byte, and what is not plain is refused with a code.
+//! hyper is lenient: it ignores `Content-Length` on a chunked body, merges two equal lengths,
+//! strips a fragment from the target, and accepts a bare line feed. In each case, another server on
+//! the path could parse a different request. So this module checks each head first, and refuses
+//! anything ambiguous with a code.
 
 use crate::{codes, limits::Limits};
 use httparse::{Error as ParseError, Status};
 use quorate_types::Refusal;
 use std::mem::MaybeUninit;
 
-/// The most header lines that can be configured: those for which the library has room at hand.
+/// The highest configurable number of header lines. hyper reserves space for this many.
 pub(crate) const HEADER_LINES_MAX: usize = 100;
 
-/// How much content follows a head.
+/// How the end of a request's body is determined.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum BodyFraming {
-    /// So many bytes.
+    /// The body has this many bytes.
     Bytes(u64),
-    /// Chunks, to the last one and its trailer.
+    /// The body is chunked, and ends after the last chunk and the trailers.
     Chunks,
 }
 
-/// Looks for the end of a head as bytes come in.
+/// Finds the end of a head incrementally.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HeadScanner {
     scanned: usize,
     line_start: usize,
-    /// Where the start line ends, once it did.
+    /// The offset of the end of the request line, once it is found.
     start_line_end: Option<usize>,
 }
 
 impl HeadScanner {
-    /// The head's length, once it is whole. `bytes` are those given before and possibly more.
-    ///
-    /// # Errors
-    /// A bare line feed, or more bytes than allowed.
+    /// Returns the head's length once it is complete. `bytes` must start with the bytes of earlier
+    /// calls. Refuses a bare line feed, and a head above the size limit.
     pub(crate) fn advance(
         &mut self,
         bytes: &[u8],
@@ -50,7 +48,7 @@ impl HeadScanner {
             if line.is_empty() && self.start_line_end.is_some() {
                 return self.check_length(self.scanned, limits).map(|()| Some(self.scanned));
             }
-            // Empty lines before the start line are skipped (RFC 9112, section 2.2).
+            // A server skips empty lines before the request line (RFC 9112, section 2.2).
             if !line.is_empty() {
                 self.start_line_end.get_or_insert(self.scanned);
             }
@@ -66,7 +64,7 @@ impl HeadScanner {
     }
 }
 
-/// Refuses a head above its limit; the target is to blame where it takes the greater part.
+/// Refuses a head above the limit. Blames the target if it uses more than half of the limit.
 pub(crate) fn check_head_length(
     target_bytes: usize,
     head_bytes: usize,
@@ -80,15 +78,11 @@ pub(crate) fn check_head_length(
     Err(code.refusal(format!("the request head may have {bytes_max} bytes")))
 }
 
-/// The refusal of too many header lines.
 pub(crate) fn too_many_headers(lines_max: usize) -> Refusal {
     codes::TOO_MANY_HEADERS.refusal(format!("a request may have {lines_max} header lines"))
 }
 
-/// Examines a whole head, empty line included.
-///
-/// # Errors
-/// What is wrong with it.
+/// Validates a complete head, including its empty line, and returns the body's framing.
 pub(crate) fn check_head(head: &[u8], limits: &Limits) -> Result<BodyFraming, Refusal> {
     let mut lines = [const { MaybeUninit::uninit() }; HEADER_LINES_MAX];
     let mut request = httparse::Request::new(&mut []);
@@ -121,10 +115,7 @@ fn parse_refusal(head: &[u8], error: ParseError, limits: &Limits) -> Refusal {
     }
 }
 
-/// Whether a target is in origin form, of bytes that a target may hold.
-///
-/// # Errors
-/// `target-form` or `target-malformed`.
+/// Checks that a target has a path, and contains only allowed bytes.
 pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
     if method == "CONNECT" {
         return Err(codes::METHOD_UNSUPPORTED.refusal("CONNECT cannot be ordered"));
@@ -143,7 +134,7 @@ pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
                 return Err(codes::TARGET_MALFORMED.refusal("the target holds a fragment"));
             }
             b'<' | b'>' => false,
-            // What the library's two maps of target bytes differ in.
+            // The `http` crate allows one of these only in a query, and the other only in a path.
             b'`' => in_query,
             b'"' => !in_query,
             _ => byte.is_ascii_graphic(),
@@ -157,7 +148,7 @@ pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The path and query of a target, which may be a whole URL (RFC 9112, section 3.2.2).
+/// Returns the path and query of a target, which may be an absolute URL (RFC 9112, section 3.2.2).
 fn origin_form(target: &str) -> Option<&str> {
     if target.starts_with('/') {
         return Some(target);
@@ -213,22 +204,22 @@ fn parse_length(value: &[u8]) -> Result<u64, Refusal> {
     })
 }
 
-/// Follows chunked content to its end (RFC 9112, section 7.1), without keeping any of it.
+/// Finds the end of a chunked body (RFC 9112, section 7.1), without storing it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChunkScanner {
     state: ChunkState,
-    /// Bytes of chunk extensions and trailers so far: what a client could send without end.
+    /// The bytes of chunk extensions and trailers so far, which no other limit bounds.
     overhead: usize,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ChunkState {
-    /// In a size of so many digits and this value.
+    /// In the chunk size. `value` is the value of the digits so far.
     Size {
         digits: u8,
         value: u64,
     },
-    /// In an extension of a chunk of that size.
+    /// In an extension of a chunk whose size is `value`.
     Extension {
         value: u64,
     },
@@ -236,46 +227,41 @@ enum ChunkState {
     SizeEnd {
         value: u64,
     },
-    /// In the data, so many bytes before its end.
+    /// In the chunk's data.
     Data {
         remaining: u64,
     },
-    /// Before the CR, then the LF, behind the data.
+    /// Before the CR that follows the data.
     DataCr,
     DataLf,
-    /// In the trailer: in a line (or at its start), or before its line feed.
+    /// In the trailers. `in_line` is false at the start of a line.
     Trailer {
         in_line: bool,
     },
     TrailerEnd {
         in_line: bool,
     },
-    /// Behind the last byte.
+    /// After the last byte of the body.
     Done,
 }
 
-/// Chunks that do not parse.
+/// The error for a malformed chunk.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct BadChunk;
 
 impl ChunkScanner {
-    /// Bytes that extensions and trailers may have in one request.
+    /// The maximum size of the extensions and trailers of one request.
     const OVERHEAD_BYTES_MAX: usize = 16 << 10;
 
-    /// At the first byte of chunked content.
     pub(crate) fn new() -> Self {
         Self { state: ChunkState::Size { digits: 0, value: 0 }, overhead: 0 }
     }
 
-    /// Whether the content is over.
     pub(crate) fn is_done(&self) -> bool {
         self.state == ChunkState::Done
     }
 
-    /// How many of `bytes` belong to this content.
-    ///
-    /// # Errors
-    /// [`BadChunk`]; the content has no end then.
+    /// Returns how many of `bytes` belong to this body. After an error, its end cannot be found.
     pub(crate) fn advance(&mut self, bytes: &[u8]) -> Result<usize, BadChunk> {
         let mut used = 0;
         while let Some(&byte) = bytes.get(used).filter(|_| !self.is_done()) {
@@ -324,7 +310,7 @@ impl ChunkScanner {
         })
     }
 
-    /// Counts a byte of an extension or a trailer; the place stays.
+    /// Counts a byte of an extension or trailer, and returns the unchanged state.
     fn count_overhead(&mut self) -> Result<ChunkState, BadChunk> {
         self.overhead += 1;
         if self.overhead > Self::OVERHEAD_BYTES_MAX { Err(BadChunk) } else { Ok(self.state) }

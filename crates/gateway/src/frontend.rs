@@ -1,5 +1,5 @@
-//! What every listener for clients does with a request before anybody is asked: looks at its head,
-//! counts it, reads it whole. And how it refuses.
+//! The steps that all listeners for clients share: check a request's head, count the request, read
+//! its body, and send a refusal.
 
 use crate::{
     admission::{self, Admission, HeaderFilter},
@@ -27,22 +27,22 @@ use quorate_types::{Refusal, Request};
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// How much content of a refused request is passed over, and for how long, to keep a connection.
+/// The limits for discarding the body of a refused request in order to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// An answer's head with its content beside it, and the turn that it ends.
+/// A response's head and body, and the request that stays in progress until they are sent.
 pub(crate) type Reply = (Response<()>, Bytes, Option<InFlightRequest>);
 
-/// What becomes of a request by its head alone.
+/// The result of checking a request's head.
 pub(crate) enum Opened {
-    /// It is answered.
+    /// The head was enough to respond.
     Reply(Reply),
-    /// It has its turn.
+    /// The request is admitted, and counts as in progress.
     InFlightRequest(InFlightRequest),
 }
 
-/// See the module.
+/// The state that the requests of one listener share.
 pub(crate) struct Frontend {
     admission: Admission,
     pub(crate) writer: ResponseWriter,
@@ -52,10 +52,6 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    /// A reception by a configuration, passing on these fields.
-    ///
-    /// # Errors
-    /// [`ConfigError`] for a configuration that cannot work.
     pub(crate) fn new(
         config: &GatewayConfig,
         header_filter: HeaderFilter,
@@ -71,8 +67,7 @@ impl Frontend {
         })
     }
 
-    /// The listener's loop for whoever answers behind this reception; without a certificate it
-    /// speaks plain HTTP.
+    /// Creates the server for `responder`. Without `tls`, it serves plain HTTP.
     pub(crate) fn server<A: Responder>(&self, responder: A, tls: Option<Tls>) -> Server<A> {
         Server {
             responder,
@@ -83,16 +78,13 @@ impl Frontend {
         }
     }
 
-    /// Decides by the head: a refusal, an answer, or a turn.
-    ///
-    /// # Errors
-    /// A refusal.
+    /// Checks a request's head, and either responds at once or admits the request.
     pub(crate) fn open(
         &self,
         connection: &Arc<Connection>,
         head: &Parts,
     ) -> Result<Opened, Refusal> {
-        // The guard's stand-in for a head that it refused.
+        // The guard replaces a refused head with a placeholder that has this path.
         if head.uri.path() == "*"
             && let Some(refusal) = connection.pending_refusal.take()
         {
@@ -114,18 +106,15 @@ impl Frontend {
         Ok(Opened::InFlightRequest(connection.start_request()?))
     }
 
-    /// The request, its content read whole.
-    ///
-    /// # Errors
-    /// A refusal.
+    /// Reads the body, and returns the complete request.
     pub(crate) async fn read_request(
         &self,
         head: &Parts,
-        bytes: &mut Incoming,
+        body: &mut Incoming,
         body_permit: &mut BodyPermit,
     ) -> Result<Request, Refusal> {
         let partial = self.admission.parse_head(head)?;
-        let bytes = self.read_body(head, bytes, body_permit).await?;
+        let bytes = self.read_body(head, body, body_permit).await?;
         let length = bytes.len();
         let mut request = self.admission.complete(partial, bytes)?;
         if coding::is_gzip(&head.headers)? {
@@ -140,7 +129,7 @@ impl Frontend {
         Ok(request)
     }
 
-    /// Writes what came of a request.
+    /// Converts the result of a request to the HTTP response.
     pub(crate) async fn finish(
         &self,
         result: Result<Reply, Refusal>,
@@ -152,7 +141,7 @@ impl Frontend {
             Err(refusal) => self.refuse(&refusal, head, body).await,
         };
         if head.method == Method::HEAD && !bytes.is_empty() {
-            // HTTP/2 sends what it is given, which breaks the stream.
+            // hyper would send the body over HTTP/2, which is a protocol error.
             let length = HeaderValue::from(bytes.len());
             response.headers_mut().entry(CONTENT_LENGTH).or_insert(length);
             bytes.clear();
@@ -164,14 +153,14 @@ impl Frontend {
         response.map(|()| Full::new(bytes))
     }
 
-    /// Answers by a refusal. An HTTP/1 connection lives on only if the rest of the content is at
-    /// hand and small; else nobody could tell where the next request begins.
+    /// Builds the response for a refusal. An HTTP/1 connection stays open only if the rest of the
+    /// body can be discarded, because the next request starts after it.
     async fn refuse(&self, refusal: &Refusal, head: &Parts, body: &mut Incoming) -> Reply {
         self.counters.count_refusal(refusal.code);
         tracing::debug!(code = refusal.code, detail = refusal.detail, "refused");
         let (mut response, bytes) = self.writer.refusal(refusal, head.headers.get(ORIGIN));
         if head.version != Version::HTTP_2 && !body.is_end_stream() {
-            // A client that waits to be asked for its content must not be asked now.
+            // Reading the body would send `100 Continue` to a client that waits for it.
             let expects_continue = head.headers.contains_key(EXPECT);
             if expects_continue || !discard_body(body).await {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -180,7 +169,7 @@ impl Frontend {
         (response, bytes, None)
     }
 
-    /// Reads the content whole, within its limit and time. Trailers are dropped.
+    /// Reads the whole body, within the size limit and the timeout. Drops trailers.
     async fn read_body(
         &self,
         head: &Parts,
@@ -224,13 +213,10 @@ impl Frontend {
     }
 }
 
-/// Waits for what was asked on a request's behalf.
+/// Awaits `future`, and keeps the request counted until it completes.
 ///
-/// An HTTP/2 client may reset its stream and open another at no cost: the request goes on, and so
-/// must its turn, or nothing would bound how much one client has in progress.
-///
-/// # Errors
-/// The refusal that was the answer.
+/// An HTTP/2 client can reset its stream and open another at no cost. The request continues after
+/// the reset, so it must stay counted, or nothing would limit a client's requests in progress.
 pub(crate) async fn run_to_completion<T: Send + 'static>(
     version: Version,
     in_flight: InFlightRequest,
@@ -248,7 +234,7 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
     result.map(|(answer, in_flight, _)| (answer, in_flight))
 }
 
-/// Passes over the rest of the content, if that is little and comes at once.
+/// Discards the rest of a body if it is small and arrives quickly. Returns whether it did.
 async fn discard_body(body: &mut Incoming) -> bool {
     let mut remaining = DISCARD_BYTES_MAX;
     if body.size_hint().lower() > remaining {
@@ -267,7 +253,7 @@ async fn discard_body(body: &mut Incoming) -> bool {
     tokio::time::timeout(DISCARD_TIMEOUT, discarding).await.unwrap_or(false)
 }
 
-/// Content as it comes in: one piece stays where it is, several are joined.
+/// Collects a body. It copies the bytes only if they arrive in several frames.
 #[derive(Default)]
 struct BodyBuffer {
     first: Bytes,

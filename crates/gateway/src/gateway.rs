@@ -1,4 +1,4 @@
-//! The gateway: a request's way from its head to its answer.
+//! The gateway in front of a replica: submits each request, and responds with a proof.
 
 use crate::{
     admission::HeaderFilter,
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// An HTTP gateway in front of one replica.
 pub type Gateway<B> = Listener<ReplicaHandler<B>>;
 
-/// Has a replica order each request, and writes the answer with its proof.
+/// Submits each request to a replica, and builds the response with its proof.
 pub struct ReplicaHandler<B> {
     backend: B,
 }
@@ -30,7 +30,7 @@ impl<B: Backend> Gateway<B> {
     /// Creates a gateway in front of a replica.
     ///
     /// # Errors
-    /// [`ConfigError`] for a configuration that cannot work.
+    /// A [`ConfigError`] if the configuration is invalid.
     pub fn new(config: &GatewayConfig, backend: B) -> Result<Self, ConfigError> {
         Self::with_handler(config, ReplicaHandler { backend })
     }
@@ -53,7 +53,7 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         }
         let mut body_permit = in_flight.body_permit();
         let request = frontend.read_request(head, body, &mut body_permit).await?;
-        // A large body goes to the other replicas first.
+        // A large body must first reach the other replicas, so allow one more second per MiB.
         let transfer_allowance = Duration::from_secs((request.body.len() >> 20) as u64);
         let timeout = frontend.limits.certify_timeout() + transfer_allowance;
         let ordering = order(self.backend.clone(), timeout, request);
@@ -75,7 +75,6 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
 }
 
 impl<B: Backend> ReplicaHandler<B> {
-    /// Answers for a path under the reserved prefix.
     async fn well_known_page(
         &self,
         frontend: &Frontend,
@@ -116,7 +115,7 @@ impl<B: Backend> ReplicaHandler<B> {
     }
 }
 
-/// Has the request ordered, within the time that a client waits.
+/// Submits the request, and refuses with `certify-timeout` after `timeout`.
 async fn order<B: Backend>(
     backend: B,
     timeout: Duration,

@@ -1,11 +1,9 @@
-//! A socket that lets only well-framed requests through, in time.
+//! Wraps a socket so that hyper sees only well-framed requests, and enforces the timeouts.
 //!
-//! It stands between the socket and the HTTP library. Of HTTP/1 it holds every request head back
-//! until the head is whole and examined, follows the content to its end, and keeps the clocks:
-//! the header time-out, the idle time-out, the time-out for a client that takes no bytes. A head
-//! that is refused is replaced by [`PLACEHOLDER`], a request that no client can send through here, and
-//! the refusal waits in [`PendingRefusal`] for the service to answer it as a problem document. HTTP/2 has
-//! its own framing and passes untouched.
+//! For HTTP/1, the guard holds back each request head until it is complete and valid, and then
+//! tracks the body to its end. It enforces the header, idle and write timeouts. It replaces a
+//! refused head with [`PLACEHOLDER`], and stores the refusal in [`PendingRefusal`], from which the
+//! responder builds a problem document. HTTP/2 has its own framing, and passes through unchanged.
 
 use crate::{
     codes,
@@ -30,30 +28,29 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-/// How an HTTP/2 connection begins (RFC 9113, section 3.4).
+/// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What stands for a refused head. The guard itself lets no asterisk through.
+/// Replaces a refused head. No client can send this, because the guard refuses the target `*`.
 const PLACEHOLDER: &[u8] = b"OPTIONS * HTTP/1.1\r\nconnection: close\r\n\r\n";
 
-/// The same for a `HEAD` request, whose answer has no content.
+/// Replaces a refused `HEAD` request, whose response must have no body.
 const PLACEHOLDER_FOR_HEAD: &[u8] = b"HEAD * HTTP/1.1\r\nconnection: close\r\n\r\n";
 
-/// How much is read at once: of a head, and at most of content.
+/// The size of one read: for a head, and at most for a body.
 const READ_HEAD_BYTES: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// How long, and for how many bytes, a closed connection still swallows what the client sends, so
-/// that the client reads the last answer instead of a reset.
+/// How long, and for how many bytes, a closing connection discards the client's input. This lets
+/// the client read the last response instead of getting a reset.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: usize = 64 << 20;
 
-/// The refusal that a connection's guard left for its service.
+/// Passes a refusal from a connection's guard to its responder.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingRefusal(Arc<Mutex<Option<Refusal>>>);
 
 impl PendingRefusal {
-    /// Takes the refusal.
     pub(crate) fn take(&self) -> Option<Refusal> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -63,14 +60,14 @@ impl PendingRefusal {
     }
 }
 
-/// The guarded socket.
+/// A socket that enforces HTTP/1 framing and timeouts.
 pub(crate) struct GuardedSocket<S> {
     socket: S,
     limits: Arc<Limits>,
     pending_refusal: PendingRefusal,
-    /// Counts the bytes that the client took.
+    /// The number of bytes that the client has accepted.
     bytes_written: Arc<AtomicUsize>,
-    /// Bytes read, of which the library may have the first `passed`.
+    /// The bytes read from the socket. hyper may read the first `released` of them.
     buffer: BytesMut,
     released: usize,
     stage: Stage,
@@ -80,18 +77,17 @@ pub(crate) struct GuardedSocket<S> {
 }
 
 enum Stage {
-    /// Nothing decided yet: the first bytes tell HTTP/2 from HTTP/1.
+    /// The guard needs more bytes to distinguish HTTP/2 from HTTP/1.
     DetectVersion,
     Head(HeadScanner),
     Bytes(u64),
     Chunks(ChunkScanner),
-    /// HTTP/2.
     Http2,
-    /// Nothing more is read.
+    /// The guard reads nothing more.
     Ended,
 }
 
-/// What a reading clock runs for.
+/// The event that the read timer waits for.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ReadWait {
     FirstByte,
@@ -126,7 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         }
     }
 
-    /// Advances by the bytes at hand; `false` when it takes more of them.
+    /// Processes the buffered bytes. Returns `false` if it needs more.
     fn advance(&mut self) -> bool {
         match &mut self.stage {
             Stage::DetectVersion if self.buffer.is_empty() => return false,
@@ -159,7 +155,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
                     }
                     return used > 0;
                 }
-                // The library sees content that ends early, and the service says so.
+                // hyper sees a truncated body, which the responder then reports.
                 Err(framing::BadChunk) => self.stage = Stage::Ended,
             },
             Stage::Http2 | Stage::Ended => return false,
@@ -192,7 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         self.stage = Stage::Ended;
     }
 
-    /// What the clock runs for now, if it does.
+    /// Returns the current wait and its timeout, if one applies.
     fn current_wait(&self) -> Option<(ReadWait, Duration)> {
         match &self.stage {
             Stage::DetectVersion if self.buffer.is_empty() => {
@@ -208,7 +204,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         }
     }
 
-    /// Reads more, or ends the wait for it.
+    /// Reads more bytes, or handles the timeout.
     fn fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.buffer.reserve(match self.stage {
             Stage::Bytes(remaining) => usize::try_from(remaining)
@@ -240,7 +236,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Writes, or gives up on a client that has taken no byte for too long.
+    /// Writes, and fails if the client accepts no byte within the write timeout.
     fn poll_write_with_timeout(
         &mut self,
         cx: &mut Context<'_>,
@@ -336,7 +332,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedSocket<S> {
     }
 }
 
-/// A timer that is made when first needed and armed anew for each wait.
+/// A timer that is allocated on first use, and reset for each wait.
 struct Timer<W> {
     sleep: Option<Pin<Box<Sleep>>>,
     armed_for: Option<W>,
@@ -349,7 +345,7 @@ impl<W> Default for Timer<W> {
 }
 
 impl<W: Copy + PartialEq> Timer<W> {
-    /// Ready when the wait, begun at the first such call, has lasted for `patience`.
+    /// Becomes ready when `timeout` has passed since the first poll for this wait.
     fn poll(&mut self, cx: &mut Context<'_>, wait: W, timeout: Duration) -> Poll<()> {
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         if self.armed_for != Some(wait) {
@@ -361,7 +357,7 @@ impl<W: Copy + PartialEq> Timer<W> {
         Poll::Ready(())
     }
 
-    /// Ends the wait, unless it goes on.
+    /// Stops the timer, unless it is armed for `wait`.
     fn stop_unless(&mut self, wait: Option<W>) {
         if self.armed_for != wait {
             self.armed_for = None;

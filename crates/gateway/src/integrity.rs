@@ -1,9 +1,9 @@
-//! A request's `Content-Digest` and signature.
+//! Reads and checks a request's `Content-Digest` and signature.
 //!
-//! Both headers are dictionaries (RFC 8941) that may have several members, in one line or in
-//! several: digests by other algorithms (RFC 9530, section 2), and signatures that proxies added
-//! (RFC 9421, section 4.3). The gateway picks the member that is meant for it and ignores the
-//! others. It never ignores one that is meant for it and is wrong.
+//! Both headers are dictionaries (RFC 8941) that may have several members, on one or more lines:
+//! digests by other algorithms (RFC 9530, section 2), and signatures that proxies added (RFC 9421,
+//! section 4.3). The gateway picks the member that is meant for it and ignores the others. It never
+//! ignores an invalid member that is meant for it.
 
 use crate::{codes, coding};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -14,21 +14,18 @@ use quorate_proof::{
 };
 use quorate_types::{ClientSignature, Refusal, Request};
 
-/// The label under which our own clients sign.
+/// The label of the signatures by Quorate's own clients.
 const OWN_LABEL: &str = "quorate";
 
-/// How the member begins that holds the digest of a proof.
+/// The prefix of the member whose digest a proof uses.
 const SHA_256: &str = "sha-256=";
 
-/// The members of a request's `Content-Digest`; `None` without that header.
+/// The members of a request's `Content-Digest`, or `None` if the header is absent.
 #[derive(Debug)]
 pub(crate) struct Digests(Option<Vec<String>>);
 
 impl Digests {
-    /// Reads the header.
-    ///
-    /// # Errors
-    /// `signature-content-encoding` for a signed request whose digest is of a compressed body.
+    /// Parses the header. Refuses a signed request whose digest is of a compressed body.
     pub(crate) fn from_headers(headers: &HeaderMap, is_signed: bool) -> Result<Self, Refusal> {
         let digests = members(headers, "content-digest");
         if is_signed && digests.is_some() && coding::is_gzip(headers)? {
@@ -38,15 +35,15 @@ impl Digests {
         Ok(Self(digests))
     }
 
-    /// Compares them with the body as it came.
+    /// Checks the digests against the body as it was received.
     ///
     /// # Errors
-    /// `digest-mismatch`, `digest-unsupported`, or `signature-malformed` for a signature over
-    /// several digests: replicas rebuild the signed header from the body, with `sha-256` alone.
+    /// `digest-mismatch` or `digest-unsupported`. Also `signature-malformed` if the signature
+    /// covers several digests, because replicas rebuild the signed header with only `sha-256`.
     pub(crate) fn check(&self, request: &Request, authority: &str) -> Result<(), Refusal> {
         let Some(all) = &self.0 else { return Ok(()) };
         let sha_256: Vec<_> = all.iter().filter(|member| member.starts_with(SHA_256)).collect();
-        // `sha-256=:`, 44 characters of base64, and `:`.
+        // The member consists of `sha-256=:`, 44 characters of base64, and `:`.
         let is_digest = |member: &&String| member.len() == 54 && member.ends_with(':');
         if sha_256.is_empty() || !sha_256.iter().all(is_digest) {
             let detail = "the Content-Digest has no digest of the form sha-256=:BASE64:";
@@ -69,10 +66,8 @@ impl Digests {
     }
 }
 
-/// The client's signature: the one labelled `quorate`, else the first in our profile.
-///
-/// # Errors
-/// `signature-malformed` where a signature is meant for us and none can be used.
+/// Returns the signature labelled `quorate`, or else the first one that matches our profile.
+/// Refuses the request if signatures are meant for Quorate but none is well-formed.
 pub(crate) fn client_signature(headers: &HeaderMap) -> Result<Option<ClientSignature>, Refusal> {
     let malformed = |detail: String| codes::SIGNATURE_MALFORMED.refusal(detail);
     let (inputs, values) = (members(headers, "signature-input"), members(headers, "signature"));
@@ -98,8 +93,8 @@ pub(crate) fn client_signature(headers: &HeaderMap) -> Result<Option<ClientSigna
     first_error.map_or(Ok(None), |error| Err(malformed(error.to_string())))
 }
 
-/// Whether a signature is for another verifier: it names its key in a way of its own, and covers
-/// other components than ours must.
+/// Returns whether a signature is meant for another verifier: its `keyid` is not a raw key, and it
+/// lacks a component that our profile requires.
 fn is_foreign(input: &str) -> bool {
     let Some((components, parameters)) = input.split_once(')') else { return false };
     let key = parameters.split_once(";keyid=\"").and_then(|(_, rest)| rest.split_once('"'));
@@ -112,7 +107,7 @@ fn label(member: &str) -> &str {
     member.split_once('=').map_or(member, |(label, _)| label)
 }
 
-/// The members of all lines of a header; `None` where there is no line.
+/// Returns the members from all lines of a header, or `None` if the header is absent.
 fn members(headers: &HeaderMap, name: &str) -> Option<Vec<String>> {
     let lines = headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
     let members: Vec<_> = lines.flat_map(|line| split_members(&line)).collect();

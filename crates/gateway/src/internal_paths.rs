@@ -1,7 +1,7 @@
-//! Paths of a service that are its replica's own, and no client's.
+//! Recognises the paths of a service that only its replica may call.
 
-/// Whether a path may lead a server to one of these, however it is written: with escapes, doubled
-/// slashes, dots, in another case, or with a slash at its end.
+/// Returns whether a server could resolve `path` to one of `internal_paths`. The comparison ignores
+/// percent-encoding, case, dot segments, and repeated or trailing slashes.
 #[must_use]
 pub fn leads_to(internal_paths: &[String], path: &str) -> bool {
     !internal_paths.is_empty() && {
@@ -10,7 +10,7 @@ pub fn leads_to(internal_paths: &[String], path: &str) -> bool {
     }
 }
 
-/// A path as the most lenient server reads it.
+/// Normalises a path as the most lenient server would.
 fn normalize(path: &str) -> String {
     let decoded = percent_decode(path).to_lowercase();
     let mut parts = Vec::new();

@@ -1,36 +1,36 @@
-//! HTTP in, proof-carrying HTTP out.
+//! Serves HTTP requests, and responds with proofs.
 //!
-//! A [`Gateway`] takes requests over HTTP/1.1 and HTTP/2, has them ordered by the replica behind
-//! its [`Backend`], and writes the certified answers down with their proofs. It decides nothing:
-//! what it answers by itself is a refusal, a problem document with a code and `"proven": false`.
-//! Files in the order of a request's way:
+//! A [`Gateway`] accepts requests over HTTP/1.1 and HTTP/2, submits them to its [`Backend`], and
+//! sends the certified responses with their proofs. It makes no decisions for the service. When it
+//! refuses a request, it sends a problem document with a code and `"proven": false`. The modules,
+//! in the order in which a request passes them:
 //!
-//! | file | holds |
+//! | module | purpose |
 //! |---|---|
-//! | [`config`], [`limits`] | whom the gateway serves, and every bound with its default |
-//! | `server`, `connection` | the listener's loop; one connection's |
-//! | [`tls`] | the operator's certificate, renewed while the gateway runs |
-//! | `guard`, `framing` | what the bytes of HTTP/1 must be, and by when |
-//! | `quota` | how much may be in progress |
-//! | `reception` | from a request's head to the whole request, and refusals |
-//! | `listener` | serves clients, and passes each request to one of the next three handlers |
-//! | [`gateway`] | from a request to its answer |
-//! | [`relay`] | the same, where other gateways answer: what `quorate proxy` stands on |
-//! | `proxy_url` | a relay's URL in place of the service's, and the reverse |
-//! | [`sequenced`] | the same, where a sequencer answers before the replicas do |
-//! | `internal_paths` | paths of a service that no client reaches |
-//! | `coding` | content that came compressed |
-//! | `admission` | from an HTTP request to the request that is ordered |
-//! | `integrity` | the request's digest and signature, among those of others |
-//! | [`backend`] | what the gateway asks of the replica |
-//! | `answer` | from a certified answer, or a refusal, to HTTP |
-//! | `date` | the `Date` of every answer |
-//! | `cost` | the same for those who measure it |
-//! | `well_known` | the pages under `/.well-known/quorate/` |
-//! | [`codes`] | every code of a refusal, explained |
-//! | [`counters`] | what is counted for the metrics |
+//! | [`config`], [`limits`] | the gateway's names, and every limit with its default |
+//! | `server`, `connection` | accept connections; serve one connection |
+//! | [`tls`] | loads and reloads the operator's certificate |
+//! | `guard`, `framing` | enforce strict HTTP/1 framing and the timeouts |
+//! | `quota` | limits the connections, requests and bytes in progress |
+//! | `frontend` | checks a request's head, reads its body, and sends refusals |
+//! | `listener` | passes each request to one of the next three handlers |
+//! | [`gateway`] | gets the response from a replica |
+//! | [`relay`] | gets the response from other gateways, for `quorate proxy` |
+//! | `proxy_url` | translates between a relay's URL and the service's |
+//! | [`sequenced`] | gets the response from a sequencer of layer 2 |
+//! | `internal_paths` | recognises the service's paths that clients must not reach |
+//! | `coding` | decompresses request bodies |
+//! | `admission` | turns an HTTP request into the request that replicas order |
+//! | `integrity` | finds and checks the request's digest and signature |
+//! | [`backend`] | the interface to the replica |
+//! | `response` | builds the HTTP response for a certified response or a refusal |
+//! | `date` | formats the `Date` header |
+//! | `cost` | exposes `response` to a benchmark |
+//! | `well_known` | parses the paths under `/.well-known/quorate/` |
+//! | [`codes`] | the error codes, with their explanations |
+//! | [`counters`] | the counters behind the metrics |
 //! | [`operations`] | the operations listener |
-//! | `ui` | its page for people |
+//! | `ui` | the web page of the operations listener |
 
 mod admission;
 pub mod backend;

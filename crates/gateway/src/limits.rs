@@ -1,53 +1,56 @@
-//! Every bound of the gateway, with its default.
+//! The gateway's limits and timeouts, with their defaults.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The lowest rate at which a large body may travel, in bytes per second.
+/// The minimum transfer rate for a large body.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
 
-/// How long so many bytes may travel.
+/// Returns how long this many bytes take at the minimum rate.
 pub(crate) fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis((bytes as u64).saturating_mul(1000) / BYTES_PER_S_MIN)
 }
 
-/// What a gateway accepts, waits for and holds at most. Sizes in bytes, times in milliseconds.
+/// The limits and timeouts of a gateway. Sizes are in bytes, and times in milliseconds.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Request line and header fields together: 414 when the target alone is too long, else 431.
+    /// The maximum size of the request line and headers together. A larger head gets 431, or 414 if
+    /// the target is the cause.
     pub head_bytes_max: usize,
-    /// Header lines of a request, 100 at most: 431.
+    /// The maximum number of header lines, up to 100. A request with more gets 431.
     pub header_lines_max: usize,
-    /// Content of a request, and of a response: 413 and 502. The same at all members. Where the
-    /// chain's `rules` are 2, the default is the most: 33554432, with layer 2 8388608.
+    /// The maximum size of a request body (413) or response body (502). It must be equal on all
+    /// replicas. If the chain's `rules` are 2, the default is the highest allowed value: 33554432,
+    /// or 8388608 with layer 2.
     pub body_bytes_max: usize,
-    /// From the first byte of a request head to its last: 408. Also how long a fresh connection
-    /// may stay silent.
+    /// The timeout from the first byte of a request head to its last (408). It also limits how long
+    /// a new connection may stay silent.
     pub header_timeout_ms: u64,
-    /// From the end of the head to the end of the body, plus one second for each 32 KiB that has
-    /// come: 408. Also the longest pause within a body.
+    /// The timeout from the end of the head to the end of the body (408). Each 32 KiB received adds
+    /// one second. It also limits each pause within a body.
     pub body_timeout_ms: u64,
-    /// How long a connection may stay idle between requests before it is closed.
+    /// How long a connection may be idle between requests before the gateway closes it.
     pub idle_timeout_ms: u64,
-    /// How long a client may refuse to take bytes of an answer before it is cut off.
+    /// How long a client may accept no bytes of a response before the gateway disconnects it.
     pub write_timeout_ms: u64,
-    /// How long a request may wait for its certificate: 504. The same key fetches the answer later.
+    /// How long a request may wait for its certificate (504). A retry with the same key gets the
+    /// response later.
     pub certify_timeout_ms: u64,
-    /// How long open requests may go on after shutdown was asked for.
+    /// How long open requests may continue after a shutdown begins.
     pub shutdown_grace_ms: u64,
-    /// Open connections; one more is answered 503 and closed.
+    /// The maximum number of open connections. Any further one gets 503 and is closed.
     pub connections_max: usize,
-    /// Requests in progress: 503.
+    /// The maximum number of requests in progress (503).
     pub in_flight_max: usize,
-    /// Requests in progress from one client address (IPv6: one /64): 429.
+    /// The maximum number of requests in progress per client address, or per /64 for IPv6 (429).
     pub in_flight_per_client_max: usize,
-    /// Content of all requests in progress together: 503. Where the chain's `rules` are 2, the
-    /// default is sixteen of the longest.
+    /// The maximum total size of the request bodies in progress (503). If the chain's `rules` are
+    /// 2, the default is sixteen times the largest body.
     pub in_flight_body_bytes_max: usize,
-    /// Streams that one HTTP/2 connection may have open.
+    /// The maximum number of open streams per HTTP/2 connection.
     pub streams_max: u32,
-    /// The longest `Quorate-Proof` field sent when the client states no preference.
+    /// The maximum size of the `Quorate-Proof` header if the client states no preference.
     pub inline_proof_bytes_max: usize,
 }
 
@@ -74,43 +77,43 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// [`Self::header_timeout_ms`] as a duration.
+    /// Returns [`Self::header_timeout_ms`] as a duration.
     #[must_use]
     pub fn header_timeout(&self) -> Duration {
         Duration::from_millis(self.header_timeout_ms)
     }
 
-    /// [`Self::body_timeout_ms`] as a duration.
+    /// Returns [`Self::body_timeout_ms`] as a duration.
     #[must_use]
     pub fn body_timeout(&self) -> Duration {
         Duration::from_millis(self.body_timeout_ms)
     }
 
-    /// How long after its head a body's next bytes must have come, if so many have come by now.
-    /// Only bytes that came earn time, so a stated length alone holds nothing for longer.
+    /// Returns the deadline for a body's next bytes, measured from the end of the head. Only
+    /// received bytes extend it, so a client gains no time by declaring a large length.
     pub(crate) fn body_deadline(&self, received: usize, elapsed: Duration) -> Duration {
         self.body_timeout() + transfer_time(received).min(elapsed)
     }
 
-    /// [`Self::idle_timeout_ms`] as a duration.
+    /// Returns [`Self::idle_timeout_ms`] as a duration.
     #[must_use]
     pub fn idle_timeout(&self) -> Duration {
         Duration::from_millis(self.idle_timeout_ms)
     }
 
-    /// [`Self::write_timeout_ms`] as a duration.
+    /// Returns [`Self::write_timeout_ms`] as a duration.
     #[must_use]
     pub fn write_timeout(&self) -> Duration {
         Duration::from_millis(self.write_timeout_ms)
     }
 
-    /// [`Self::certify_timeout_ms`] as a duration.
+    /// Returns [`Self::certify_timeout_ms`] as a duration.
     #[must_use]
     pub fn certify_timeout(&self) -> Duration {
         Duration::from_millis(self.certify_timeout_ms)
     }
 
-    /// [`Self::shutdown_grace_ms`] as a duration.
+    /// Returns [`Self::shutdown_grace_ms`] as a duration.
     #[must_use]
     pub fn shutdown_grace(&self) -> Duration {
         Duration::from_millis(self.shutdown_grace_ms)
@@ -121,7 +124,7 @@ impl Limits {
 mod tests {
     use super::*;
 
-    /// After how many seconds a body of 32 MiB is given up, if it comes at this rate.
+    /// Returns after how many seconds a body of 32 MiB times out at this rate, if it does.
     fn timed_out_after_s(rate: impl Fn(u64) -> usize) -> Option<u64> {
         let (limits, mut received) = (Limits::default(), 0);
         let mut allowed = limits.body_deadline(0, Duration::ZERO);

@@ -1,7 +1,7 @@
 //! Serves HTTP to clients, and passes each admitted request to a handler.
 //!
-//! A [`Gateway`](crate::Gateway), a [`Relay`](crate::Relay) and a [`Sequenced`](crate::Sequenced)
-//! are this listener with three handlers. So all have the same limits, checks and error codes.
+//! [`Gateway`](crate::Gateway), [`Relay`](crate::Relay) and [`Sequenced`](crate::Sequenced) are
+//! this listener with different handlers, so they have the same limits, checks and error codes.
 
 use crate::{
     admission::HeaderFilter,
@@ -19,12 +19,12 @@ use quorate_types::Refusal;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Produces the answer to a request whose head the listener has admitted.
+/// Produces the response to a request whose head the listener has admitted.
 pub(crate) trait Handler: Send + Sync + 'static {
-    /// Which request headers the handler gets.
+    /// The request headers that the handler gets.
     const HEADER_FILTER: HeaderFilter;
 
-    /// Reads the request's body and answers it. `turn` counts it as in progress.
+    /// Reads the request's body, and responds.
     fn handle(
         &self,
         frontend: &Frontend,
@@ -66,7 +66,7 @@ impl<H: Handler> Listener<H> {
         self.0.frontend.server(self.clone(), None).serve(socket, shutdown).await;
     }
 
-    /// As [`Self::serve`], but only over TLS. The handshake chooses between HTTP/1.1 and HTTP/2.
+    /// Like [`Self::serve`], but only over TLS. The handshake chooses between HTTP/1.1 and HTTP/2.
     pub async fn serve_tls(
         &self,
         socket: TcpListener,

@@ -1,12 +1,11 @@
 //! The operations listener: `/livez`, `/readyz`, `/metrics`, `/status`, `/ui`, new versions of the
 //! service's program, accepted differences, and fault control.
 //!
-//! For its page it also serves what is public of the gateway's reserved prefix, the policy and the
-//! log.
+//! For `/ui`, it also serves the policy and the log, which are public.
 //!
-//! It listens on the loopback by default and has no authentication of its own. What changes
-//! something is refused to web pages: a request that names an `Origin`, or a `Host` that is a
-//! domain other than `localhost` (so that no page reaches it by rebinding a name).
+//! It listens on loopback by default, and has no authentication. It refuses changes that a web page
+//! could have requested: those with an `Origin`, or whose `Host` is a domain other than
+//! `localhost`. The second check prevents DNS rebinding.
 
 use crate::{
     backend::{
@@ -38,36 +37,36 @@ use std::{future::Future, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, time::timeout};
 use tower::ServiceExt as _;
 
-/// The node, as its operations listener sees it. A clone is a handle to the same node.
+/// The node behind an operations listener. A clone is a handle to the same node.
 pub trait OperationsBackend: Clone + Send + Sync + 'static {
-    /// Nothing when a request sent to this replica would be answered; else why it would not.
+    /// Checks whether this replica would answer a request now.
     ///
     /// # Errors
-    /// A [`Refusal`] (503) that says the reason.
+    /// A [`Refusal`] (503) with the reason.
     fn ready(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
 
-    /// All metrics in Prometheus' text form.
+    /// Returns all metrics in the Prometheus text format.
     fn metrics_text(&self) -> String;
 
-    /// How the replica is.
+    /// Returns the replica's status.
     fn status(&self) -> impl Future<Output = Status> + Send;
 
-    /// Reads something that the replica publishes, as its gateway does.
+    /// Reads a resource that the replica publishes.
     ///
     /// # Errors
-    /// The gateway's [`Refusal`]s.
+    /// The same as [`Backend::fetch`](crate::Backend::fetch).
     fn published(&self, resource: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
 
-    /// Injects a fault, or (`None`) clears it.
+    /// Injects a fault. `None` clears it.
     ///
     /// # Errors
-    /// A [`Refusal`] (403) outside of development clusters.
+    /// A [`Refusal`] (403) unless this is a development cluster.
     fn set_fault(&self, fault: Option<Fault>) -> impl Future<Output = Result<(), Refusal>> + Send;
 
-    /// Takes in a version of the service's program, and accepts it if the operator does.
+    /// Stores a version of the service's program, and accepts it if the operator says so.
     ///
     /// # Errors
-    /// A [`Refusal`]: the version cannot be used here, or nobody ordered the acceptance.
+    /// A [`Refusal`] if the version cannot be used here, or the acceptance was not ordered.
     fn deploy(
         &self,
         version: NewVersion,
@@ -79,7 +78,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     /// Records in the log that the operator accepts a difference between a replay and the log.
     ///
     /// # Errors
-    /// A [`Refusal`]: the acceptance is malformed or not signed, or it was not ordered.
+    /// A [`Refusal`] if the acceptance is malformed, is not signed, or was not ordered.
     fn accept(
         &self,
         _acceptance: NewAcceptance,
@@ -88,7 +87,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     }
 }
 
-/// A fault to inject, in JSON `{"fault":"delay","ms":250}`.
+/// A fault to inject. An example in JSON is `{"fault":"delay","ms":250}`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
@@ -98,7 +97,7 @@ pub enum Fault {
     Mute,
     /// Send everything late.
     Delay {
-        /// By how many milliseconds.
+        /// The delay in milliseconds.
         ms: u64,
     },
     /// Propose and vote differently to different replicas.
@@ -107,8 +106,8 @@ pub enum Fault {
     Replay,
 }
 
-/// Serves the operations listener until `shutdown` completes, with the gateway's own care for slow
-/// and malformed clients.
+/// Serves the operations listener until `shutdown` completes. It has the gateway's protections
+/// against slow clients and malformed requests.
 pub async fn serve_operations<B: OperationsBackend>(
     listener: TcpListener,
     limits: Limits,
@@ -126,7 +125,7 @@ pub async fn serve_operations<B: OperationsBackend>(
     server.serve(listener, shutdown).await;
 }
 
-/// The pages of the operations listener.
+/// Returns the routes of the operations listener.
 pub fn router<B: OperationsBackend>(backend: B) -> Router {
     Router::new()
         .route("/livez", get(async || "live\n"))
@@ -144,13 +143,12 @@ pub fn router<B: OperationsBackend>(backend: B) -> Router {
         .with_state(backend)
 }
 
-/// The most bytes that a fault is written in.
+/// The maximum size of the JSON for a fault.
 const FAULT_BYTES_MAX: usize = 4096;
 
-/// The most bytes that a version of a program is described in.
+/// The maximum size of the JSON for a program version or an acceptance.
 const VERSION_BYTES_MAX: usize = 64 << 10;
 
-/// How long they may take.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -190,7 +188,6 @@ async fn status<B: OperationsBackend>(State(backend): State<B>) -> Response {
     json_response(&backend.status().await)
 }
 
-/// A value in JSON.
 fn json_response(value: &impl Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
@@ -202,7 +199,7 @@ async fn ui_file(Path(name): Path<String>) -> Response {
     ui::file(&name).unwrap_or_else(not_found)
 }
 
-/// The policy and the log, for the page.
+/// Serves the policy and the log, for `/ui`.
 async fn published<B: OperationsBackend>(
     State(backend): State<B>,
     Path(path): Path<String>,
@@ -261,9 +258,8 @@ async fn accept<B: OperationsBackend>(State(backend): State<B>, request: Request
     recorded.map_or_else(|refusal| problem_response(&refusal), |recorded| json_response(&recorded))
 }
 
-/// What the JSON of a request says.
 async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> Result<T, Refusal> {
-    // A page may send other types across origins without asking first.
+    // A web page can send other content types across origins without a preflight.
     let content_type =
         request.headers().get(header::CONTENT_TYPE).map(|content_type| content_type.as_bytes());
     if !content_type.is_some_and(|content_type| content_type.starts_with(b"application/json")) {
@@ -273,7 +269,6 @@ async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> R
     serde_json::from_slice(&body).map_err(|error| codes::FAULT_MALFORMED.refusal(error.to_string()))
 }
 
-/// The content of a request, which is small and comes at once.
 async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(codes::BODY_TOO_LARGE.refusal(format!("at most {bytes_max} bytes are taken")));
@@ -301,7 +296,8 @@ fn problem_response(refusal: &Refusal) -> Response {
     response.map(|()| Body::from(body))
 }
 
-/// Refuses changes that a web page could have asked for, and words what the router refuses.
+/// Refuses changes that a web page could have requested. Also turns the router's 405 into a problem
+/// document.
 async fn refuse_web_pages(request: Request, next: Next) -> Response {
     let headers = request.headers();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -328,7 +324,7 @@ async fn refuse_web_pages(request: Request, next: Next) -> Response {
     refused
 }
 
-/// Whether a `Host` is `localhost` or an address: nobody else's DNS can point a page at it.
+/// Returns whether a `Host` is `localhost` or an IP address, which DNS rebinding cannot produce.
 fn is_local_or_numeric(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),

@@ -1,9 +1,9 @@
-//! A relay's URL in place of the service's, and the reverse.
+//! Translates between a relay's URL and the service's.
 //!
-//! A client of a relay knows the relay's URL, and the service knows its public one. A service that
-//! protects its forms compares `Origin` or `Referer` with its own URL, and a redirect may name that
-//! URL. So a relay translates these headers, as any reverse proxy does. It translates only a URL
-//! whose origin is exactly its own or the service's: a foreign origin stays foreign.
+//! A relay's client knows the relay's URL, and the service knows its public URL. A service that
+//! protects its forms compares `Origin` or `Referer` with its own URL, and a redirect may contain
+//! that URL. So a relay translates these headers, like any reverse proxy. It translates a URL only
+//! if the origin is exactly the relay's or the service's.
 
 use http::{
     header::{HOST, ORIGIN, REFERER},
@@ -13,13 +13,13 @@ use http::{
 use quorate_proof::{PublicUrl, idempotency};
 use quorate_types::{Request, Response};
 
-/// The URL under which one request reached the relay.
+/// The URL at which a request reached the relay.
 #[derive(Debug)]
 pub(crate) struct ProxyUrl(PublicUrl);
 
 impl ProxyUrl {
-    /// The URL of a request whose host was checked; `None` where it names no host. The scheme is
-    /// `https` where the request shows that a TLS front end is before the relay.
+    /// Returns the URL of a request whose host was checked, or `None` if it names no host. The
+    /// scheme is `https` if the request shows that it came through a TLS front end.
     pub(crate) fn from_head(head: &Parts) -> Option<Self> {
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let host = head.uri.authority().map(Authority::as_str).or(header(HOST.as_str()))?;
@@ -32,13 +32,13 @@ impl ProxyUrl {
         PublicUrl::new(is_tls, host).map(Self)
     }
 
-    /// Whether an `Origin` is the relay's own.
+    /// Returns whether an `Origin` is the relay's own.
     pub(crate) fn is_origin(&self, origin: &str) -> bool {
         strip_origin(origin, &self.0) == Some("")
     }
 
     /// Replaces the relay's URL in `Origin` and `Referer`, unless the client signed the header.
-    /// `service` is asked only if there is something to replace.
+    /// Awaits `service_url` only if there is something to replace.
     pub(crate) async fn translate_request(
         &self,
         request: &mut Request,
@@ -58,14 +58,14 @@ impl ProxyUrl {
     }
 
     /// Replaces the service's URL in `Location` and `Content-Location`, so that a client that
-    /// follows them stays behind the relay. `service` is asked only for an absolute URL.
+    /// follows them keeps using the relay. Awaits `service_url` only for an absolute URL.
     pub(crate) async fn translate_response(
         &self,
         head: &Parts,
         response: &mut Response,
         service_url: impl Future<Output = PublicUrl>,
     ) {
-        // A client with a key of its own can verify the answer, which must then be unchanged.
+        // A client that chose its own key can verify the response, so it must stay unchanged.
         if head.headers.contains_key(idempotency::HEADER) {
             return;
         }
@@ -82,7 +82,7 @@ impl ProxyUrl {
     }
 }
 
-/// What follows the origin in a URL, if the URL has this origin. `//HOST` has any scheme.
+/// Returns the rest of a URL that has this origin. `//HOST` matches any scheme.
 fn strip_origin<'a>(url: &'a str, origin: &PublicUrl) -> Option<&'a str> {
     let (scheme, rest) = url.split_once("//")?;
     let is_scheme = |scheme: &str| scheme.eq_ignore_ascii_case(origin.scheme());

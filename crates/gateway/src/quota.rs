@@ -1,6 +1,6 @@
-//! What is in progress, in numbers, and the bounds on it.
+//! Counts and limits the connections, requests and body bytes in progress.
 //!
-//! Everything taken is given back by a drop, so that no path of a request can forget to.
+//! Dropping a permit releases its quota, so no code path can forget to release it.
 
 use crate::{codes, limits::Limits};
 use quorate_types::Refusal;
@@ -13,7 +13,7 @@ use std::{
     },
 };
 
-/// The gateway's counters of what is in progress.
+/// The counts for one listener.
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
     connections: AtomicUsize,
@@ -22,7 +22,7 @@ pub(crate) struct Quota {
     clients: Mutex<HashMap<IpAddr, Client>>,
 }
 
-/// One client address.
+/// The counts for one client address.
 #[derive(Debug, Default)]
 struct Client {
     connections: usize,
@@ -30,7 +30,7 @@ struct Client {
 }
 
 impl Quota {
-    /// Counts a connection, unless there are as many as allowed.
+    /// Returns a permit for a new connection, or `None` at the limit.
     pub(crate) fn connect(
         self: &Arc<Self>,
         peer: IpAddr,
@@ -48,23 +48,21 @@ impl Quota {
         Some(ConnectionPermit { quota: self.clone(), address, in_flight })
     }
 
-    /// How many connections are open.
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Relaxed)
     }
 
-    /// How many requests are in progress.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Relaxed)
     }
 
     fn clients(&self) -> MutexGuard<'_, HashMap<IpAddr, Client>> {
-        // The map is whole between any two statements, so a panic elsewhere cannot have torn it.
+        // The map is consistent between any two statements, so a poisoned lock is harmless.
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// An open connection, counted.
+/// Counts a connection as open.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     quota: Arc<Quota>,
@@ -73,7 +71,7 @@ pub(crate) struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Counts a request of this connection.
+    /// Returns a permit for a request on this connection.
     pub(crate) fn start_request(&self, limits: &Limits) -> Result<RequestPermit, Refusal> {
         if !try_add(&self.in_flight, 1, limits.in_flight_per_client_max) {
             return Err(codes::CLIENT_BUSY.refusal(format!(
@@ -102,7 +100,7 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// A request in progress, counted until its answer was handed over.
+/// Counts a request as in progress.
 #[derive(Debug)]
 pub(crate) struct RequestPermit {
     quota: Arc<Quota>,
@@ -110,7 +108,7 @@ pub(crate) struct RequestPermit {
 }
 
 impl RequestPermit {
-    /// An account of content bytes for this request, empty at first.
+    /// Returns an empty permit for this request's body.
     pub(crate) fn body_permit(&self) -> BodyPermit {
         BodyPermit { quota: self.quota.clone(), reserved: 0 }
     }
@@ -123,7 +121,7 @@ impl Drop for RequestPermit {
     }
 }
 
-/// Bytes of content held in memory for one request.
+/// Counts the body bytes that one request keeps in memory.
 #[derive(Debug)]
 pub(crate) struct BodyPermit {
     quota: Arc<Quota>,
@@ -131,7 +129,7 @@ pub(crate) struct BodyPermit {
 }
 
 impl BodyPermit {
-    /// Accounts for `bytes` in all.
+    /// Grows the reservation to a total of `bytes`.
     pub(crate) fn reserve(&mut self, bytes: usize, limits: &Limits) -> Result<(), Refusal> {
         let more = bytes.saturating_sub(self.reserved);
         if !try_add(&self.quota.body_bytes, more, limits.in_flight_body_bytes_max) {
@@ -148,7 +146,7 @@ impl Drop for BodyPermit {
     }
 }
 
-/// Adds to a counter unless that takes it above `most`.
+/// Adds to a counter, unless the sum exceeds `max`. Returns whether it did.
 fn try_add(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
     let before = counter.fetch_add(amount, Relaxed);
     let fits = before.checked_add(amount).is_some_and(|after| after <= max);
@@ -158,7 +156,7 @@ fn try_add(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
     fits
 }
 
-/// One client: an IPv4 address, or the /64 that one IPv6 subscriber commonly has.
+/// Returns the key for a client: its IPv4 address, or the /64 that an IPv6 subscriber usually has.
 fn client_address(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => {

@@ -1,14 +1,14 @@
-//! A listener whose answers come from other gateways: the half of `quorate proxy` that clients see.
+//! The listener of `quorate proxy`, which gets its responses from other gateways.
 //!
-//! It takes requests as a [`Gateway`](crate::Gateway) does, by the same code and the same codes,
-//! and writes down what [`Upstream`] verified. What differs:
+//! It admits requests like a [`Gateway`](crate::Gateway), and sends the responses that [`Upstream`]
+//! has verified. The differences are:
 //!
-//! - Fields that no exchange covers are passed on in requests, since only the service's own
-//!   gateways know which further ones it has covered; in responses nothing uncovered is.
-//! - The relay's URL and the service's are translated into each other (`proxy_url`).
-//! - Answers link to no proof and tell no timing.
-//! - A page of a web origin that was not named is refused: behind a relay on one's own machine may
-//!   lie what no page should reach.
+//! - It forwards uncovered request headers, because only the service's gateways know which
+//!   additional headers are covered. It forwards no uncovered response header.
+//! - It translates between its own URL and the service's (`proxy_url`).
+//! - Its responses have no link to the proof, and no timing.
+//! - It refuses web pages from origins that are not configured, because a local relay may give
+//!   access to a service that no page should reach.
 
 use crate::{
     admission::HeaderFilter,
@@ -28,26 +28,27 @@ use quorate_proof::PublicUrl;
 use quorate_types::{self as types, Proven, Refusal};
 use std::future::Future;
 
-/// Who gets answers for a relay, and verifies them. A clone is a handle to the same one.
+/// Gets and verifies the responses for a relay. A clone is a handle to the same upstream.
 pub trait Upstream: Clone + Send + Sync + 'static {
-    /// Sends the request until a verified answer comes. Within a time of its own: the relay waits.
+    /// Sends the request until it gets a verified response. The implementation needs its own
+    /// timeout, because the relay has none.
     ///
     /// # Errors
-    /// A [`Refusal`] where none came.
+    /// A [`Refusal`] if no verified response arrived.
     fn send(&self, request: types::Request)
     -> impl Future<Output = Result<Proven, Refusal>> + Send;
 
-    /// The URL that the service takes for its own in the requests of [`Self::send`].
+    /// Returns the URL that the service sees as its own in the requests of [`Self::send`].
     fn public_url(&self) -> impl Future<Output = PublicUrl> + Send;
 
-    /// A page of the relay itself, by its path below `/.well-known/quorate/`.
+    /// Returns the relay's own page at `path` under `/.well-known/quorate/`.
     ///
     /// # Errors
-    /// A [`Refusal`], for what is not there.
+    /// A [`Refusal`] if the page does not exist.
     fn page(&self, path: &str) -> Result<Fetched, Refusal>;
 }
 
-/// A listener in front of other gateways, which passes on only verified answers.
+/// A listener in front of other gateways, which forwards only verified responses.
 pub type Relay<U> = Listener<RelayHandler<U>>;
 
 /// Sends each request upstream, and translates between the two URLs.
@@ -59,7 +60,7 @@ impl<U: Upstream> Relay<U> {
     /// Creates a relay. It needs no coverage, because only the upstream gateways know it.
     ///
     /// # Errors
-    /// [`ConfigError`] for a configuration that cannot work.
+    /// A [`ConfigError`] if the configuration is invalid.
     pub fn new(config: &GatewayConfig, upstream: U) -> Result<Self, ConfigError> {
         Self::with_handler(config, RelayHandler { upstream })
     }
@@ -108,8 +109,8 @@ impl<U: Upstream> Handler for RelayHandler<U> {
     }
 }
 
-/// Refuses pages of origins that were not named. A page that came through here is of the origin
-/// that its `Host` makes.
+/// Refuses web pages from origins that are not configured. Allows the pages that the relay itself
+/// served, whose origin matches the `Host`.
 fn check_origin(
     frontend: &Frontend,
     head: &Parts,

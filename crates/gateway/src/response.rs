@@ -1,4 +1,4 @@
-//! From a certified answer, or a refusal, to an HTTP response.
+//! Builds the HTTP response for a certified response or a refusal.
 
 use crate::{
     backend::{Fetched, Submitted, Timing},
@@ -42,7 +42,7 @@ pub(crate) enum ProofPreference {
 }
 
 impl ProofPreference {
-    /// The first `proof` preference that this gateway knows.
+    /// Returns the first `proof` preference that this gateway knows.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
         let mut preferences = values.flat_map(|value| value.split(','));
@@ -72,7 +72,7 @@ impl ProofPreference {
     }
 }
 
-/// How this gateway writes its answers.
+/// Builds HTTP responses according to a gateway's configuration.
 #[derive(Debug)]
 pub(crate) struct ResponseWriter {
     inline_proof_bytes_max: usize,
@@ -81,7 +81,7 @@ pub(crate) struct ResponseWriter {
 }
 
 impl ResponseWriter {
-    /// A writer for a configuration that [`GatewayConfig::check`] accepted.
+    /// Creates a writer for a configuration that [`GatewayConfig::check`] accepted.
     pub(crate) fn new(config: &GatewayConfig) -> Self {
         let challenge = format!("Signature realm=\"{}\"", config.authority.replace('"', ""));
         Self {
@@ -92,11 +92,11 @@ impl ResponseWriter {
         }
     }
 
-    /// A certified answer, with the bytes of its content beside it.
+    /// Builds the head and body of a certified response from this gateway's replica.
     ///
     /// # Errors
-    /// `answer-malformed` when a covered field cannot be written as HTTP: without it the proof
-    /// would not verify.
+    /// `answer-malformed` if a covered header is not valid HTTP. The proof would not verify without
+    /// that header.
     pub(crate) fn proven(
         &self,
         submitted: Submitted,
@@ -108,11 +108,8 @@ impl ResponseWriter {
         self.certified(proven, Some(timing), method, origin, preference)
     }
 
-    /// A certified answer of other gateways. It links to no proof, since none lies here, and tells
-    /// no timing, since nobody vouches for it.
-    ///
-    /// # Errors
-    /// As [`Self::proven`].
+    /// Builds a certified response from an upstream gateway. It has no link to the proof, because a
+    /// relay stores no proofs, and no timing, because nothing authenticates that.
     pub(crate) fn relayed(
         &self,
         proven: Proven,
@@ -128,10 +125,7 @@ impl ResponseWriter {
         self.certified(proven, None, method, origin, preference)
     }
 
-    /// An answer of a sequencer, with the fields by which it is checked.
-    ///
-    /// # Errors
-    /// As [`Self::proven`].
+    /// Builds a sequencer's response, with the headers that carry its receipts.
     pub(crate) fn sequenced(
         &self,
         response: Answer,
@@ -151,7 +145,8 @@ impl ResponseWriter {
         Ok((response, body))
     }
 
-    /// `timing` and the link to the proof stand where the replica is this gateway's own.
+    /// Adds `Server-Timing` and the link to the proof only if `timing` is present, which means that
+    /// the response comes from this gateway's own replica.
     fn certified(
         &self,
         proven: Proven,
@@ -163,8 +158,8 @@ impl ResponseWriter {
         let digest = content_digest(response_content(method, &proven.response));
         let (mut response, body) = without_proof(proven.response, method)?;
         let headers = response.headers_mut();
-        // The service's own links are covered: a second line would break the proof. So the proof
-        // that ours would lead to stands in the answer itself.
+        // The proof covers the service's `Link` header, so adding a second line would break it. In
+        // that case the response carries the proof inline.
         let has_links = headers.contains_key(LINK);
         let preference = match preference {
             Some(ProofPreference::Link) if has_links => Some(ProofPreference::Inline),
@@ -203,7 +198,7 @@ impl ResponseWriter {
         Ok((response, body))
     }
 
-    /// A proof goes into a header when asked for, and otherwise while it is small.
+    /// Returns whether to put the proof in a header: on request, or by default if it is small.
     fn should_inline(&self, proof: &str, preference: Option<ProofPreference>) -> bool {
         match preference {
             Some(ProofPreference::Inline | ProofPreference::Certificate) => true,
@@ -212,7 +207,7 @@ impl ResponseWriter {
         }
     }
 
-    /// A refusal, as an RFC 9457 problem document.
+    /// Builds an RFC 9457 problem document, with this gateway's challenge and CORS headers.
     pub(crate) fn refusal(
         &self,
         refusal: &Refusal,
@@ -230,7 +225,8 @@ impl ResponseWriter {
         (response, body)
     }
 
-    /// Something published, which caches may keep for ever or not at all.
+    /// Builds the response for a published resource. Caches may keep an immutable one forever, and
+    /// must revalidate any other.
     pub(crate) fn resource(
         &self,
         fetched: Fetched,
@@ -246,12 +242,12 @@ impl ResponseWriter {
         (response, fetched.body)
     }
 
-    /// Whether pages of this origin may read answers.
+    /// Returns whether web pages from this origin may read responses.
     pub(crate) fn allows_origin(&self, origin: &HeaderValue) -> bool {
         self.cors.origins.as_ref().is_none_or(|origins| origins.contains(origin))
     }
 
-    /// Leave for a web page to send its request.
+    /// Builds the response to a CORS preflight.
     pub(crate) fn preflight(&self, origin: Option<&HeaderValue>) -> Response<()> {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::NO_CONTENT;
@@ -260,7 +256,7 @@ impl ResponseWriter {
     }
 }
 
-/// A problem document with `"proven": false`, on its own.
+/// Builds a problem document with `"proven": false`, without CORS headers.
 pub(crate) fn problem(refusal: &Refusal) -> (Response<()>, Bytes) {
     #[derive(Serialize)]
     struct Problem<'a> {
@@ -296,7 +292,7 @@ pub(crate) fn problem(refusal: &Refusal) -> (Response<()>, Bytes) {
     (response, body.into())
 }
 
-/// The service's answer as HTTP, before anything is said of its proof.
+/// Converts the service's response to HTTP, without the proof headers.
 pub(crate) fn without_proof(
     service_response: Answer,
     method: &str,
@@ -324,7 +320,7 @@ fn malformed(error: impl std::fmt::Display) -> Refusal {
     codes::ANSWER_MALFORMED.refusal(format!("the service's answer is not HTTP: {error}"))
 }
 
-/// A byte sequence of RFC 8941, behind a prefix.
+/// Appends `prefix` and an RFC 8941 byte sequence.
 fn push_binary(out: &mut String, prefix: &str, bytes: &[u8]) {
     out.push_str(prefix);
     out.push(':');
@@ -332,7 +328,7 @@ fn push_binary(out: &mut String, prefix: &str, bytes: &[u8]) {
     out.push(':');
 }
 
-/// Milliseconds, as Server-Timing counts.
+/// Appends a `Server-Timing` value, which is in milliseconds.
 fn push_timing(out: &mut String, timing: Timing) {
     let parts = [("order", timing.order_us), ("exec", timing.exec_us), ("sign", timing.sign_us)];
     for (position, (name, us)) in parts.into_iter().enumerate() {
@@ -341,7 +337,7 @@ fn push_timing(out: &mut String, timing: Timing) {
     }
 }
 
-/// Header values written one behind the other into one allocation.
+/// Collects header values in a single allocation.
 struct HeaderBuffer {
     text: String,
     ranges: Vec<(HeaderName, Range<usize>)>,
@@ -374,14 +370,14 @@ impl HeaderBuffer {
     }
 }
 
-/// What web pages of other origins may do (the Fetch standard's CORS protocol).
+/// The rules for web pages from other origins (CORS, in the Fetch standard).
 #[derive(Debug)]
 struct Cors {
-    /// `None`: pages of all origins.
+    /// The allowed origins. `None` allows all.
     origins: Option<Vec<HeaderValue>>,
-    /// Request fields that a page may set.
+    /// The request headers that a page may set.
     allowed_headers: HeaderValue,
-    /// Response fields that a page may read.
+    /// The response headers that a page may read.
     exposed_headers: HeaderValue,
 }
 
@@ -404,7 +400,7 @@ impl Cors {
             "retry-after",
             "server-timing",
         ];
-        // Browsers take the asterisk for all others, where no cookies go along.
+        // For requests without cookies, browsers read the asterisk as "all other headers".
         let wildcard = (config.chain > ChainRules::V1).then_some("*");
         let allows_all = config.cors_origins.iter().any(|origin| origin == "*");
         let origins = config.cors_origins.iter();
@@ -416,14 +412,14 @@ impl Cors {
         }
     }
 
-    /// Leave to read an answer.
+    /// Adds the headers that let a page read the response.
     fn write(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
         if self.allow_origin(headers, origin) {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed_headers.clone());
         }
     }
 
-    /// Leave to send a request.
+    /// Adds the headers that let a page send its request.
     fn write_preflight(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
         if self.allow_origin(headers, origin) {
             let methods = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS";
@@ -438,7 +434,7 @@ impl Cors {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
             return true;
         };
-        // A covered one stays as the service gave it.
+        // The service's own `Vary` is covered by the proof, so it must not change.
         headers.entry(VARY).or_insert_with(|| HeaderValue::from(ORIGIN));
         let allowed = origin.filter(|origin| origins.contains(origin));
         if let Some(origin) = allowed {
@@ -448,7 +444,7 @@ impl Cors {
     }
 }
 
-/// A list of field names as a header value; coverage holds plain names only.
+/// Joins header names into one value. Covered names are tokens, so the value is valid.
 fn header_list<'a>(names: impl Iterator<Item = &'a str>) -> HeaderValue {
     let names: Vec<_> = names.collect();
     HeaderValue::try_from(names.join(", ")).unwrap_or(HeaderValue::from_static(""))

@@ -1,8 +1,7 @@
-//! A listener whose answers come from a sequencer of layer 2: promised at once, proven later.
+//! The listener of a layer 2 sequencer, which responds before the replicas execute a request.
 //!
-//! It takes requests as a [`Gateway`](crate::Gateway) does, by the same code and the same codes.
-//! What a client gets is covered by a soft receipt, or, where it waits for that
-//! (`Prefer: proof=final`), by a final one.
+//! It admits requests like a [`Gateway`](crate::Gateway). Each response has a soft receipt, or a
+//! final receipt if the client waits for one (`Prefer: proof=final`).
 
 use crate::{
     admission::HeaderFilter,
@@ -25,49 +24,49 @@ use std::future::Future;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 
-/// Who orders, executes and promises. A clone is a handle to the same one.
+/// Orders and executes requests, and issues receipts. A clone is a handle to the same sequencer.
 pub trait Sequencer: Clone + Send + Sync + 'static {
-    /// Has a request answered; with `settled`, only once a quorum has executed it.
+    /// Executes a request. With `wait_for_final`, returns only after a quorum has executed it too.
     ///
     /// # Errors
-    /// A [`Refusal`] where nothing was ordered, or where it is not final in time.
+    /// A [`Refusal`] if the request was not ordered, or did not become final in time.
     fn send(
         &self,
         request: types::Request,
         wait_for_final: bool,
     ) -> impl Future<Output = Result<Promised, Refusal>> + Send;
 
-    /// A page of the sequencer itself, by its path below `/.well-known/quorate/`.
+    /// Returns the sequencer's own page at `path` under `/.well-known/quorate/`.
     ///
     /// # Errors
-    /// A [`Refusal`], for what is not there.
+    /// A [`Refusal`] if the page does not exist.
     fn page(&self, path: &str) -> impl Future<Output = Result<SequencerPage, Refusal>> + Send;
 }
 
-/// An answer with the fields that prove it.
+/// A sequencer's response, with its receipts.
 #[derive(Clone, Debug)]
 pub struct Promised {
-    /// The response, as the service gave it.
+    /// The service's response.
     pub response: types::Response,
-    /// The fields, with their names in lower case.
+    /// The headers that carry the receipts, with lowercase names.
     pub told: Vec<(&'static str, String)>,
 }
 
-/// A page.
+/// A page that a sequencer serves itself.
 #[derive(Clone, Debug)]
 pub struct SequencerPage {
-    /// 200, or 202 for what is not ready.
+    /// The status: 200, or 202 if the result is not ready yet.
     pub status: u16,
-    /// Its media type.
+    /// The media type.
     pub content_type: &'static str,
-    /// Its body.
+    /// The body.
     pub body: Bytes,
 }
 
 /// A listener in front of a sequencer.
 pub type Sequenced<S> = Listener<SequencerHandler<S>>;
 
-/// Has a sequencer execute each request, and writes the answer with its receipts.
+/// Submits each request to a sequencer, and builds the response with its receipts.
 pub struct SequencerHandler<S> {
     sequencer: S,
 }
@@ -76,7 +75,7 @@ impl<S: Sequencer> Sequenced<S> {
     /// Creates a listener in front of a sequencer.
     ///
     /// # Errors
-    /// [`ConfigError`] for a configuration that cannot work.
+    /// A [`ConfigError`] if the configuration is invalid.
     pub fn new(config: &GatewayConfig, sequencer: S) -> Result<Self, ConfigError> {
         Self::with_handler(config, SequencerHandler { sequencer })
     }
@@ -132,8 +131,8 @@ fn page_response(
     (response, bytes)
 }
 
-/// Whether a client prefers to wait for the quorum: `Prefer: proof=final`, or `wait=final`. A front
-/// end may drop the second, because `wait` takes seconds in RFC 7240.
+/// Returns whether the client sent `Prefer: proof=final` or `wait=final`. A front end may drop the
+/// second form, because `wait` takes seconds in RFC 7240.
 fn waits_for_final(head: &Parts) -> bool {
     let values = head.headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|preference| {

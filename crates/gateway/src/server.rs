@@ -1,4 +1,4 @@
-//! The listener's loop: accepts connections within bounds, and ends them in order.
+//! Accepts connections up to a limit, and shuts them down gracefully.
 
 use crate::{
     codes,
@@ -16,22 +16,22 @@ use tokio::{
     task::{JoinError, JoinSet},
 };
 
-/// How long accepting pauses when the process has no descriptors left.
+/// The pause after `accept` fails, for example because the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What all connections of a listener share.
+/// The state that all connections of a listener share.
 #[derive(Clone)]
 pub(crate) struct Server<A> {
     pub(crate) responder: A,
     pub(crate) limits: Arc<Limits>,
     pub(crate) quota: Arc<Quota>,
     pub(crate) counters: Counters,
-    /// Without it the listener speaks plain HTTP.
+    /// If this is `None`, the listener serves plain HTTP.
     pub(crate) tls: Option<Tls>,
 }
 
 impl<A: Responder> Server<A> {
-    /// Serves until `shutdown`, then lets open requests end within the grace period.
+    /// Serves until `shutdown` completes, and then gives open requests the grace period to finish.
     pub(crate) async fn serve(self, listener: TcpListener, shutdown: impl Future<Output = ()>) {
         let builder = Arc::new(connection::builder(&self.limits));
         let (stop, stopped) = watch::channel(false);
@@ -47,7 +47,8 @@ impl<A: Responder> Server<A> {
                             self.reject(&socket);
                             continue;
                         };
-                        // Answers are small and written whole: waiting to fill packets costs time.
+                        // Responses are small and written at once, so Nagle's algorithm only adds
+                        // latency.
                         let _ = socket.set_nodelay(true);
                         let connection = Connection::new(self.limits.clone(), permit);
                         let responder = self.responder.clone();
@@ -75,11 +76,11 @@ impl<A: Responder> Server<A> {
         connections.shutdown().await;
     }
 
-    /// Says why, as far as the socket takes it at once, and closes.
+    /// Refuses a connection above the limit. Writes as much of the reason as fits without blocking.
     fn reject(&self, socket: &TcpStream) {
         self.counters.count_rejected_connection();
         if self.tls.is_some() {
-            return; // A handshake would cost what there is too little of.
+            return; // A handshake would use the resources that the limit protects.
         }
         let refusal = codes::TOO_MANY_CONNECTIONS.refusal("too many connections are open");
         let (response, body) = problem(&refusal);
@@ -92,7 +93,7 @@ impl<A: Responder> Server<A> {
     }
 }
 
-/// Waits a little where accepting again at once would fail again.
+/// Pauses if an immediate retry of `accept` would fail again.
 async fn pause_after(error: &io::Error) {
     let affects_one_connection = matches!(
         error.kind(),

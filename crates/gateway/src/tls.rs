@@ -1,7 +1,7 @@
-//! TLS by the operator's certificate, which may be renewed while the gateway runs.
+//! Serves TLS with the operator's certificate, and reloads it while the gateway runs.
 //!
-//! The proof is what makes an answer sound; TLS keeps requests from other eyes, and unsigned ones
-//! from other hands. The certificate is whatever the operator has, from any authority.
+//! The proof authenticates a response. TLS keeps requests confidential, and protects unsigned ones
+//! from tampering. The certificate can come from any authority.
 
 use quorate_types::{Digest, pem_text};
 use rustls::{
@@ -22,16 +22,16 @@ use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-/// Where a certificate and its key lie, in PEM.
+/// The paths of a certificate and its key, both in PEM format.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TlsFiles {
-    /// The certificate, then those that lead from it to its authority.
+    /// The certificate, followed by its intermediate certificates.
     pub certificate: PathBuf,
     /// The private key: PKCS #8, PKCS #1 or SEC 1.
     pub key: PathBuf,
 }
 
-/// Why a certificate cannot be used.
+/// The reason why a certificate cannot be used.
 #[derive(Debug, Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -39,31 +39,31 @@ pub enum TlsError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A file does not hold what it should.
+    /// A file does not contain a valid certificate or key.
     #[error("{}: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The description of the problem.
         reason: String,
     },
-    /// Both are sound, and not made for each other; or the library cannot use them.
+    /// Both files parse, but the key does not match the certificate, or rustls cannot use them.
     #[error("{} and {}: {source}", certificate.display(), key.display())]
     Unusable {
         /// The certificate.
         certificate: PathBuf,
         /// The key.
         key: PathBuf,
-        /// The library's reason.
+        /// The error from rustls.
         source: rustls::Error,
     },
 }
 
 impl TlsError {
-    /// A stable word for `quorate explain`.
+    /// Returns the code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -74,17 +74,17 @@ impl TlsError {
     }
 }
 
-/// A listener's side of every handshake. A clone is a handle to the same one.
+/// The server side of TLS for a listener. All clones share the certificate.
 #[derive(Clone, Debug)]
 pub struct Tls {
     files: TlsFiles,
     config: Arc<ServerConfig>,
     current: Arc<CurrentCertificate>,
-    /// What the files held when they were last looked at, usable or not.
+    /// The digest of the files when they were last read, whether or not they were usable.
     last_digest: Arc<Mutex<Digest>>,
 }
 
-/// The certificate that handshakes show from now on.
+/// The certificate for new handshakes.
 #[derive(Debug)]
 struct CurrentCertificate(RwLock<Arc<CertifiedKey>>);
 
@@ -98,7 +98,7 @@ impl Tls {
     /// Reads a certificate and its key.
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// A [`TlsError`] if the files cannot be read or used.
     pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
         let pem = PemFiles::read(&files)?;
         let certified = pem.certified_key(&files)?;
@@ -113,11 +113,11 @@ impl Tls {
         Ok(Self { files, config: config.into(), current, last_digest })
     }
 
-    /// Looks at the files again; whether handshakes use another certificate from now on. What is
-    /// open goes on as it began.
+    /// Reads the files again, and returns whether new handshakes now use another certificate. Open
+    /// connections are not affected.
     ///
     /// # Errors
-    /// [`TlsError`], once for the same content of the files; the certificate so far stays in use.
+    /// A [`TlsError`], only once per change of the files. The previous certificate stays in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let pem = PemFiles::read(&self.files);
         let digest = pem.as_ref().map_or(Digest::ZERO, PemFiles::digest);
@@ -131,7 +131,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// Looks at the files every `period`, for ever, and says what came of it.
+    /// Reloads the files every `period` forever, and logs each change or failure.
     pub async fn watch(self, period: Duration) {
         loop {
             tokio::time::sleep(period).await;
@@ -150,22 +150,18 @@ impl Tls {
         }
     }
 
-    /// The configuration, for a listener that is not a gateway. It follows each renewal.
+    /// Returns the configuration, for listeners other than a gateway. It follows each reload.
     #[must_use]
     pub fn server_config(&self) -> &ServerConfig {
         &self.config
     }
 
-    /// The server's side of a handshake.
-    ///
-    /// # Errors
-    /// What the peer did wrong.
+    /// Performs the server side of a handshake.
     pub(crate) async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         TlsAcceptor::from(self.config.clone()).accept(socket).await
     }
 }
 
-/// The bytes of both files.
 struct PemFiles {
     certificate: Vec<u8>,
     key: Vec<u8>,

@@ -1,7 +1,7 @@
-//! `/ui`: how the replica is, for people, and a box that verifies an exchange in the browser.
+//! Serves `/ui`, which shows the replica's status and verifies exchanges in the browser.
 //!
-//! A few files without a framework, embedded in the binary. The page asks `/status`, and the log
-//! and the policy, which are public; it runs no script but these files, and loads nothing else.
+//! The files use no framework, and are embedded in the binary. The page fetches only `/status`, the
+//! log and the policy, and runs only these scripts.
 
 use axum::{
     http::{
@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-/// A file of the page: its name below `/ui/`, its media type and its text.
+/// A file of the page: its name under `/ui/`, its media type and its text.
 type Asset = (&'static str, &'static str, &'static str);
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -30,17 +30,17 @@ const FILES: [Asset; 6] = [
 
 const PAGE: Asset = ("", "text/html; charset=utf-8", include_str!("../ui/index.html"));
 
-/// Nothing inline, nothing from elsewhere, in no other page's frame.
+/// Forbids inline code, resources from other origins, and embedding in a frame.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
 
-/// `/ui`.
+/// Returns the response for `/ui`.
 pub(crate) fn page() -> Response {
     file_response(&PAGE)
 }
 
-/// A file below `/ui/`, if there is one of that name.
+/// Returns the response for a file under `/ui/`, if it exists.
 pub(crate) fn file(name: &str) -> Option<Response> {
     FILES.iter().find(|(file_name, ..)| *file_name == name).map(file_response)
 }
@@ -49,7 +49,7 @@ fn file_response(asset: &Asset) -> Response {
     let (_, content_type, text) = asset;
     let headers: [(HeaderName, HeaderValue); 5] = [
         (CONTENT_TYPE, HeaderValue::from_static(content_type)),
-        // The next version of the binary may bring others.
+        // An upgrade of the binary may change the files.
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY)),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),

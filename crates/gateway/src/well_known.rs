@@ -1,13 +1,13 @@
-//! What lies under `/.well-known/quorate/`: the only paths that are not the service's.
+//! Parses the paths under `/.well-known/quorate/`. All other paths belong to the service.
 //!
-//! | path | what |
+//! | path | resource |
 //! |---|---|
-//! | `policy` | the trust root |
+//! | `policy` | the root of trust |
 //! | `proof/N` | the tlog-proof of entry N |
-//! | `exchange/N` | request, response and salt of entry N, for callers whom the operator allows |
-//! | `engine/N` | what the state after entry N holds of the engine's own state, if it has any |
-//! | `public-urls` | the URLs that the service takes for its own; `reception` answers it |
-//! | `status`, `readyz` | how this replica is |
+//! | `exchange/N` | the request, response and salt of entry N, if the operator allows it |
+//! | `engine/N` | the engine's part of the state after entry N, if it has one |
+//! | `public-urls` | the service's public URLs, which `frontend` serves |
+//! | `status`, `readyz` | this replica's status and readiness |
 //! | `log/checkpoint` | its newest certified head |
 //! | `log/tile/L/K[.p/W]` | hashes, as C2SP tlog-tiles |
 //! | `log/tile/entries/K[.p/W]` | entries |
@@ -22,18 +22,18 @@ use quorate_types::{Index, Refusal};
 /// The reserved prefix.
 pub(crate) const PREFIX: &str = "/.well-known/quorate/";
 
-/// The page below [`PREFIX`] that health checks ask for.
+/// The page under [`PREFIX`] for health checks.
 pub(crate) const READY: &str = "readyz";
 
-/// The path of the page that lists the service's public URLs, the usual one first.
+/// The path of the page that lists the service's public URLs, the default one first.
 pub const PUBLIC_URLS: &str = "/.well-known/quorate/public-urls";
 
-/// What `readyz` says when all is well.
+/// Returns the body of `readyz` for a replica that is ready.
 pub(crate) fn ready() -> Fetched {
     Fetched { content_type: "text/plain; charset=utf-8", body: Bytes::from_static(b"ready\n") }
 }
 
-/// Something under the prefix.
+/// A page under [`PREFIX`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Page {
     Resource(Fetch),
@@ -42,10 +42,7 @@ pub(crate) enum Page {
 }
 
 impl Page {
-    /// The page of a path behind the prefix.
-    ///
-    /// # Errors
-    /// `not-found`.
+    /// Parses a path that follows the prefix. Refuses an unknown one with `not-found`.
     pub(crate) fn parse(path: &str) -> Result<Self, Refusal> {
         let page = match path.split_once('/') {
             None => match path {
@@ -68,7 +65,7 @@ impl Page {
         page.ok_or_else(|| codes::NOT_FOUND.refusal(format!("nothing is at {PREFIX}{path}")))
     }
 
-    /// Whether its bytes never change: full tiles only.
+    /// Returns whether the page never changes, which holds only for full tiles.
     pub(crate) fn is_immutable(&self) -> bool {
         matches!(
             self,
@@ -82,14 +79,14 @@ fn parse_index(text: &str) -> Option<Index> {
     parse_number(text).filter(|&index| index < 1 << 63).map(Index)
 }
 
-/// A decimal number in its one spelling.
+/// Parses a decimal number without a sign or leading zeros.
 fn parse_number(text: &str) -> Option<u64> {
     let all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let canonical = all_digits && (text == "0" || !text.starts_with('0'));
     text.parse().ok().filter(|_| canonical)
 }
 
-/// `L/K[.p/W]` or `entries/K[.p/W]`.
+/// Parses `L/K[.p/W]` or `entries/K[.p/W]`.
 fn parse_tile(path: &str) -> Option<Fetch> {
     let (level, rest) = path.split_once('/')?;
     let (n, width) = match rest.split_once(".p/") {
@@ -104,7 +101,7 @@ fn parse_tile(path: &str) -> Option<Fetch> {
     Some(Fetch::Tile { level: u8::try_from(level).ok()?, n, width })
 }
 
-/// A tile's number in groups of three digits, all but the last marked by an `x`: `x001/x234/067`.
+/// Parses groups of three digits, where all but the last start with `x`: `x001/x234/067`.
 fn parse_tile_number(text: &str) -> Option<u64> {
     let mut number: u64 = 0;
     let mut groups = text.split('/').peekable();

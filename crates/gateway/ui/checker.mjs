@@ -1,12 +1,12 @@
-// The box that verifies an exchange which somebody pasted or chose as files.
+// The form that verifies an exchange from pasted text or from files.
 
 import { NotVerified, sentence, verify } from "./verify.mjs";
 
 /**
- * A saved message as bytes, from what a text area makes of it: every end of line has become LF, and
- * people copy one too many or one too few. The header's lines get their CR back, and the content is
- * cut or ended by one LF where its `Content-Length` asks for exactly that. What is guessed here is
- * checked afterwards: a digest covers the content, and the exchange the header.
+ * Restores the bytes of a saved message from pasted text. A text area turns every line ending into
+ * LF, and people copy one line ending too many or too few. So this restores CRLF in the head, and
+ * adds or removes one final LF if that makes the body match its `Content-Length`. Guessing is safe,
+ * because the proof covers the body and the headers.
  */
 export function parsePasted(text) {
   const [head, bodyText] = splitHead(text.replace(/\r\n/g, "\n").replace(/^\n+/, ""));
@@ -22,19 +22,19 @@ export function parsePasted(text) {
   return message;
 }
 
-/** Around the first empty line. */
+/** Splits a message at its first empty line. */
 function splitHead(text) {
   const index = text.indexOf("\n\n");
   return index < 0 ? [text.replace(/\n$/, ""), ""] : [text.slice(0, index), text.slice(index + 2)];
 }
 
-/** A policy, whose last line's end gets lost when it is copied. */
+/** Restores the final line ending of a policy, which copying often drops. */
 export function pastedPolicy(text) {
   const lines = text.replace(/\r\n/g, "\n").trim();
   return lines === "" ? "" : `${lines}\n`;
 }
 
-/** The verdict on what was given: { good, text, details }. */
+/** Verifies an exchange, and returns { good, text, details } for `show`. */
 export async function checkExchange({ policy, request, response }) {
   try {
     const verdict = await verify({ policy, request, response });
@@ -55,7 +55,7 @@ export async function checkExchange({ policy, request, response }) {
   }
 }
 
-/** Unix milliseconds as a person reads them. */
+/** Formats Unix milliseconds as a date and time. */
 export function moment(ms) {
   const date = new Date(Number(ms));
   return Number.isNaN(date.getTime()) ? `${ms} ms` : date.toISOString().replace("T", " ");
@@ -78,8 +78,8 @@ export function show(output, { good, text, details }) {
 }
 
 /**
- * Makes a form work that has text areas `policy`, `request` and `response`, a file input
- * `NAME-file` for each, and an `output`. A file counts as it is, byte for byte.
+ * Adds the event handlers to a form. The form needs the text areas `policy`, `request` and
+ * `response`, a file input `NAME-file` for each, and an `output`. Files are verified byte for byte.
  */
 export function connect(form) {
   const files = new Map();

@@ -7,7 +7,7 @@ import { example } from "./sealed.mjs";
 
 const text = (bytes) => Buffer.from(bytes).toString("utf8");
 
-/** As a text area has it: every end of line is one LF. */
+/** Converts every line ending to LF, as a text area does. */
 const asPasted = (bytes) => text(bytes).replace(/\r\n?/g, "\n");
 
 test("a saved message is the same after it was pasted", () => {

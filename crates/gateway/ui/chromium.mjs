@@ -1,4 +1,4 @@
-// For tests: a page in a headless Chromium, over its debugging pipe.
+// Controls a page in headless Chromium over its debugging pipe, for tests.
 
 import { spawn, spawnSync } from "node:child_process";
 import { mkdtempSync } from "node:fs";
@@ -9,16 +9,16 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const NAMES = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/** How long a page may take to show something, and the browser to end. */
+/** The timeout for a page to show something, and for the browser to exit. */
 const WAIT_MS_MAX = 30_000;
 
-/** The browser: $QUORATE_CHROMIUM, or one that is installed; undefined where there is none. */
+/** Returns $QUORATE_CHROMIUM or an installed browser, or undefined if there is none. */
 export function findBrowser() {
   const names = process.env.QUORATE_CHROMIUM ? [process.env.QUORATE_CHROMIUM] : NAMES;
   return names.find((name) => spawnSync(name, ["--version"], { timeout: 20_000 }).status === 0);
 }
 
-/** Opens a page: { run, until, screenshot, dark, close }. */
+/** Opens a page, and returns { run, until, screenshot, dark, close }. */
 export async function openPage(browser, url, { width = 1100, height = 1400 } = {}) {
   const folder = mkdtempSync(join(tmpdir(), "quorate-browser-"));
   const child = spawn(browser, [
@@ -36,7 +36,7 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
   await sendToPage("Emulation.setDeviceMetricsOverride", size);
   await sendToPage("Page.navigate", { url });
 
-  /** The value of an expression in the page, awaited there. */
+  /** Evaluates and awaits an expression in the page. */
   const run = async (expression) => {
     const reply = await sendToPage("Runtime.evaluate", {
       expression, awaitPromise: true, returnByValue: true,
@@ -59,7 +59,7 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
   const dark = (isDark) => sendToPage("Emulation.setEmulatedMedia", {
     features: [{ name: "prefers-color-scheme", value: isDark ? "dark" : "light" }],
   });
-  /** The whole page as PNG. */
+  /** Captures the whole page as a PNG. */
   const screenshot = async () => {
     const { data } = await sendToPage("Page.captureScreenshot", { captureBeyondViewport: true });
     return Buffer.from(data, "base64");
@@ -68,7 +68,7 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
   return { run, until, screenshot, dark, close };
 }
 
-/** Requests and answers as JSON between NULs, on file descriptors 3 and 4 of the browser. */
+/** Returns a function that sends a command. Messages are NUL-terminated JSON on fds 3 and 4. */
 function connect(child) {
   const [, , , input, output] = child.stdio;
   const pending = new Map();
@@ -95,10 +95,10 @@ function connect(child) {
     });
 }
 
-/** A function that ends the browser and removes its folder. */
+/** Returns a function that stops the browser and removes its folder. */
 function makeClose(child, send, folder) {
   // The browser's other processes outlive it and write to the folder. They share its standard
-  // error, so "close" comes when the last of them has ended.
+  // error, so "close" fires when the last of them has exited.
   const ended = new Promise((resolve) => child.once("close", resolve));
   child.stderr.resume();
   return async () => {
@@ -106,7 +106,7 @@ function makeClose(child, send, folder) {
     await Promise.race([ended, sleep(WAIT_MS_MAX, undefined, { ref: false })]);
     child.kill("SIGKILL");
     child.stdio.forEach((pipe) => pipe?.destroy());
-    // Unlike `rmSync`, this lists the folder anew for each retry.
+    // Unlike `rmSync`, this lists the folder again for each retry.
     await rm(folder, { recursive: true, force: true, maxRetries: 10 });
   };
 }

@@ -1,4 +1,4 @@
-// The operations page: asks this replica every two seconds how it is, and shows it.
+// The operations page, which fetches and shows this replica's status every two seconds.
 
 import { connect, moment } from "./checker.mjs";
 import {
@@ -32,7 +32,7 @@ async function fetchOk(path) {
   return response;
 }
 
-/** What does not change while the page stays open: read once. */
+/** The policy is read once, because it does not change while the page is open. */
 let policy;
 
 async function refresh(shownSize) {
@@ -77,7 +77,7 @@ function showStatus(status) {
   showDivergent(status.divergent);
 }
 
-/** Why a request would not be answered here, and where to read what helps. */
+/** Says whether the replica is ready. If it is not, gives the reason and its code. */
 function describeReadiness({ ready, reason, reason_code: code }) {
   if (ready) return "a request sent here would be answered";
   return `${reason ?? "no reason is told"}${code ? ` (quorate explain ${code})` : ""}`;
@@ -107,7 +107,7 @@ function showReplicas(status) {
   byId("replicas").replaceChildren(...rows);
 }
 
-/** Another replica's own page; nothing but http and https is made a link. */
+/** Links to another replica's page. Only http and https URLs become links. */
 function linkTo(operations) {
   if (!/^https?:\/\//.test(operations)) return operations;
   const link = element("a", operations);
@@ -118,7 +118,7 @@ function linkTo(operations) {
 let shownDivergent;
 
 function showDivergent(divergent) {
-  // What did not change stays, so that an unfolded piece of evidence does.
+  // Rendering again would collapse the evidence that the user has expanded.
   const text = JSON.stringify(divergent);
   if (text === shownDivergent) return;
   shownDivergent = text;
@@ -156,14 +156,14 @@ async function showEntries(size) {
   byId("entries").replaceChildren(...texts.slice(-ENTRIES_SHOWN).reverse().map(entryRow));
 }
 
-/** C2SP tlog-tiles: three digits a part, all but the last marked by an x. */
+/** Formats a C2SP tile number: groups of three digits, where all but the last start with x. */
 function tilePath(number) {
   const digits = String(number);
   const parts = digits.padStart(Math.ceil(digits.length / 3) * 3, "0").match(/.../g);
   return parts.map((part, index) => (index < parts.length - 1 ? `x${part}` : part)).join("/");
 }
 
-/** An entry bundle: each entry behind its length in two bytes. */
+/** Parses an entry bundle, in which a two-byte length precedes each entry. */
 function parseBundle(bytes) {
   const texts = [];
   for (let start = 0; start + 2 <= bytes.length; ) {

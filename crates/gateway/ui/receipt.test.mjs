@@ -1,4 +1,4 @@
-// Receipts of layer 2, as the JavaScript client checks them: node --test crates/gateway/ui
+// Tests how the JavaScript client checks layer 2 receipts: node --test crates/gateway/ui
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import test from "node:test";
@@ -12,7 +12,7 @@ const bytes = (text) => new Uint8Array(Buffer.from(text, "latin1"));
 const [final] = /quorate-final: [^\r]*\r\n/.exec(latin(response));
 const soft = bytes(latin(response).replace(final, ""));
 
-/** The verdict as one line, or the code of what is wrong. */
+/** Returns the verdict as one line, or the error code. */
 async function verdictOf(changes = {}) {
   try {
     return sentence(await verifyReceipt({ policy, request, response, ...changes }));
@@ -39,7 +39,7 @@ test("a changed receipt does not verify", async () => {
 });
 
 /**
- * The text with each of its words changed in turn: in its first character, and left out.
+ * Returns two variants of the text per word: with its first character changed, and without it.
  * @param {string} text
  * @returns {string[]}
  */
@@ -58,7 +58,7 @@ test("every part of both receipts is checked", async () => {
   }
   const encoded = final.split(":")[2];
   const text = atob(encoded);
-  // The head's signatures are those of any proof, and have tests of their own.
+  // The head's signatures are the same as in any proof, and other tests cover them.
   const end = text.lastIndexOf("\n\n");
   for (const changed of mutants(text.slice(0, end))) {
     const file = latin(response).replace(encoded, btoa(changed + text.slice(end)));

@@ -1,4 +1,4 @@
-// For tests: a quorum with keys of its own, which seals exchanges that are written out by hand.
+// A quorum with generated keys, which certifies hand-written exchanges for tests.
 
 import { readFileSync } from "node:fs";
 
@@ -10,7 +10,7 @@ const sha256 = async (...parts) => Buffer.from(await subtle.digest("SHA-256", co
 export const ORIGIN = "shop.example/quorate/5f2c9a17d0e84b63/bft";
 export const TIME_S = 1_763_658_123n;
 
-/** The worked example: { policy, request, response }, each as bytes. */
+/** Returns the worked example as { policy, request, response }, each as bytes. */
 export function example() {
   const folder = new URL("../../proof/testdata/example/", import.meta.url);
   const read = (name) => new Uint8Array(readFileSync(new URL(name, folder)));
@@ -19,7 +19,7 @@ export function example() {
   };
 }
 
-/** A verifier key: { name, kind, id, text, sign }. */
+/** Generates a key, and returns { name, id, text, sign }. */
 async function makeKey(name, kind) {
   const pair = await subtle.generateKey("Ed25519", true, ["sign", "verify"]);
   const material = concat([kind], new Uint8Array(await subtle.exportKey("raw", pair.publicKey)));
@@ -27,13 +27,13 @@ async function makeKey(name, kind) {
     subtle.sign("Ed25519", pair.privateKey, bytes) };
 }
 
-/** A name with a type and a key: { name, id, text }. */
+/** Returns the verifier key { name, id, text } for a type byte followed by a public key. */
 export async function named(name, material) {
   const id = (await sha256(utf8(`${name}\n`), material)).subarray(0, 4);
   return { name, id, text: `${name}+${id.toString("hex")}+${concat(material).toString("base64")}` };
 }
 
-/** Four replicas, and what they can be made to sign. */
+/** Creates four replicas, with their policy and functions that sign as them. */
 export async function makeQuorum(origin = ORIGIN) {
   const replicas = [0, 1, 2, 3];
   const logs = await Promise.all(replicas.map(() => makeKey(origin, 1)));
@@ -60,8 +60,8 @@ export async function makeQuorum(origin = ORIGIN) {
 }
 
 /**
- * Seals a text as entry 5 of a log of seven: { head, proof, fields }. `proof` gives the proof text
- * with these signature lines below the head, `fields` Quorate's own with this proof text.
+ * Records an exchange as entry 5 of a log of seven, and returns { head, proof, fields }. `proof`
+ * builds the proof text from signature lines. `fields` builds Quorate's headers from a proof text.
  */
 export async function seal(exchange, { origin }) {
   const salt = Uint8Array.from({ length: 16 }, (timestamp, at) => at);
@@ -92,14 +92,14 @@ export async function seal(exchange, { origin }) {
   };
 }
 
-/** The signature lines of log key 0 and of these cosigners. */
+/** Returns the signature lines of log key 0 and of these cosigners. */
 export async function signatures(quorum, head, signers = [0, 1, 2]) {
   const lines = [await quorum.logLine(0, head)];
   for (const signer of signers) lines.push(await quorum.cosignerLine(signer, head));
   return lines.join("");
 }
 
-/** `sha-256=:..:` of a content. */
+/** Returns the `sha-256=:..:` digest of a body. */
 export async function digestOf(body) {
   return `sha-256=:${(await sha256(utf8(body))).toString("base64")}:`;
 }

@@ -1,9 +1,9 @@
-// What a replica's status says of replicas and of their copies of the service, in words.
+// Turns a replica's status into text about replicas, service instances and layer 2.
 
-/** Whether it signed something wrong. A copy of the service that stands apart proves no lie. */
+/** Returns whether a replica signed something wrong. A differing instance does not prove that. */
 export const isByzantine = ({ evidence }) => !evidence?.copy;
 
-/** What is held against a replica, behind its name. */
+/** Describes the evidence against a replica. The text follows the replica's name. */
 export function describeEvidence(evidence) {
   if (evidence?.copy === "silent") return "has a copy of the service that gave no answer";
   if (evidence?.copy) return "has a copy of the service that answered otherwise";
@@ -11,8 +11,8 @@ export function describeEvidence(evidence) {
 }
 
 /**
- * How a replica's copy does, { text, kind }: that of the replica asked as it knows itself, others by
- * what they reported last. Undefined where the service runs inside the replicas.
+ * Describes a replica's service instance as { text, kind }, from its last outcome report and, for
+ * the local replica, its state. Returns undefined if the service runs inside the replicas.
  */
 export function describeInstance(id, { replica, copy, divergent }) {
   if (!copy) return undefined;
@@ -28,7 +28,7 @@ export function describeInstance(id, { replica, copy, divergent }) {
   return { text: text || "agrees", kind: isHealthy ? "good" : "bad" };
 }
 
-/** What is said of a replica's lane: nothing where the engine has none. */
+/** Describes a replica's lane. The list is empty if the engine has no lanes. */
 export function describeLane(id, { lanes = [] }) {
   return lanes.filter(({ owner }) => owner === id).map(({ leader, probation }) => {
     if (leader === null) return "its lane changes its view";
@@ -37,7 +37,7 @@ export function describeLane(id, { lanes = [] }) {
   });
 }
 
-/** Who leads layer 2, and how far both layers are, { sequencer, heights, kind }. */
+/** Describes the leader of layer 2 and both layers' progress as { sequencer, heights, kind }. */
 export function describeLayer2({ leader, epoch, paired, soft, final, members, ...unposted }) {
   const others = members.filter(({ name }) => name !== leader);
   const roles = others.map(({ name, role }) => `, ${name} ${role ?? "does not answer"}`).join("");

@@ -1,20 +1,20 @@
-// Verifies what a Quorate service answered, in a browser or in Node 20 and later, with WebCrypto
-// alone: one file, no dependencies, no network. docs/proof.md explains every step.
+// Verifies the response of a Quorate service, in a browser or in Node 20 and later. It needs only
+// WebCrypto: no dependencies and no network. docs/reference/proof.md explains every step.
 //
 //   import { verify } from "./verify.mjs";
 //   const verdict = await verify({ policy, request, response });
 //
-// `policy` is the policy's text, or what `parsePolicy` made of it. `request` and `response` are the
-// bytes of saved HTTP/1.1 files, or objects:
+// `policy` is the policy's text, or the result of `parsePolicy`. `request` and `response` are the
+// bytes of saved HTTP/1.1 files, or objects whose `fields` are the HTTP headers:
 //
 //   request   { method, path, query, fields: [[name, value], ..], body: Uint8Array }
 //   response  { status, fields: [[name, value], ..], body: Uint8Array }
 //
-// A query is "?" and the rest, "?" alone where there is none. Whatever is wrong is thrown as
-// `NotVerified`, with a `code` that `quorate explain` knows. Have this file from somewhere else
-// than from the gateway that you check: a page that a liar serves can lie about verifying, too.
+// `query` starts with "?", and is just "?" if there is no query. Every failure throws
+// `NotVerified`, with a `code` that `quorate explain` knows. Do not get this file from the gateway
+// that you check, because a Byzantine gateway can serve a verifier that accepts anything.
 
-/** Nothing may be believed; `code` is a stable word, `message` one sentence for a person. */
+/** The response must not be trusted. `code` is stable, and `message` is a sentence for people. */
 export class NotVerified extends Error {
   constructor(code, message) {
     super(message);
@@ -40,10 +40,10 @@ const MAX = {
 /**
  * Checks that a quorum of the policy answered this request with this response.
  *
- * Gives { verified: true, fresh, development, signers, replicas, names, index, epoch, time, state,
- * size, root }. `fresh` says that the request held a key, so that this is no answer to an older
- * one; `development` that the policy's keys protect nothing; `time` is in Unix milliseconds.
- * Numbers above 2^53 - 1 are BigInts.
+ * Returns { verified: true, fresh, development, signers, replicas, names, index, epoch, time,
+ * state, size, root }. `fresh` means that the request had an idempotency key, so the response
+ * cannot belong to an older request. `development` means that the policy's keys protect nothing.
+ * `time` is in Unix milliseconds. Numbers above 2^53 - 1 are BigInts.
  */
 export async function verify({ policy, request, response }) {
   const trusted = policy instanceof Policy ? policy : await parsePolicy(policy);
@@ -78,14 +78,14 @@ export async function verify({ policy, request, response }) {
   };
 }
 
-/** Checks a log's signed head alone: { signers, replicas, names, size, root }, or `NotVerified`. */
+/** Checks a signed log head. Returns { signers, replicas, names, size, root }, or throws. */
 export async function verifyCheckpoint({ policy, checkpoint }) {
   const trusted = policy instanceof Policy ? policy : await parsePolicy(policy);
   const head = parseNote(checkpoint);
   return { ...(await checkHead(trusted, head)), size: plain(head.size), root: head.root };
 }
 
-/** A verdict as one line, as `quorate verify` prints it. */
+/** Formats a verdict as the line that `quorate verify` prints. */
 export function sentence({ fresh, signers, replicas, index, development }) {
   const words = `verified${fresh ? "" : ", not fresh"}: ${signers} of ${replicas} replicas`;
   return `${words}, entry ${index}${development ? " (development keys)" : ""}`;
@@ -137,7 +137,7 @@ async function responseLines(request, response, coverage) {
   const lines = [['"@status"', String(status)]];
   for (const name of names) {
     if (name === "set-cookie") {
-      // Its field lines stay apart, each a byte sequence (RFC 9421, section 2.1.3).
+      // Each header line stays separate, as a byte sequence (RFC 9421, section 2.1.3).
       const encode = (value) => `:${base64(ascii(checkCovered(name, value)))}:`;
       const cookies = valuesOf(fields, name).map(encode);
       if (cookies.length > 0) lines.push(['"set-cookie";bs', cookies.join(", ")]);
@@ -161,7 +161,7 @@ function checkCovered(name, value) {
   return COVERED_VALUE.test(value) ? value : fail("field-value", `${name} is not trimmed ASCII`);
 }
 
-/** `x-api-key;req, x-total`: the service's own further fields. */
+/** Parses the service's additional covered headers, such as `x-api-key;req, x-total`. */
 function parseCoverage(value) {
   const coverage = { request: [], response: [] };
   for (const item of value.split(", ")) {
@@ -191,7 +191,7 @@ function parseCoverage(value) {
 
 // ---- The entry -------------------------------------------------------------------------------
 
-/** Quorate's own fields, each once and in its one form. */
+/** Parses Quorate's own headers. Each must occur once, in canonical form. */
 function entryFacts(fields) {
   const readHeader = (name, read) => {
     const value = read(required(fields, name));
@@ -226,7 +226,7 @@ async function entryText({ index, epoch, time, state, salt }, lines) {
 
 // ---- The proof -------------------------------------------------------------------------------
 
-/** The tlog-proof in `Quorate-Proof`: { index, path, origin, size, root, head, signatures }. */
+/** Parses `Quorate-Proof` into { index, path, origin, size, root, head, signatures }. */
 function parseProof(fields) {
   const bytes = byteSequence(required(fields, "quorate-proof"));
   const text = bytes && utf8(bytes);
@@ -247,7 +247,7 @@ function parseProof(fields) {
   return { index, path, ...head };
 }
 
-/** A C2SP checkpoint: the head's three lines, an empty one, and signature lines. */
+/** Parses a C2SP checkpoint: the head's three lines, an empty line, and signature lines. */
 function parseNote(text) {
   const expectForm = (isValid) => isValid || fail("checkpoint-malformed",
     "not a signed head: three lines, an empty one, and signature lines");
@@ -268,7 +268,7 @@ function parseNote(text) {
   return { origin, size, root, head: `${head}\n`, signatures };
 }
 
-/** RFC 9162, section 2.1.3.2; undefined where the path does not fit the place and the size. */
+/** Computes the root (RFC 9162, section 2.1.3.2), or undefined if the path's length is wrong. */
 async function rootOfPath(leaf, { index, size, path }) {
   let [position, last, root] = [index, size - 1n, leaf];
   for (const sibling of path) {
@@ -284,13 +284,13 @@ async function rootOfPath(leaf, { index, size, path }) {
   return last === 0n ? root : undefined;
 }
 
-/** The head is the policy's log's, signed by one log key and by a quorum. */
+/** Checks that the head belongs to the policy's log, and that a log key and a quorum signed it. */
 async function checkHead(policy, { origin, head, signatures }) {
   origin === policy.origin || fail("origin-differs", "the head is that of another log");
   const signed = new Set();
   let isLogSigned = false;
   for (const { name, id, bytes } of signatures) {
-    // Lines of others are passed over; a wrong line of a key that is known condemns the head.
+    // Unknown keys are ignored. One invalid signature from a known key invalidates the head.
     const known = policy.keys.get(`${name} ${id}`);
     if (known === undefined) continue;
     const wrong = () => fail("signature-wrong", `the signature of ${name} is wrong`);
@@ -319,14 +319,14 @@ async function checkHead(policy, { origin, head, signatures }) {
 const LOG = 1;
 const COSIGNER = 4;
 
-/** Whose signatures count: a C2SP tlog-policy, as `parsePolicy` read it. */
+/** A parsed C2SP tlog-policy, which defines whose signatures count. */
 class Policy {
   origin = undefined;
-  keys = new Map(); // "NAME ID" to { name, kind, key }
-  names = new Map(); // of witnesses and groups, to { key } or { threshold, members, depth }
+  keys = new Map(); // maps "NAME ID" to { name, kind, key }
+  names = new Map(); // maps a witness to { key }, and a group to { threshold, members, depth }
   quorum = undefined;
 
-  /** NAME of the origin, which stands for the authority in every exchange. */
+  /** The origin's NAME, which is the authority in every exchange. */
   get authority() {
     return this.origin.split("/")[0];
   }
@@ -336,7 +336,7 @@ class Policy {
   }
 }
 
-/** Reads a policy, strictly; the result can be given to `verify` many times. */
+/** Parses a policy strictly. The result can be passed to `verify` many times. */
 export async function parsePolicy(text) {
   const bytes = typeof text === "string" ? new TextEncoder().encode(text) : text;
   bytes.length <= MAX.policy || fail("policy-too-long", "the policy has more than 1 MiB");
@@ -407,7 +407,7 @@ function policyGroup(policy, seen, [stated, ...members], wrong) {
   return { threshold: Number(threshold), members: parts, depth };
 }
 
-/** `NAME+ID+BASE64`: a sound key of the kind asked for, that stood nowhere before. */
+/** Parses `NAME+ID+BASE64`. The key must be valid, of the given kind, and not a duplicate. */
 async function policyKey(policy, seen, text, kind, wrong) {
   const malformed = () => wrong("key-malformed", "not a verifier key of the form NAME+ID+BASE64");
   const [name, rest] = splitOnce(text, "+");
@@ -444,7 +444,7 @@ function witnessesOf(part) {
 
 // ---- Saved files -----------------------------------------------------------------------------
 
-/** Reads `request.http`. */
+/** Parses `request.http`. */
 export function parseRequest(file) {
   const { start, fields, body } = messageParts(file);
   const [, method, path, query] =
@@ -455,7 +455,7 @@ export function parseRequest(file) {
   return { method, path, query: query ?? "?", fields, body };
 }
 
-/** Reads `response.http`, the answer to a request with this method. */
+/** Parses `response.http`, which is the response to a request with this method. */
 export function parseResponse(file, method) {
   const { start, fields, body } = messageParts(file);
   const [, digits] = /^HTTP\/1\.1 ([0-9]{3}) /.exec(start) ??
@@ -469,7 +469,7 @@ export function parseResponse(file, method) {
 }
 
 function messageParts(file) {
-  // Bytes outside ASCII become the characters of the same number; no covered field may have them.
+  // Latin-1 preserves bytes outside ASCII. A later check refuses them in covered headers.
   const text = latin1(file);
   const end = text.indexOf("\r\n\r\n");
   end >= 0 || fail("file-truncated", "the header section does not end");
@@ -492,28 +492,28 @@ function checkLength(fields, body) {
   if (values.length > 1 || length !== BigInt(body.length)) failLength();
 }
 
-// ---- Ed25519, by the strict rule -------------------------------------------------------------
+// ---- Strict Ed25519 --------------------------------------------------------------------------
 
 const P = 2n ** 255n - 19n;
 const L = 2n ** 252n + 27742317777372353535851937790883648493n;
 const D = 0x52036cee2b6ffe738cc740797779e89800700a4d4141d8ab75eb4dca135978a3n;
 const EIGHTH = 0x7a03ac9277fdc74ec6cc392cfa53202a0f67100d760b3cba4fd84d3d706a17c7n;
 
-/** The heights of the eight points of small order: signatures under these can be made by anyone. */
+/** The y coordinates of the eight points of small order. Anyone can sign for these keys. */
 const SMALL_ORDER = [0n, 1n, P - 1n, EIGHTH, P - EIGHTH];
 
-/** The one encoding of a point of the curve that is not of small order. */
+/** Returns whether the bytes canonically encode a curve point that is not of small order. */
 function isSoundPoint(bytes) {
   const y = littleEndian(bytes) & (2n ** 255n - 1n);
   if (y >= P || SMALL_ORDER.includes(y)) return false;
-  // x^2 = (y^2 - 1) / (d y^2 + 1) has a root exactly when the product of both sides has one.
+  // x^2 = (y^2 - 1) / (d y^2 + 1) is solvable exactly if numerator times denominator is a square.
   const square = y * y;
   return isSquare(((square - 1n) * (D * square + 1n)) % P);
 }
 
 /**
- * Libraries disagree about keys and points of small order, other encodings, and large S, so these
- * are looked at here, and only what they agree on is left to WebCrypto.
+ * Verifies a signature. Libraries disagree about points of small order, non-canonical encodings and
+ * large S. So this checks those cases itself, and leaves only the rest to WebCrypto.
  */
 async function isSigned(key, message, signature) {
   const isStrict = littleEndian(signature.subarray(32)) < L;
@@ -526,7 +526,7 @@ async function importKey(key) {
   try {
     return await subtle().importKey("raw", key, "Ed25519", false, ["verify"]);
   } catch (error) {
-    // Keys are checked when a policy is read, so that what is refused here is the algorithm.
+    // `parsePolicy` has validated the key, so the failure must come from the algorithm.
     return fail("ed25519-unavailable", `this platform's WebCrypto has no Ed25519 (${error.name})`);
   }
 }
@@ -540,7 +540,7 @@ function littleEndian(bytes) {
   return BigInt(`0x${hex(bytes.slice().reverse())}`);
 }
 
-/** Whether a number, not zero, has a root modulo P: its Jacobi symbol. */
+/** Returns whether a non-zero number is a square modulo P, using the Jacobi symbol. */
 function isSquare(number) {
   let [top, bottom, isPositive] = [number, P, true];
   while (top !== 0n) {
@@ -554,7 +554,7 @@ function isSquare(number) {
   return isPositive && bottom === 1n;
 }
 
-// ---- Small forms -----------------------------------------------------------------------------
+// ---- Helpers ---------------------------------------------------------------------------------
 
 function fail(code, message) {
   throw new NotVerified(code, message);
@@ -568,16 +568,16 @@ const isBytes = (value) => value instanceof Uint8Array;
 const hasBody = (method, status) => method !== "HEAD" && status !== 204 && status !== 304;
 const trimmed = (value) => value.replace(/^[\t ]+/, "").replace(/(?<![\t ])[\t ]+$/, "");
 
-/** The trimmed values of all fields of a name. */
+/** Returns the trimmed values of all headers with this name. */
 function valuesOf(fields, name) {
   const hasName = ([other]) => other.length === name.length && lowerAscii(other) === name;
   return fields.filter(hasName).map(([, value]) => trimmed(value));
 }
 
-/** Only ASCII letters: others have lower-case forms within ASCII. */
+/** Lowercases only ASCII letters, because some other letters have a lowercase form in ASCII. */
 const lowerAscii = (name) => name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
 
-/** The value of a field that stands at most once. */
+/** Returns the value of a header that may occur at most once. */
 function single(fields, name) {
   const values = valuesOf(fields, name);
   values.length < 2 || fail("field-repeated", `the field \`${name}\` is repeated`);
@@ -588,13 +588,13 @@ function required(fields, name) {
   return single(fields, name) ?? fail("field-missing", `the field \`${name}\` is missing`);
 }
 
-/** Around the first separator; the second half is undefined where there is none. */
+/** Splits at the first separator. The second part is undefined if there is no separator. */
 function splitOnce(text, separator) {
   const at = text.indexOf(separator);
   return at < 0 ? [text] : [text.slice(0, at), text.slice(at + separator.length)];
 }
 
-/** A decimal below 2^63 without leading zeros, signs or blanks. */
+/** Parses a decimal number below 2^63 without leading zeros, signs or spaces. */
 function number(text) {
   const value = /^(0|[1-9][0-9]{0,18})$/.test(text) ? BigInt(text) : undefined;
   return value < 1n << 63n ? value : undefined;
@@ -602,10 +602,10 @@ function number(text) {
 
 const plain = (value) => (value <= Number.MAX_SAFE_INTEGER ? Number(value) : value);
 
-/** A C2SP key name: not empty, no blank of Unicode's, no `+`, no control character. */
+/** Checks a C2SP key name: not empty, and without Unicode spaces, `+` or control characters. */
 const isKeyName = (name) => /^[^\p{White_Space}+\x00-\x1f]+$/u.test(name);
 
-/** Standard base64 in its one spelling, padded, with pad bits zero; else undefined. */
+/** Decodes canonical base64 (padded, with zero pad bits). Returns undefined for other text. */
 function unbase64(text) {
   try {
     const decoded = atob(text);
@@ -615,7 +615,7 @@ function unbase64(text) {
   }
 }
 
-/** `:..:`, a byte sequence of RFC 8941. */
+/** Decodes `:..:`, which is an RFC 8941 byte sequence. */
 function byteSequence(value) {
   const hasColons = value.length >= 2 && value.startsWith(":") && value.endsWith(":");
   return hasColons ? unbase64(value.slice(1, -1)) : undefined;
@@ -653,7 +653,7 @@ async function sha256(...parts) {
 
 const contentDigest = async (body) => `sha-256=:${base64(await sha256(body))}:`;
 
-/** What `receipt.mjs` checks receipts of layer 2 with. */
+/** The functions that `receipt.mjs` uses to check layer 2 receipts. */
 export const steps = {
   ascii, base64, byteSequence, checkHead, checkLines, contentDigest, fail, isSigned, isSoundPoint,
   number, parseCoverage, parseNote, parsePolicy, plain, requestLines, required, responseLines,

@@ -12,7 +12,7 @@ import {
 const text = (bytes) => Buffer.from(bytes).toString("latin1");
 const bytes = (text) => new Uint8Array(Buffer.from(text, "latin1"));
 
-/** The verdict as one line, or the code of what is wrong. */
+/** Returns the verdict as one line, or the error code. */
 async function verdictOf(exchange) {
   try {
     return sentence(await verify(exchange));
@@ -22,7 +22,7 @@ async function verdictOf(exchange) {
   }
 }
 
-/** The example with a text in one of its files replaced, which must stand there. */
+/** Returns the example with `from` replaced in one of its files, which must contain it. */
 function replaced(part, from, to) {
   const whole = example();
   const before = text(whole[part]);
@@ -62,12 +62,12 @@ test("parsed objects and a parsed policy give the same verdict as files", async 
   assert.deepEqual(verdict, await verify(example()));
 });
 
-// ---- One byte changed, everywhere
+// ---- Changing each single byte
 
-/** Fields of the example that no rule asks for; Host's value is one that does not matter. */
+/** The example's headers that no rule checks. The value of Host is not checked either. */
 const UNCHECKED = /^(User-Agent|Link|Server-Timing)$/i;
 
-/** Which bytes of a message's head may change how: "bound", "name", "free" or "host" each. */
+/** Classifies each byte of a message by how it may change: "bound", "name", "free" or "blank". */
 function byteKinds(file) {
   const whole = text(file);
   const kinds = Array(file.length).fill("bound");
@@ -125,7 +125,7 @@ for (const part of ["request", "response"]) {
       const kind = kinds[at];
       const letter = /[A-Za-z]/.test(String.fromCharCode(whole[part][at]));
       const blank = kind === "blank" || kinds[at - 1] === "blank";
-      // The start of a value may gain a blank, its end lose none; what ends a value is CR.
+      // A space may be inserted before a value, or before the CR that ends it.
       const before = how === "a blank before" && (blank || whole[part][at] === 13);
       const harmless = kind === "free" || before || (kind === "name" && how === "case" && letter) ||
         (kind === "blank" && ["gone", "doubled"].includes(how));
@@ -144,8 +144,8 @@ test("every changed byte of the policy is refused, unless the change is harmless
     const verdict = await verdictOf({ ...whole, policy });
     if (verdict.startsWith("verified")) survivors.push([at, how, verdict]);
   }
-  // What survives: blanks around words, empty lines, and a threshold of at most 3. No key does,
-  // whether it signed here or not, because its id is a hash over it.
+  // Only extra spaces, empty lines and a threshold of at most 3 survive. No changed key does, even
+  // if it did not sign here, because its id is its hash.
   const source = text(whole.policy);
   for (const [at, how, verdict] of survivors) {
     const start = source.lastIndexOf("\n", at - 1) + 1;
@@ -161,7 +161,7 @@ test("every changed byte of the policy is refused, unless the change is harmless
 
 const quorum = await makeQuorum();
 
-/** An exchange whose signature base is written out, sealed by a quorum. */
+/** Returns an exchange with this signature base, certified by a quorum. */
 async function sealed({ base, request, response, by = quorum, policy = by.policy, lines }) {
   const { head, proof, fields } = await seal(base, by);
   const own = fields(proof(lines ? await lines(head) : await signatures(by, head)));
@@ -349,7 +349,7 @@ test("saved files must be canonical", async () => {
 
 // ---- The proof's text and its signatures
 
-/** The example's exchange with another proof text around it. */
+/** Returns the verdict for the plain exchange with a modified proof text. */
 async function verdictWithProof(proof, lines) {
   const { head, proof: text, fields } = await seal(PLAIN.base, quorum);
   const whole = await sealed(PLAIN);
@@ -447,7 +447,7 @@ test("S must be below L, and R an encoding of a point that is not of small order
   }
 });
 
-/** All encodings of points of small order, other ones than the canonical included. */
+/** All encodings of points of small order, including the non-canonical ones. */
 const WEAK_POINTS = [
   "00".repeat(32), `01${"00".repeat(31)}`, `${"00".repeat(31)}80`, `01${"00".repeat(30)}80`,
   `ec${"ff".repeat(30)}7f`, `ec${"ff".repeat(31)}`, `ed${"ff".repeat(30)}7f`,
@@ -476,8 +476,8 @@ test("a head can be verified without an exchange", async () => {
 // ---- The policy
 
 test("weak keys and invalid points are refused even if nothing uses them", async () => {
-  const beyond = Buffer.from(`f0${"ff".repeat(30)}7f`, "hex"); // p + 3, which would be sound
-  const none = Buffer.from(`02${"00".repeat(31)}`, "hex"); // no point has this height
+  const beyond = Buffer.from(`f0${"ff".repeat(30)}7f`, "hex"); // p + 3, a non-canonical point
+  const none = Buffer.from(`02${"00".repeat(31)}`, "hex"); // no point has this y coordinate
   for (const key of [...WEAK_POINTS, beyond, none]) {
     const weak = await named("weak.example", [4, ...key]);
     const policy = `${quorum.policy}witness weak ${weak.text}\n`;

@@ -1,4 +1,4 @@
-//! What no honest client sends. Each gets one problem with a code; nothing is ordered.
+//! Tests malformed and hostile requests. Each gets one problem document, and none is ordered.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
@@ -102,7 +102,7 @@ async fn targets_in_other_forms_are_refused() {
             (head("TRACE /a", ""), 501, "method-unsupported"),
         ]
         .map(|(bytes, status, code)| {
-            // A HEAD gets no content, so its refusal's code cannot be read: another test has it.
+            // A response to HEAD has no body, and so no code to read. Another test covers HEAD.
             (bytes.replace("HEAD *", "OPTIONS *"), status, code)
         }),
     )
@@ -220,8 +220,8 @@ async fn garbage_is_refused() {
 
 #[tokio::test]
 async fn hyper_accepts_every_head_that_the_guard_accepts() {
-    // Random heads from pieces that matter: whatever happens, there is one answer with a code, or
-    // an answer of the service.
+    // Builds random heads from significant fragments. Each must get either a refusal with a code or
+    // the service's response.
     let gateway = TestGateway::start().await;
     let pieces = [
         "GET ",
@@ -288,7 +288,7 @@ async fn a_hundred_megabytes_are_refused_before_they_are_read() {
     let mut client = Client::connect(gateway.address).await;
     client.write(head("PUT /kv/a", "Content-Length: 104857600\r\n")).await;
     assert_eq!(problem(&client.read("PUT").await), (413, "body-too-large".to_owned()));
-    // A client that sends first and reads later still finds the answer.
+    // A client that reads only after sending still gets the response.
     for framing in ["Content-Length: 104857600\r\n", "Transfer-Encoding: chunked\r\n"] {
         let mut client = Client::connect(gateway.address).await;
         client.write(head("PUT /kv/a", framing)).await;

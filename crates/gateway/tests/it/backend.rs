@@ -1,4 +1,4 @@
-//! Four replicas in one place: a map, a log, and keys that cosign every head.
+//! A mock of four replicas: one map, one log, and keys that cosign every head.
 
 use bytes::Bytes;
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -23,7 +23,7 @@ use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle};
 pub(crate) const AUTHORITY: &str = "shop.example";
 const NOW: UnixMillis = UnixMillis(1_763_658_123_456);
 
-/// The replica behind the gateway.
+/// The backend of the gateway under test.
 #[derive(Clone)]
 pub(crate) struct MockReplicas(Arc<Inner>);
 
@@ -79,12 +79,12 @@ impl MockReplicas {
         &self.0.policy
     }
 
-    /// All requests that were ordered, in order.
+    /// Returns the ordered requests.
     pub(crate) fn requests(&self) -> Vec<Request> {
         self.0.state.lock().unwrap().requests.clone()
     }
 
-    /// All pages that were asked for, in order.
+    /// Returns the requested resources, in order.
     pub(crate) fn fetched(&self) -> Vec<Fetch> {
         self.0.state.lock().unwrap().fetched.clone()
     }
@@ -133,7 +133,7 @@ fn entry(index: Index, kind: EntryKind) -> Entry {
     Entry { index, epoch: Epoch(0), time: NOW, state: Digest([7; 32]), kind }
 }
 
-/// A map of paths, and a few answers that a map would not give.
+/// Executes a key-value service, with a few special paths for other kinds of responses.
 fn execute(map: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
     match (request.method.as_str(), request.path.as_str()) {
         ("GET" | "HEAD", "/cookies") => Response::new(200)
@@ -240,7 +240,7 @@ pub(crate) fn status() -> Status {
     }
 }
 
-/// A running gateway; it ends with this value.
+/// A running gateway, which stops when this value is dropped.
 pub(crate) struct TestGateway {
     pub(crate) address: SocketAddr,
     pub(crate) replicas: MockReplicas,

@@ -1,4 +1,4 @@
-//! A client that writes bytes as they are, and reads answers one by one.
+//! A client that writes raw bytes, and reads responses one by one.
 
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use std::{net::SocketAddr, time::Duration};
@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a test waits for anything.
+/// The timeout for every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Client {
@@ -21,17 +21,17 @@ impl Client {
         Self { socket: TcpStream::connect(address).await.unwrap(), bytes: Vec::new() }
     }
 
-    /// Writes as much as the server takes.
+    /// Writes as much as the server accepts.
     pub(crate) async fn write(&mut self, bytes: impl AsRef<[u8]>) {
         let _ = timeout(TIMEOUT, self.socket.write_all(bytes.as_ref())).await.unwrap();
     }
 
-    /// The next answer.
+    /// Reads the next response.
     pub(crate) async fn read(&mut self, method: &str) -> ReceivedResponse {
         self.try_read(method).await.expect("the connection ended without an answer")
     }
 
-    /// The next answer, or nothing when the connection ends before its first byte.
+    /// Reads the next response. Returns `None` if the connection ends before its first byte.
     pub(crate) async fn try_read(&mut self, method: &str) -> Option<ReceivedResponse> {
         loop {
             if let Some(length) = self.response_length(method) {
@@ -48,7 +48,7 @@ impl Client {
         }
     }
 
-    /// Whether the server closes without another byte.
+    /// Returns whether the server closes the connection without sending more.
     pub(crate) async fn is_closed(&mut self) -> bool {
         !self.read_more().await && self.bytes.is_empty()
     }
@@ -75,7 +75,7 @@ impl Client {
     }
 }
 
-/// Sends one request over its own connection.
+/// Sends one request over a new connection.
 pub(crate) async fn round_trip(
     address: SocketAddr,
     request: &str,
@@ -87,8 +87,7 @@ pub(crate) async fn round_trip(
     (sent, received)
 }
 
-/// Sends bytes over their own connection, which must be answered once, by a problem of a code,
-/// and not proven.
+/// Sends bytes over a new connection, and returns the status and code of the expected refusal.
 pub(crate) async fn expect_refusal(address: SocketAddr, bytes: impl AsRef<[u8]>) -> (u16, String) {
     let mut client = Client::connect(address).await;
     client.write(&bytes).await;
@@ -96,7 +95,7 @@ pub(crate) async fn expect_refusal(address: SocketAddr, bytes: impl AsRef<[u8]>)
     problem(&client.read(method).await)
 }
 
-/// Status and code of a refusal.
+/// Checks that a response is an unproven problem document, and returns its status and code.
 pub(crate) fn problem(response: &ReceivedResponse) -> (u16, String) {
     assert_eq!(header(response, "quorate-index"), None, "{response:?}");
     assert_eq!(header(response, "quorate-proof"), None, "{response:?}");
@@ -118,7 +117,7 @@ pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&
 }
 
 impl Client {
-    /// Everything up to the end of the connection.
+    /// Reads until the connection ends.
     pub(crate) async fn read_to_end(&mut self) -> String {
         while self.read_more().await {}
         String::from_utf8_lossy(&self.bytes).into_owned()

@@ -1,4 +1,4 @@
-//! On chains of the second rules: end-to-end fields pass both ways, and the proof binds them.
+//! Tests that version 2 of the rules forwards end-to-end headers both ways, bound by the proof.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
@@ -39,7 +39,7 @@ async fn the_service_gets_all_end_to_end_headers_and_no_proxy_headers() {
         ("x-tag", "a, b"),
     ];
     assert_eq!(fields, expected);
-    // A field that is covered by its value may stand once for who verifies.
+    // A verifier requires that a header covered by its value occurs only once.
     let refused = verify(gateway.replicas.policy(), &Strict, &sent, &received).unwrap_err();
     assert_eq!(refused.code(), "field-repeated");
 }

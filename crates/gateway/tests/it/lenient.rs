@@ -1,4 +1,4 @@
-//! What the RFCs allow is taken: whole URLs, packed content, HTTP/1.0, names with a port.
+//! Tests that the gateway accepts what the RFCs allow: absolute URLs, gzip, HTTP/1.0 and ports.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
@@ -84,7 +84,7 @@ async fn the_ordered_request_records_the_public_url_and_a_client_cannot_forge_it
 
 const KEY: &str = "8e03978e-40d5-43e8-bc93-6894a57f9324";
 
-/// Sends `hello` with a key without quotes and these headers. Returns the code of a refusal.
+/// Sends `hello` with an unquoted key and these headers. Returns the code if it is refused.
 async fn refusal(gateway: &TestGateway, headers: &str) -> Option<String> {
     let text = format!(
         "POST /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nIdempotency-Key: {KEY}\r\n{headers}\
@@ -98,7 +98,7 @@ async fn refusal(gateway: &TestGateway, headers: &str) -> Option<String> {
     None
 }
 
-/// The members of `Signature-Input` and `Signature` for that request with this `Content-Digest`.
+/// Returns the `Signature-Input` and `Signature` members for the request that `refusal` sends.
 fn signed(digest: &str) -> (String, String) {
     let key = SigningKey::from_bytes(&[3; 32]);
     let params = signature_params(1, &PublicKey(key.verifying_key().to_bytes()));

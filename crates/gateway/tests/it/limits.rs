@@ -1,4 +1,4 @@
-//! Time, connections and requests in progress are bounded.
+//! Tests the timeouts, and the limits on connections and requests in progress.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
@@ -162,7 +162,7 @@ async fn requests_in_progress_are_bounded_for_one_client_and_for_all() {
         let put = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 5\r\n\r\nhello");
         client.write(put).await;
         assert_eq!(problem(&client.read("PUT").await).0, status);
-        // The connection lives on, and when the others are done the request passes.
+        // The connection stays open, and a request succeeds once the others have finished.
         for held in &mut held {
             assert_eq!(problem(&held.read("GET").await).0, 504);
         }

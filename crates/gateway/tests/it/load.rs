@@ -1,4 +1,4 @@
-//! How fast the bare gateway is: one server thread, answers made beforehand.
+//! Measures the gateway alone, with one server thread and a precomputed response.
 //!
 //! `cargo test --release -p quorate-gateway -- --ignored --nocapture load`
 
@@ -29,7 +29,7 @@ use tokio::net::TcpListener;
 const DURATION: Duration = Duration::from_secs(3);
 const CONNECTIONS: usize = 64;
 
-/// Answers every request by the same certified answer.
+/// Answers every request with the same certified response.
 #[derive(Clone)]
 struct Canned(Arc<Submitted>);
 
@@ -47,10 +47,10 @@ impl Backend for Canned {
     }
 }
 
-/// A server on a thread of its own.
+/// A server that runs on its own thread.
 struct ServerThread {
     address: SocketAddr,
-    /// Where Linux tells the thread's nanoseconds on a processor: what counts on a busy machine.
+    /// The file in which Linux reports the thread's CPU time, which other load does not distort.
     schedstat: PathBuf,
 }
 
@@ -80,8 +80,8 @@ where
     receiver.recv().unwrap()
 }
 
-/// Processor time of a request, in microseconds, over keep-alive connections that each wait for
-/// their answer.
+/// Returns the CPU time per request in microseconds. Each keep-alive connection waits for its
+/// response before it sends again.
 fn measure(name: &str, server: &ServerThread, request: &[u8]) -> f64 {
     let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
     let (started, busy, address) = (Instant::now(), server.busy_ns(), server.address);
@@ -91,7 +91,7 @@ fn measure(name: &str, server: &ServerThread, request: &[u8]) -> f64 {
                 let mut socket = TcpStream::connect(address).unwrap();
                 socket.set_nodelay(true).unwrap();
                 let mut buffer = vec![0; 1 << 16];
-                // All answers are equally long, so one look at the first is enough.
+                // All responses have the same length as the first.
                 socket.write_all(request).unwrap();
                 thread::sleep(Duration::from_millis(200));
                 let length = socket.read(&mut buffer).unwrap();
@@ -160,6 +160,6 @@ fn the_gateway_alone_is_measured_slow() {
     let library = measure("the library alone, 3,000 bytes", &plain, request.as_bytes());
     let total = measure("the gateway", &gateway, request.as_bytes());
     println!("the gateway adds {:.1} us a request", total - library);
-    // Ten times what it took when this was written: only a mistake in kind goes beyond.
+    // The bound is ten times the measured cost, so only a gross regression exceeds it.
     assert!(total < 500.0);
 }

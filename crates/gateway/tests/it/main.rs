@@ -1,4 +1,4 @@
-//! The gateway over real sockets, in front of a backend that really signs.
+//! Tests the gateway over real sockets, with a backend that produces real signatures.
 
 mod attacks;
 mod backend;

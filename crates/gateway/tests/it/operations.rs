@@ -1,4 +1,4 @@
-//! The operations listener.
+//! Tests the operations listener.
 
 use crate::{
     backend,
@@ -102,11 +102,11 @@ async fn the_web_page_runs_only_its_own_scripts() {
         assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
         assert!(!policy.contains("unsafe"), "{policy}");
         let text = String::from_utf8(received.body.to_vec()).unwrap();
-        // Nothing inline, which that policy would switch off without a word.
+        // The security policy would silently disable inline code.
         for inline in ["<script>", "<style", " style=", " onclick=", " onload="] {
             assert!(!text.contains(inline), "{path} has {inline}");
         }
-        // What a file names is there: `"./x.mjs"` in scripts, `"/ui/x"` in the page.
+        // Every referenced file exists: `"./x.mjs"` in scripts, and `"/ui/x"` in the page.
         for named in text
             .split('"')
             .filter_map(|word| word.strip_prefix("/ui/").or_else(|| word.strip_prefix("./")))

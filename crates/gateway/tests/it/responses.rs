@@ -1,4 +1,4 @@
-//! What a client gets: answers that verify, with the headers of the specification.
+//! Tests that responses verify, and have the specified headers.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},

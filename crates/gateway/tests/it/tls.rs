@@ -1,4 +1,4 @@
-//! The operator's certificate: shown, renewed, and kept where the new one is broken.
+//! Tests that the gateway presents and reloads its certificate, and ignores a broken new one.
 
 use crate::{
     backend::{AUTHORITY, MockReplicas},
@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// A file of `testdata/tls`: self-signed certificates `one` and `two` of `shop.example`.
+/// Reads a file of `testdata/tls`: the self-signed certificates `one` and `two` for `shop.example`.
 fn fixture(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/tls").join(name)).unwrap()
 }
@@ -30,7 +30,7 @@ fn certificate(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(&fixture(&format!("{name}.pem"))).unwrap()
 }
 
-/// A folder with a certificate that is in use, and a gateway that shows it.
+/// A gateway, and the directory with its certificate.
 struct TlsGateway {
     dir: tempfile::TempDir,
     tls: Tls,
@@ -85,12 +85,12 @@ impl TlsGateway {
         timeout(TIMEOUT, connector.connect(name, socket)).await.unwrap().unwrap()
     }
 
-    /// Which certificate a new connection is shown.
+    /// Returns the name of the certificate that a new connection gets.
     async fn presented(&self) -> &'static str {
         presented(&self.connect("http/1.1").await)
     }
 
-    /// Asks over a connection that stays open, and verifies the answer.
+    /// Sends a request over an open connection, and verifies the response.
     async fn round_trip(&self, stream: &mut TlsStream<TcpStream>) {
         let text = format!("GET /kv/a HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n");
         stream.write_all(text.as_bytes()).await.unwrap();
@@ -151,7 +151,7 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
         (b"", b"", "tls-malformed"),
         (&one, b"no key", "tls-malformed"),
         (&one[..one.len() / 2], &one_key, "tls-malformed"),
-        // One file was replaced and the other not yet.
+        // Only one of the two files has been replaced so far.
         (&one, &fixture("two.key.pem"), "tls-unusable"),
     ];
     for (certificate, key, code) in broken {

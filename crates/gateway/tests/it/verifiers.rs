@@ -1,8 +1,8 @@
-//! The verifiers in JavaScript and Python beside the one in Rust: the same verdicts, and the same
-//! codes, on whole exchanges and on broken ones.
+//! Tests that the JavaScript and Python verifiers give the same verdicts and codes as the Rust one,
+//! for valid and corrupted exchanges.
 //!
-//! Where Node or Python with `cryptography` is absent they pass with a printed line; with
-//! `QUORATE_SECOND_OPINIONS=required` Python must be there.
+//! A test is skipped, and says so, if Node or Python with `cryptography` is missing. With
+//! `QUORATE_SECOND_OPINIONS=required`, a missing Python is a failure.
 
 use crate::{
     example::{POLICY, REQUEST, RESPONSE, judge},
@@ -16,7 +16,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The worked example, and exchanges with much of what one can have.
+/// Returns the worked example, and exchanges that use most features.
 fn exchanges() -> Vec<Files> {
     let rich = |method: &str, status| {
         let coverage = Coverage {
@@ -45,7 +45,7 @@ fn exchanges() -> Vec<Files> {
     ]
 }
 
-/// The same numbers at every run, without a generator's crate.
+/// A deterministic pseudo-random generator, which saves a dependency.
 struct Lcg(u64);
 
 impl Lcg {
@@ -54,7 +54,7 @@ impl Lcg {
         usize::try_from(self.0 >> 33).unwrap() % end
     }
 
-    /// A file with one byte set, removed or doubled.
+    /// Changes, removes or duplicates one byte of a file.
     fn mutate(&mut self, file: &mut Vec<u8>) {
         let at = self.below(file.len());
         match self.below(5) {
@@ -79,7 +79,7 @@ fn cases() -> Vec<Files> {
     [originals, mutants].concat()
 }
 
-/// The judge's answers, in order.
+/// Returns the verifier's verdicts, in order.
 fn run_verifier(command: &mut Command, cases: &[Files]) -> Vec<Value> {
     let input_line = |files: &Files| {
         let [policy, request, response] = files.each_ref().map(|file| STANDARD.encode(file));

@@ -1,4 +1,4 @@
-//! HTTP/2 with prior knowledge makes the same entries as HTTP/1.1.
+//! Tests that HTTP/2 with prior knowledge produces the same entries as HTTP/1.1.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
@@ -184,7 +184,7 @@ async fn an_http_2_client_with_a_closed_window_is_disconnected() {
     tokio::spawn(connection);
     let body = "a".repeat(1 << 19);
     send(&mut sender, request("PUT", "/kv/a", &[], &body)).await;
-    // Taken but not read: the window stays shut.
+    // The client does not read the body, so the flow-control window stays closed.
     let held = sender.send_request(request("GET", "/kv/a", &[], "")).await.unwrap();
     let gone = async {
         while gateway.counters.connections() > 0 || gateway.counters.in_flight() > 0 {

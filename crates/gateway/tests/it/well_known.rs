@@ -1,4 +1,4 @@
-//! The reserved prefix.
+//! Tests the pages under `/.well-known/quorate/`.
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
@@ -68,7 +68,7 @@ async fn the_status_is_json_and_the_readiness_is_text() {
     assert_eq!((received.status, &received.body[..]), (200, &b"ready\n"[..]));
 }
 
-/// The status of the answer to a request that need not be one that verifiers take.
+/// Returns the response's status. The request need not be one that verifiers can parse.
 async fn status_of(address: SocketAddr, request: &str) -> u16 {
     let mut client = Client::connect(address).await;
     client.write(request).await;

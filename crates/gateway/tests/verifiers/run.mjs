@@ -1,4 +1,4 @@
-// Judges saved exchanges with ui/verify.mjs: one JSON object a line, in and out.
+// Verifies saved exchanges with ui/verify.mjs. Reads and writes one JSON object per line.
 
 import { createInterface } from "node:readline";
 import { NotVerified, verify } from "../../ui/verify.mjs";

@@ -1,4 +1,4 @@
-"""Judges saved exchanges with quorate_verify.py: one JSON object a line, in and out."""
+"""Verifies saved exchanges with quorate_verify.py. Reads and writes one JSON object per line."""
 
 import base64
 import json
