@@ -127,9 +127,10 @@ impl Admission {
         let headers = &head.headers;
         check_unsupported(headers)?;
         let target = head.uri.path_and_query().map_or("", |target| target.as_str());
-        let (path, query) = split_target(target).ok_or_else(|| target_form("not a plain path"))?;
+        let (path, query) =
+            split_target(target).ok_or_else(|| target_form("the target is not a path"))?;
         if leads_to(&self.internal_paths, path) {
-            let detail = "the path is the replicas' own way to their instances of the service";
+            let detail = "only replicas may call this path of the service";
             return Err(codes::COPY_OWN_PATH.refusal(detail));
         }
         let mut request = Request {
@@ -319,14 +320,14 @@ fn single_value<'a>(
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {
         (value, None) => Ok(value),
-        (_, Some(_)) => Err(code.refusal(format!("the field {name} stands more than once"))),
+        (_, Some(_)) => Err(code.refusal(format!("the header {name} is repeated"))),
     }
 }
 
 /// Returns a header value in the form that an exchange stores: trimmed ASCII.
 fn ascii_value<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str, Refusal> {
     let text = value.to_str().map_err(|_| {
-        codes::FIELD_VALUE.refusal(format!("the field {name} is not printable ASCII"))
+        codes::FIELD_VALUE.refusal(format!("the header {name} is not printable ASCII"))
     })?;
     Ok(text.trim_matches([' ', '\t']))
 }

@@ -15,7 +15,7 @@ pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Refusal> {
             b"gzip" | b"x-gzip" if !gzip => gzip = true,
             b"" | b"identity" => {}
             _ => {
-                let detail = "the content's only coding may be gzip, once";
+                let detail = "the only supported Content-Encoding is gzip, applied once";
                 return Err(codes::CONTENT_ENCODING.refusal(detail));
             }
         }
@@ -41,9 +41,9 @@ pub(crate) fn gunzip(body: &[u8], bytes_max: usize) -> Result<Bytes, Refusal> {
         return Ok(Bytes::new());
     }
     let plain = unpack(MultiGzDecoder::new(body), bytes_max)
-        .map_err(|_| codes::BODY_MALFORMED.refusal("the content is not whole gzip data"))?;
+        .map_err(|_| codes::BODY_MALFORMED.refusal("the body is not valid gzip data"))?;
     plain.ok_or_else(|| {
-        let detail = format!("the content may have {bytes_max} bytes once it is unpacked");
+        let detail = format!("the decompressed body exceeds {bytes_max} bytes");
         codes::BODY_TOO_LARGE.refusal(detail)
     })
 }

@@ -70,11 +70,11 @@ impl GatewayConfig {
             }
         }
         let coverage = self.coverage.check();
-        coverage.map_err(|error| ConfigError(format!("covered fields: {error}")))?;
+        coverage.map_err(|error| ConfigError(format!("covered headers: {error}")))?;
         for name in self.coverage.request.iter().chain(&self.coverage.response) {
             if is_gateway_header(name, self.chain) {
                 return Err(ConfigError(format!(
-                    "`{name}` belongs to each gateway and cannot be covered"
+                    "`{name}` is set by each gateway, so it cannot be covered"
                 )));
             }
         }
@@ -120,7 +120,7 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
     let lines = limits.header_lines_max;
     if !(1..=HEADER_LINES_MAX).contains(&lines) {
         return Err(ConfigError(format!(
-            "header_lines_max is {lines}, not 1 to {HEADER_LINES_MAX}"
+            "header_lines_max is {lines}, but must be 1 to {HEADER_LINES_MAX}"
         )));
     }
     let minimums = [
@@ -133,12 +133,12 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
     if let Some((name, value, minimum)) =
         minimums.iter().find(|(_, value, minimum)| value < minimum)
     {
-        return Err(ConfigError(format!("{name} is {value}, less than {minimum}")));
+        return Err(ConfigError(format!("{name} is {value}, but must be at least {minimum}")));
     }
     // An exchange has at most 65,535 bytes, and the head can fill most of them.
     if limits.head_bytes_max > 60_000 {
         return Err(ConfigError(format!(
-            "head_bytes_max is {}, above 60000",
+            "head_bytes_max is {}, but must be at most 60000",
             limits.head_bytes_max
         )));
     }
@@ -153,7 +153,7 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
     // overflowing.
     match timeouts.iter().find(|(_, timeout_ms)| !(1..=86_400_000).contains(timeout_ms)) {
         Some((name, timeout_ms)) => {
-            Err(ConfigError(format!("{name} is {timeout_ms}, not 1 to 86400000")))
+            Err(ConfigError(format!("{name} is {timeout_ms}, but must be 1 to 86400000")))
         }
         None => Ok(()),
     }

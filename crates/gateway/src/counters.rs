@@ -75,7 +75,7 @@ impl Counters {
             ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),
             ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
             ("requests_total", Kind::Counter, "Requests received.", self.requests()),
-            ("proven_total", Kind::Counter, "Answers sent with a proof.", self.proven()),
+            ("proven_total", Kind::Counter, "Responses sent with a proof.", self.proven()),
             (
                 "turned_away_total",
                 Kind::Counter,
@@ -126,7 +126,7 @@ mod tests {
         counters.count_request();
         counters.count_refusal("host-foreign");
         counters.count_refusal("host-foreign");
-        counters.count_refusal("of a backend of its own");
+        counters.count_refusal("custom-code");
         let mut text = String::new();
         counters.write_metrics(&mut text);
         assert!(text.contains("quorate_gateway_requests_total 1\n"), "{text}");

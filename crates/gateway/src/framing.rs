@@ -75,11 +75,11 @@ pub(crate) fn check_head_length(
     }
     let code =
         if target_bytes > bytes_max / 2 { codes::TARGET_TOO_LONG } else { codes::HEAD_TOO_LARGE };
-    Err(code.refusal(format!("the request head may have {bytes_max} bytes")))
+    Err(code.refusal(format!("the request head exceeds {bytes_max} bytes")))
 }
 
 pub(crate) fn too_many_headers(lines_max: usize) -> Refusal {
-    codes::TOO_MANY_HEADERS.refusal(format!("a request may have {lines_max} header lines"))
+    codes::TOO_MANY_HEADERS.refusal(format!("the request has more than {lines_max} header lines"))
 }
 
 /// Validates a complete head, including its empty line, and returns the body's framing.
@@ -88,7 +88,7 @@ pub(crate) fn check_head(head: &[u8], limits: &Limits) -> Result<BodyFraming, Re
     let mut request = httparse::Request::new(&mut []);
     match request.parse_with_uninit_headers(head, &mut lines) {
         Ok(Status::Complete(_)) => {}
-        Ok(Status::Partial) => return Err(codes::HEAD_MALFORMED.refusal("the head is cut off")),
+        Ok(Status::Partial) => return Err(codes::HEAD_MALFORMED.refusal("the head is incomplete")),
         Err(error) => return Err(parse_refusal(head, error, limits)),
     }
     if request.headers.len() > limits.header_lines_max {
@@ -108,7 +108,7 @@ fn parse_refusal(head: &[u8], error: ParseError, limits: &Limits) -> Refusal {
         ParseError::Version => codes::HEAD_MALFORMED.refusal("the HTTP version is not 1.0 or 1.1"),
         ParseError::HeaderName => codes::HEAD_MALFORMED.refusal("a header name is not a token"),
         ParseError::HeaderValue => {
-            codes::HEAD_MALFORMED.refusal("a header value holds a control character")
+            codes::HEAD_MALFORMED.refusal("a header value contains a control character")
         }
         ParseError::Token => codes::HEAD_MALFORMED.refusal("the request line does not parse"),
         _ => codes::HEAD_MALFORMED.refusal("the request head does not parse"),
@@ -121,17 +121,17 @@ pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
         return Err(codes::METHOD_UNSUPPORTED.refusal("CONNECT cannot be ordered"));
     }
     let target = origin_form(target).ok_or_else(|| {
-        codes::TARGET_FORM.refusal("the target is neither a path nor a whole URL with one")
+        codes::TARGET_FORM.refusal("the target is neither a path nor a URL with a path")
     })?;
     if !target.is_ascii() {
-        return Err(codes::TARGET_MALFORMED.refusal("the target holds a byte outside ASCII"));
+        return Err(codes::TARGET_MALFORMED.refusal("the target contains a byte outside ASCII"));
     }
     let mut in_query = false;
     for byte in target.bytes() {
         let is_allowed = match byte {
             b'?' => true,
             b'#' => {
-                return Err(codes::TARGET_MALFORMED.refusal("the target holds a fragment"));
+                return Err(codes::TARGET_MALFORMED.refusal("the target contains a fragment"));
             }
             b'<' | b'>' => false,
             // The `http` crate allows one of these only in a query, and the other only in a path.
@@ -140,7 +140,8 @@ pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
             _ => byte.is_ascii_graphic(),
         };
         if !is_allowed {
-            let detail = format!("the target holds the byte 0x{byte:02x}, which must be encoded");
+            let detail =
+                format!("the target contains the byte 0x{byte:02x}, which must be encoded");
             return Err(codes::TARGET_MALFORMED.refusal(detail));
         }
         in_query |= byte == b'?';
@@ -169,16 +170,16 @@ fn body_framing(headers: &[httparse::Header<'_>], http_11: bool) -> Result<BodyF
         match header.name.len() {
             14 if header.name.eq_ignore_ascii_case("content-length") => {
                 if length.is_some() {
-                    return Err(codes::FRAMING_AMBIGUOUS.refusal("Content-Length stands twice"));
+                    return Err(codes::FRAMING_AMBIGUOUS.refusal("Content-Length is repeated"));
                 }
                 length = Some(parse_length(header.value)?);
             }
             17 if header.name.eq_ignore_ascii_case("transfer-encoding") => {
                 if chunks {
-                    return Err(codes::FRAMING_AMBIGUOUS.refusal("Transfer-Encoding stands twice"));
+                    return Err(codes::FRAMING_AMBIGUOUS.refusal("Transfer-Encoding is repeated"));
                 }
                 if !http_11 || !header.value.eq_ignore_ascii_case(b"chunked") {
-                    let detail = "the only Transfer-Encoding is chunked, and in HTTP/1.1 alone";
+                    let detail = "Transfer-Encoding must be chunked, and requires HTTP/1.1";
                     return Err(codes::FRAMING_MALFORMED.refusal(detail));
                 }
                 chunks = true;
@@ -188,7 +189,7 @@ fn body_framing(headers: &[httparse::Header<'_>], http_11: bool) -> Result<BodyF
     }
     match (length, chunks) {
         (Some(_), true) => {
-            let detail = "Content-Length and Transfer-Encoding stand together";
+            let detail = "the request has both Content-Length and Transfer-Encoding";
             Err(codes::FRAMING_AMBIGUOUS.refusal(detail))
         }
         (_, true) => Ok(BodyFraming::Chunks),

@@ -122,7 +122,7 @@ impl Frontend {
             body_permit.reserve(length.saturating_add(bytes_max), &self.limits)?;
             let task = tokio::task::spawn_blocking(move || coding::gunzip(&compressed, bytes_max));
             let plain = task.await.map_err(|error| {
-                codes::NOT_READY.refusal(format!("the content was not unpacked: {error}"))
+                codes::NOT_READY.refusal(format!("cannot decompress the body: {error}"))
             })?;
             request.body = plain?;
         }
@@ -179,7 +179,7 @@ impl Frontend {
         let content_length = admission::content_length(&head.headers)?;
         let bytes_max = self.limits.body_bytes_max;
         let too_large =
-            || codes::BODY_TOO_LARGE.refusal(format!("the content may have {bytes_max} bytes"));
+            || codes::BODY_TOO_LARGE.refusal(format!("the body exceeds {bytes_max} bytes"));
         let length = usize::try_from(content_length.unwrap_or(0)).unwrap_or(usize::MAX);
         if length > bytes_max {
             return Err(too_large());
@@ -194,7 +194,7 @@ impl Frontend {
             let allowed = self.limits.body_deadline(buffer.len(), started.elapsed());
             let timed_out = |_| {
                 let (bytes, ms) = (buffer.len(), allowed.as_millis());
-                let detail = format!("only {bytes} bytes of the body came within {ms} ms");
+                let detail = format!("only {bytes} bytes of the body arrived within {ms} ms");
                 codes::BODY_TIMEOUT.refusal(detail)
             };
             let frame = timeout_at(started + allowed, body.frame()).await.map_err(timed_out)?;

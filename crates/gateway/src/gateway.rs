@@ -84,13 +84,13 @@ impl<B: Backend> ReplicaHandler<B> {
     ) -> Result<(Response<()>, Bytes), Refusal> {
         let page = Page::parse(path)?;
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
+            return Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD"));
         }
         let fetched = match page {
             Page::Resource(resource) => {
                 let timeout = frontend.limits.certify_timeout();
                 let fetched = tokio::time::timeout(timeout, self.backend.fetch(resource)).await;
-                fetched.map_err(|_| codes::NOT_READY.refusal("the replica does not answer"))??
+                fetched.map_err(|_| codes::NOT_READY.refusal("the replica does not respond"))??
             }
             Page::Status => {
                 let status = serde_json::to_vec(&self.backend.status().await);
@@ -123,7 +123,7 @@ async fn order<B: Backend>(
 ) -> Result<Submitted, Refusal> {
     let submitted = tokio::time::timeout(timeout, backend.submit(request)).await;
     submitted.unwrap_or_else(|_| {
-        let detail = format!("no certified answer within {} ms", timeout.as_millis());
+        let detail = format!("no certified response within {} ms", timeout.as_millis());
         Err(codes::CERTIFY_TIMEOUT.refusal(detail))
     })
 }

@@ -229,7 +229,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         match wait {
             ReadWait::FirstByte | ReadWait::NextRequest => self.stage = Stage::Ended,
             ReadWait::RestOfHead => {
-                let detail = format!("no whole request head within {} ms", timeout.as_millis());
+                let detail = format!("no complete request head within {} ms", timeout.as_millis());
                 self.refuse(codes::HEADER_TIMEOUT.refusal(detail));
             }
         }
@@ -248,7 +248,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
             return Poll::Ready(written);
         }
         ready!(self.write_timer.poll(cx, (), self.limits.write_timeout()));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no bytes")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client is not reading")))
     }
 }
 

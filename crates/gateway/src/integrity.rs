@@ -29,7 +29,8 @@ impl Digests {
     pub(crate) fn from_headers(headers: &HeaderMap, is_signed: bool) -> Result<Self, Refusal> {
         let digests = members(headers, "content-digest");
         if is_signed && digests.is_some() && coding::is_gzip(headers)? {
-            let detail = "a signed request cannot have a Content-Encoding; send the body plain";
+            let detail =
+                "a signed request cannot have a Content-Encoding; do not compress the body";
             return Err(codes::SIGNATURE_CONTENT_ENCODING.refusal(detail));
         }
         Ok(Self(digests))
@@ -51,7 +52,9 @@ impl Digests {
         }
         let digest = content_digest(&request.body);
         if sha_256.iter().any(|member| **member != digest) {
-            return Err(codes::DIGEST_MISMATCH.refusal("the Content-Digest is not the body's"));
+            return Err(
+                codes::DIGEST_MISMATCH.refusal("the Content-Digest does not match the body")
+            );
         }
         let verifies = |signature: &ClientSignature| {
             signature_base(request, authority, signature).is_ok_and(|base| {
@@ -59,7 +62,7 @@ impl Digests {
             })
         };
         if all.len() > 1 && !request.signature.as_ref().is_none_or(verifies) {
-            let detail = "the signature must cover a Content-Digest with sha-256 alone";
+            let detail = "the signature must cover a Content-Digest with only sha-256";
             return Err(codes::SIGNATURE_MALFORMED.refusal(detail));
         }
         Ok(())
@@ -74,7 +77,7 @@ pub(crate) fn client_signature(headers: &HeaderMap) -> Result<Option<ClientSigna
     let (inputs, values) = match (inputs, values) {
         (None, None) => return Ok(None),
         (Some(inputs), Some(values)) => (inputs, values),
-        _ => return Err(malformed("Signature-Input and Signature need each other".to_owned())),
+        _ => return Err(malformed("Signature-Input and Signature must both be sent".to_owned())),
     };
     let is_labelled = inputs.iter().any(|input| label(input) == OWN_LABEL);
     let is_ours = |input: &&String| match is_labelled {

@@ -72,7 +72,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
         version: NewVersion,
     ) -> impl Future<Output = Result<TakenVersion, Refusal>> + Send {
         let run = version.run;
-        async move { Err(codes::NOT_FOUND.refusal(format!("nothing here runs `{run}`"))) }
+        async move { Err(codes::NOT_FOUND.refusal(format!("this node cannot deploy `{run}`"))) }
     }
 
     /// Records in the log that the operator accepts a difference between a replay and the log.
@@ -83,7 +83,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
         &self,
         _acceptance: NewAcceptance,
     ) -> impl Future<Output = Result<RecordedAcceptance, Refusal>> + Send {
-        async { Err(codes::NOT_FOUND.refusal("nothing here replays a log")) }
+        async { Err(codes::NOT_FOUND.refusal("this node replays no log")) }
     }
 }
 
@@ -263,7 +263,7 @@ async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> R
     let content_type =
         request.headers().get(header::CONTENT_TYPE).map(|content_type| content_type.as_bytes());
     if !content_type.is_some_and(|content_type| content_type.starts_with(b"application/json")) {
-        return Err(codes::FAULT_MALFORMED.refusal("the content is not application/json"));
+        return Err(codes::FAULT_MALFORMED.refusal("the body is not application/json"));
     }
     let body = read_body(request.into_body(), bytes_max).await?;
     serde_json::from_slice(&body).map_err(|error| codes::FAULT_MALFORMED.refusal(error.to_string()))
@@ -271,12 +271,12 @@ async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> R
 
 async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
     if body.size_hint().lower() > bytes_max as u64 {
-        return Err(codes::BODY_TOO_LARGE.refusal(format!("at most {bytes_max} bytes are taken")));
+        return Err(codes::BODY_TOO_LARGE.refusal(format!("the body exceeds {bytes_max} bytes")));
     }
     match timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await {
         Ok(Ok(bytes)) => Ok(bytes),
-        Ok(Err(_)) => Err(codes::BODY_TOO_LARGE.refusal("the content is too large, or broke off")),
-        Err(_) => Err(codes::BODY_TIMEOUT.refusal("the content did not arrive in time")),
+        Ok(Err(_)) => Err(codes::BODY_TOO_LARGE.refusal("the body is too large or incomplete")),
+        Err(_) => Err(codes::BODY_TIMEOUT.refusal("the body did not arrive in time")),
     }
 }
 
@@ -306,7 +306,7 @@ async fn refuse_web_pages(request: Request, next: Next) -> Response {
     let is_web_page =
         headers.contains_key(header::ORIGIN) || !host.is_some_and(is_local_or_numeric);
     if is_web_page && !is_read {
-        let detail = "this listener obeys no web pages; name it by its address or as localhost";
+        let detail = "web pages cannot make changes; address this listener by IP or as localhost";
         return problem_response(&codes::FAULTS_REFUSED.refusal(detail));
     }
     let allowed = match request.uri().path() {
@@ -318,7 +318,7 @@ async fn refuse_web_pages(request: Request, next: Next) -> Response {
     if response.status() != StatusCode::METHOD_NOT_ALLOWED {
         return response;
     }
-    let detail = format!("this page is for {allowed}");
+    let detail = format!("this page allows only {allowed}");
     let mut refused = problem_response(&codes::METHOD_NOT_ALLOWED.refusal(detail));
     refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     refused

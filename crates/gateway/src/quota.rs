@@ -75,7 +75,7 @@ impl ConnectionPermit {
     pub(crate) fn start_request(&self, limits: &Limits) -> Result<RequestPermit, Refusal> {
         if !try_add(&self.in_flight, 1, limits.in_flight_per_client_max) {
             return Err(codes::CLIENT_BUSY.refusal(format!(
-                "{} requests of this client address are in progress",
+                "{} requests from this client address are in progress",
                 limits.in_flight_per_client_max
             )));
         }
@@ -133,7 +133,7 @@ impl BodyPermit {
     pub(crate) fn reserve(&mut self, bytes: usize, limits: &Limits) -> Result<(), Refusal> {
         let more = bytes.saturating_sub(self.reserved);
         if !try_add(&self.quota.body_bytes, more, limits.in_flight_body_bytes_max) {
-            return Err(codes::GATEWAY_BUSY.refusal("too much content is in progress"));
+            return Err(codes::GATEWAY_BUSY.refusal("too many body bytes are in progress"));
         }
         self.reserved += more;
         Ok(())

@@ -82,7 +82,7 @@ impl<U: Upstream> Handler for RelayHandler<U> {
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             let page = self.upstream.page(path)?;
             if !matches!(head.method, Method::GET | Method::HEAD) {
-                return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
+                return Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD"));
             }
             let (response, bytes) = frontend.writer.resource(page, false, origin);
             return Ok((response, bytes, Some(in_flight)));
@@ -124,5 +124,5 @@ fn check_origin(
         return Ok(());
     }
     let origin = String::from_utf8_lossy(origin.as_bytes());
-    Err(codes::ORIGIN_REFUSED.refusal(format!("{origin} is not an origin of this proxy")))
+    Err(codes::ORIGIN_REFUSED.refusal(format!("this proxy does not allow the origin {origin}")))
 }

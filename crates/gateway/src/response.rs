@@ -317,7 +317,7 @@ fn write_headers(headers: &mut HeaderMap, service_response: Answer) -> Result<()
 }
 
 fn malformed(error: impl std::fmt::Display) -> Refusal {
-    codes::ANSWER_MALFORMED.refusal(format!("the service's answer is not HTTP: {error}"))
+    codes::ANSWER_MALFORMED.refusal(format!("the service's response is not valid HTTP: {error}"))
 }
 
 /// Appends `prefix` and an RFC 8941 byte sequence.

@@ -94,7 +94,7 @@ impl<S: Sequencer> Handler for SequencerHandler<S> {
         let origin = head.headers.get(ORIGIN);
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             if !matches!(head.method, Method::GET | Method::HEAD) {
-                return Err(codes::METHOD_NOT_ALLOWED.refusal("this is for GET and HEAD"));
+                return Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD"));
             }
             let page = self.sequencer.page(path).await?;
             let (response, bytes) = page_response(frontend, page, origin);

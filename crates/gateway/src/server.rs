@@ -71,7 +71,10 @@ impl<A: Responder> Server<A> {
             }
         };
         if tokio::time::timeout(self.limits.shutdown_grace(), draining).await.is_err() {
-            tracing::info!(connections = connections.len(), "open connections are cut off");
+            tracing::info!(
+                connections = connections.len(),
+                "the grace period is over; closing connections"
+            );
         }
         connections.shutdown().await;
     }

@@ -192,7 +192,7 @@ impl PemFiles {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| malformed(&files.certificate, error.to_string()))?;
         if chain.is_empty() {
-            return Err(malformed(&files.certificate, "it holds no certificate".to_owned()));
+            return Err(malformed(&files.certificate, "it contains no certificate".to_owned()));
         }
         let key = text(&files.key, &self.key)?;
         let key = PrivateKeyDer::from_pem_slice(&key)

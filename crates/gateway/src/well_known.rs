@@ -62,7 +62,7 @@ impl Page {
             }
             Some(_) => None,
         };
-        page.ok_or_else(|| codes::NOT_FOUND.refusal(format!("nothing is at {PREFIX}{path}")))
+        page.ok_or_else(|| codes::NOT_FOUND.refusal(format!("there is no page {PREFIX}{path}")))
     }
 
     /// Returns whether the page never changes, which holds only for full tiles.

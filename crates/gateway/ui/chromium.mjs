@@ -54,7 +54,7 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
       if (value) return value;
       await sleep(100);
     }
-    throw new Error(`not within ${WAIT_MS_MAX / 1000} s: ${expression}`);
+    throw new Error(`timed out after ${WAIT_MS_MAX / 1000} s: ${expression}`);
   };
   const dark = (isDark) => sendToPage("Emulation.setEmulatedMedia", {
     features: [{ name: "prefers-color-scheme", value: isDark ? "dark" : "light" }],
@@ -84,7 +84,7 @@ function connect(child) {
       else resolve?.(result);
     }
   });
-  child.once("exit", () => pending.forEach(({ reject }) => reject(new Error("the browser ended"))));
+  child.once("exit", () => pending.forEach(({ reject }) => reject(new Error("the browser quit"))));
   input.on("error", () => {});
   output.on("error", () => {});
   return (method, params = {}, sessionId = undefined) =>

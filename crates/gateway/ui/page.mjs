@@ -28,7 +28,7 @@ function element(name, children, kind = "") {
 
 async function fetchOk(path) {
   const response = await fetch(path, { cache: "no-store" });
-  if (!response.ok) throw new Error(`${path} is answered with status ${response.status}`);
+  if (!response.ok) throw new Error(`${path} returned status ${response.status}`);
   return response;
 }
 
@@ -63,9 +63,9 @@ function showStatus(status) {
   setText("ready", status.ready ? "ready" : "not ready", status.ready ? "good" : "warn");
   setText("reason", describeReadiness(status));
   setText("view", String(status.view));
-  setText("primary", `led by r${status.primary}`);
+  setText("primary", `the primary is r${status.primary}`);
   setText("height", String(status.height));
-  const behind = `${status.lag} behind the highest known`;
+  const behind = `${status.lag} behind the highest known slot`;
   setText("lag", status.lag === 0 ? "caught up" : behind, status.lag === 0 ? "" : "warn");
   byId("layer2").hidden = !status.layer2;
   if (status.layer2) {
@@ -79,8 +79,8 @@ function showStatus(status) {
 
 /** Says whether the replica is ready. If it is not, gives the reason and its code. */
 function describeReadiness({ ready, reason, reason_code: code }) {
-  if (ready) return "a request sent here would be answered";
-  return `${reason ?? "no reason is told"}${code ? ` (quorate explain ${code})` : ""}`;
+  if (ready) return "this replica can answer requests";
+  return `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
 }
 
 function showReplicas(status) {
@@ -89,7 +89,7 @@ function showReplicas(status) {
   const own = { id: replica, connected: true, operations, own: true };
   const all = [...peers, own].sort((one, other) => one.id - other.id);
   const rows = all.map((peer) => {
-    const link = peer.own ? "this one" : peer.connected ? "up" : "down";
+    const link = peer.own ? "this replica" : peer.connected ? "up" : "down";
     const isDivergent = divergent.some((one) => one.id === peer.id && isByzantine(one));
     const instance = describeInstance(peer.id, status);
     const roles = [
@@ -195,7 +195,7 @@ for (;;) {
     shownSize = await refresh(shownSize);
     byId("alarm").hidden = true;
   } catch (error) {
-    setText("alarm", `What stands here is old: ${error.message}`);
+    setText("alarm", `This page is out of date: ${error.message}`);
     byId("alarm").hidden = false;
     shownSize = undefined;
   }

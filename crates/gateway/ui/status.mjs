@@ -5,8 +5,8 @@ export const isByzantine = ({ evidence }) => !evidence?.copy;
 
 /** Describes the evidence against a replica. The text follows the replica's name. */
 export function describeEvidence(evidence) {
-  if (evidence?.copy === "silent") return "has a copy of the service that gave no answer";
-  if (evidence?.copy) return "has a copy of the service that answered otherwise";
+  if (evidence?.copy === "silent") return "has a service instance that gave no response";
+  if (evidence?.copy) return "has a service instance that responded differently";
   return `diverged: ${evidence?.charge ?? "see the evidence"}`;
 }
 
@@ -19,7 +19,7 @@ export function describeInstance(id, { replica, copy, divergent }) {
   const ownState = id === replica ? copy.standing : undefined;
   const findings = divergent.filter((one) => one.id === id && !isByzantine(one));
   const reports = findings.map(({ evidence }) => {
-    const outcome = evidence.copy === "silent" ? "gave no answer" : "answered otherwise";
+    const outcome = evidence.copy === "silent" ? "gave no response" : "responded differently";
     return `${outcome} in slot ${evidence.slot}`;
   });
   const text = [...(ownState ? [ownState.replace("-", " ")] : []), ...reports].join(", ");
@@ -31,7 +31,7 @@ export function describeInstance(id, { replica, copy, divergent }) {
 /** Describes a replica's lane. The list is empty if the engine has no lanes. */
 export function describeLane(id, { lanes = [] }) {
   return lanes.filter(({ owner }) => owner === id).map(({ leader, probation }) => {
-    if (leader === null) return "its lane changes its view";
+    if (leader === null) return "its lane is changing view";
     if (leader !== id) return `r${leader} leads its lane`;
     return probation > 0 ? "leads its lane, on probation" : "leads its lane";
   });
@@ -40,11 +40,11 @@ export function describeLane(id, { lanes = [] }) {
 /** Describes the leader of layer 2 and both layers' progress as { sequencer, heights, kind }. */
 export function describeLayer2({ leader, epoch, paired, soft, final, members, ...unposted }) {
   const others = members.filter(({ name }) => name !== leader);
-  const roles = others.map(({ name, role }) => `, ${name} ${role ?? "does not answer"}`).join("");
-  const alone = paired ? "" : ", alone";
-  const backlog = `${unposted.unposted_bytes} bytes wait for ${unposted.oldest_pending_ms} ms`;
+  const roles = others.map(({ name, role }) => `, ${name} ${role ?? "does not respond"}`).join("");
+  const alone = paired ? "" : " without a standby";
+  const backlog = `${unposted.unposted_bytes} bytes pending for ${unposted.oldest_pending_ms} ms`;
   return {
-    sequencer: leader ? `${leader} leads in epoch ${epoch}${alone}${roles}` : `nobody leads${roles}`,
+    sequencer: leader ? `${leader} leads in term ${epoch}${alone}${roles}` : `no leader${roles}`,
     heights: `soft height ${soft}, final height ${final}${soft > final ? `; ${backlog}` : ""}`,
     kind: leader ? (paired ? "good" : "warn") : "bad",
   };

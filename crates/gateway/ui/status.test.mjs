@@ -23,16 +23,17 @@ test("an instance that gave the agreed responses is shown as healthy", () => {
 test("the local instance is shown with the state that its replica reports", () => {
   assert.deepEqual(describeInstance(0, status("restoring")), { text: "restoring", kind: "warn" });
   const silent = { id: 0, evidence: { copy: "silent", slot: 7 } };
-  const expected = { text: "fenced, gave no answer in slot 7", kind: "bad" };
+  const expected = { text: "fenced, gave no response in slot 7", kind: "bad" };
   assert.deepEqual(describeInstance(0, status("fenced", silent)), expected);
 });
 
 test("a differing instance is shown, and its replica does not count as Byzantine", () => {
   const differs = { id: 2, evidence: { copy: "differs", slot: 9 } };
-  const expected = { text: "answered otherwise in slot 9", kind: "bad" };
+  const expected = { text: "responded differently in slot 9", kind: "bad" };
   assert.deepEqual(describeInstance(2, status("fenced", differs)), expected);
   assert.deepEqual([isByzantine(differs), isByzantine(charge)], [false, true]);
-  assert.equal(describeEvidence(differs.evidence), "has a copy of the service that answered otherwise");
+  const description = describeEvidence(differs.evidence);
+  assert.equal(description, "has a service instance that responded differently");
   assert.equal(describeEvidence(charge.evidence), "diverged: wrong-result");
   assert.equal(describeEvidence(undefined), "diverged: see the evidence");
 });
@@ -44,13 +45,13 @@ test("layer 2 is shown with its heights and its leader, if it has one", () => {
     members: [{ name: "s0", role: "leading" }, { name: "s1", role: "standby" }],
   };
   assert.deepEqual(describeLayer2(layer2), {
-    sequencer: "s0 leads in epoch 2, s1 standby",
-    heights: "soft height 120, final height 118; 900 bytes wait for 40 ms",
+    sequencer: "s0 leads in term 2, s1 standby",
+    heights: "soft height 120, final height 118; 900 bytes pending for 40 ms",
     kind: "good",
   });
   const silent = [{ name: "s0" }, { name: "s1", role: "standby" }];
   const { sequencer, kind } = describeLayer2({ ...layer2, leader: null, members: silent });
-  assert.deepEqual([sequencer, kind], ["nobody leads, s0 does not answer, s1 standby", "bad"]);
+  assert.deepEqual([sequencer, kind], ["no leader, s0 does not respond, s1 standby", "bad"]);
 });
 
 test("a lane is shown beside its owner", () => {
@@ -58,7 +59,7 @@ test("a lane is shown beside its owner", () => {
     .map(([leader, probation], owner) => ({ owner, leader, probation }));
   assert.deepEqual(lanes.flatMap(({ owner }) => describeLane(owner, { lanes })), [
     "leads its lane", "leads its lane, on probation", "r0 leads its lane",
-    "its lane changes its view",
+    "its lane is changing view",
   ]);
   assert.deepEqual(describeLane(0, {}), []);
 });

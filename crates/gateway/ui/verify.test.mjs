@@ -92,12 +92,12 @@ function byteKinds(file) {
 }
 
 const CHANGES = [
-  ["a bit", (byte) => [byte ^ 1]],
+  ["the low bit", (byte) => [byte ^ 1]],
   ["case", (byte) => [byte ^ 0x20]],
   ["the high bit", (byte) => [byte ^ 0x80]],
-  ["gone", () => []],
+  ["removed", () => []],
   ["doubled", (byte) => [byte, byte]],
-  ["a blank before", (byte) => [0x20, byte]],
+  ["a space before", (byte) => [0x20, byte]],
   ["a NUL", () => [0]],
 ];
 
@@ -126,9 +126,9 @@ for (const part of ["request", "response"]) {
       const letter = /[A-Za-z]/.test(String.fromCharCode(whole[part][at]));
       const blank = kind === "blank" || kinds[at - 1] === "blank";
       // A space may be inserted before a value, or before the CR that ends it.
-      const before = how === "a blank before" && (blank || whole[part][at] === 13);
+      const before = how === "a space before" && (blank || whole[part][at] === 13);
       const harmless = kind === "free" || before || (kind === "name" && how === "case" && letter) ||
-        (kind === "blank" && ["gone", "doubled"].includes(how));
+        (kind === "blank" && ["removed", "doubled"].includes(how));
       const colon = whole[part][at] === 0x3a && kinds[at + 1] === "free";
       assert.ok(harmless || colon, `byte ${at} (${kind}), ${how}: ${verdict}`);
       assert.equal(verdict, "verified: 3 of 4 replicas, entry 5");
@@ -150,9 +150,10 @@ test("every changed byte of the policy is refused, unless the change is harmless
   for (const [at, how, verdict] of survivors) {
     const start = source.lastIndexOf("\n", at - 1) + 1;
     const line = source.slice(start, source.indexOf("\n", at));
-    const blank = how === "a blank before" || (source[at] === " " && how === "doubled") ||
+    const blank = how === "a space before" || (source[at] === " " && how === "doubled") ||
       (source[at] === "\n" && how === "doubled");
-    const threshold = line.startsWith("group replicas 3") && at - start === 15 && how === "a bit";
+    const threshold = line.startsWith("group replicas 3") && at - start === 15 &&
+      how === "the low bit";
     assert.ok(blank || threshold, `byte ${at}, ${how}, of ${line}: ${verdict}`);
   }
 });

@@ -60,11 +60,11 @@ export async function verify({ policy, request, response }) {
   const entry = await entryText(facts, lines);
   const proof = parseProof(received.fields);
   if (proof.index !== facts.index) {
-    fail("index-differs", `the proof is for entry ${proof.index}, the answer says ${facts.index}`);
+    fail("index-differs", `the proof is for entry ${proof.index}, not for entry ${facts.index}`);
   }
   const root = await rootOfPath(await sha256([0], ascii(entry)), proof);
   if (root === undefined || base64(root) !== proof.root) {
-    fail("not-in-log", "the entry is not in the log: what was answered is not what was agreed");
+    fail("not-in-log", "the entry is not in the log: this is not the agreed response");
   }
   const { signers, replicas, names } = await checkHead(trusted, proof);
   const key = single(sent.fields, "idempotency-key");
@@ -97,7 +97,7 @@ async function requestLines(request, authority, coverage) {
   const { method, path, query, fields, body } = request;
   TOKEN.test(method) || fail("request-method", "the method is not a token");
   /^\/[!-"$->@-~]*$/.test(path) || fail("request-path", "the path is not in origin form");
-  /^\?[!-"$-~]*$/.test(query) || fail("request-query", "the query is not `?` and raw ASCII");
+  /^\?[!-"$-~]*$/.test(query) || fail("request-query", "the query is not `?` followed by ASCII");
   single(fields, "content-encoding") === undefined || failEncoded();
   single(fields, "content-range") === undefined || failPartial();
   const digest = await contentDigest(body);
@@ -105,7 +105,7 @@ async function requestLines(request, authority, coverage) {
   const members = digestLines.flatMap((line) => line.split(",")).map(trimmed);
   const stated = members.filter((member) => member.startsWith("sha-256="));
   if (members.length > 0 && (stated.length === 0 || stated.some((one) => one !== digest))) {
-    fail("content-digest-wrong", "the request's Content-Digest is not that of its content");
+    fail("content-digest-wrong", "the request's Content-Digest does not match its body");
   }
   const lines = [
     ['"@method";req', method],
@@ -128,11 +128,11 @@ async function responseLines(request, response, coverage) {
   const isPartial = valuesOf(fields, "content-range").length > 0;
   if (isPartial && !names.includes("content-range")) failPartial();
   if (!hasBody(request.method, status) && body.length > 0) {
-    fail("content-unexpected", "content where HEAD, 204 and 304 have none");
+    fail("content-unexpected", "a response to HEAD, a 204 or a 304 must not have a body");
   }
   const digest = await contentDigest(body);
   if (required(fields, "content-digest") !== digest) {
-    fail("content-digest-wrong", "the response's Content-Digest is not that of its content");
+    fail("content-digest-wrong", "the response's Content-Digest does not match its body");
   }
   const lines = [['"@status"', String(status)]];
   for (const name of names) {
@@ -152,7 +152,7 @@ async function responseLines(request, response, coverage) {
 
 function checkLines(status, lines) {
   if (!Number.isInteger(status) || status < 200 || status > 599) {
-    fail("response-status", `status ${status} is not that of a final response`);
+    fail("response-status", `status ${status} is not a final status`);
   }
   for (const [name, value] of lines) checkCovered(name, value);
 }
@@ -167,7 +167,7 @@ function parseCoverage(value) {
   for (const item of value.split(", ")) {
     const isRequest = item.endsWith(";req");
     if (isRequest && coverage.response.length > 0) {
-      fail("covers-order", `\`${item}\` stands after a response field`);
+      fail("covers-order", `\`${item}\` follows a response header`);
     }
     if (isRequest) coverage.request.push(item.slice(0, -4));
     else coverage.response.push(item);
@@ -178,10 +178,10 @@ function parseCoverage(value) {
   ]) {
     for (const [at, name] of names.entries()) {
       if (!TOKEN.test(name) || /[A-Z]/.test(name)) {
-        fail("covers-name", `\`${name}\` is not a field name in lower case`);
+        fail("covers-name", `\`${name}\` is not a lowercase header name`);
       }
       if (/^quorate-|^content-digest$/.test(name) || always.includes(name)) {
-        fail("covers-reserved", `\`${name}\` is covered already, or not the service's to cover`);
+        fail("covers-reserved", `\`${name}\` is already covered, or is reserved`);
       }
       names.indexOf(name) === at || fail("covers-twice", `\`${name}\` is named twice`);
     }
@@ -195,7 +195,7 @@ function parseCoverage(value) {
 function entryFacts(fields) {
   const readHeader = (name, read) => {
     const value = read(required(fields, name));
-    return value ?? fail("field-malformed", `the field \`${name}\` is malformed`);
+    return value ?? fail("field-malformed", `the header \`${name}\` is malformed`);
   };
   return {
     index: readHeader("quorate-index", number),
@@ -230,10 +230,10 @@ async function entryText({ index, epoch, time, state, salt }, lines) {
 function parseProof(fields) {
   const bytes = byteSequence(required(fields, "quorate-proof"));
   const text = bytes && utf8(bytes);
-  text !== undefined || fail("field-malformed", "the field `quorate-proof` is malformed");
+  text !== undefined || fail("field-malformed", "the header `quorate-proof` is malformed");
   bytes.length <= MAX.proof || fail("proof-too-long", "the proof has more than 64 KiB");
   const expectForm = (isValid) =>
-    isValid || fail("proof-malformed", "not a tlog-proof of the form used here");
+    isValid || fail("proof-malformed", "the proof is not a tlog-proof in Quorate's format");
   const [front, note] = splitOnce(text, "\n\n");
   expectForm(note !== undefined);
   const [first, second, ...hashes] = front.split("\n");
@@ -250,7 +250,7 @@ function parseProof(fields) {
 /** Parses a C2SP checkpoint: the head's three lines, an empty line, and signature lines. */
 function parseNote(text) {
   const expectForm = (isValid) => isValid || fail("checkpoint-malformed",
-    "not a signed head: three lines, an empty one, and signature lines");
+    "a signed head must have three lines, an empty line, and signature lines");
   const [head, rest] = splitOnce(text, "\n\n");
   expectForm(rest?.endsWith("\n"));
   const [origin, stated, root, ...more] = head.split("\n");
@@ -286,14 +286,14 @@ async function rootOfPath(leaf, { index, size, path }) {
 
 /** Checks that the head belongs to the policy's log, and that a log key and a quorum signed it. */
 async function checkHead(policy, { origin, head, signatures }) {
-  origin === policy.origin || fail("origin-differs", "the head is that of another log");
+  origin === policy.origin || fail("origin-differs", "the head belongs to another log");
   const signed = new Set();
   let isLogSigned = false;
   for (const { name, id, bytes } of signatures) {
     // Unknown keys are ignored. One invalid signature from a known key invalidates the head.
     const known = policy.keys.get(`${name} ${id}`);
     if (known === undefined) continue;
-    const wrong = () => fail("signature-wrong", `the signature of ${name} is wrong`);
+    const wrong = () => fail("signature-wrong", `the signature of ${name} is invalid`);
     const timeBytes = known.kind === LOG ? 0 : 8;
     if (bytes.length !== timeBytes + 64) wrong();
     const time = bytes.subarray(0, timeBytes).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
@@ -303,13 +303,13 @@ async function checkHead(policy, { origin, head, signatures }) {
     if (known.kind === LOG) isLogSigned = true;
     else signed.add(known);
   }
-  isLogSigned || fail("log-signature-missing", "no log of the policy signed the head");
+  isLogSigned || fail("log-signature-missing", "no log key of the policy signed the head");
   const witnesses = witnessesOf(policy.quorum);
   const names = witnesses.filter((key) => signed.has(key)).map((key) => key.name);
   const count = { signers: names.length, replicas: witnesses.length, names };
   if (!isSatisfied(policy.quorum, signed)) {
     const summary = `${count.signers} of ${count.replicas} replicas signed`;
-    fail("quorum-missing", `${summary}, which is no quorum of the policy`);
+    fail("quorum-missing", `${summary}, which is not a quorum of the policy`);
   }
   return count;
 }
@@ -343,7 +343,7 @@ export async function parsePolicy(text) {
   const source = utf8(bytes);
   const isText = source !== undefined && (typeof text !== "string" || source === text);
   if (!isText || !source.endsWith("\n") || /[\x00-\x08\x0b-\x1f\x7f]/.test(source)) {
-    fail("policy-malformed", "the policy is not lines of text");
+    fail("policy-malformed", "the policy must be lines of UTF-8 text that end with LF");
   }
   const policy = new Policy();
   const seen = { keys: new Set(), cosigners: new Set(), members: new Set(), lines: {} };
@@ -361,7 +361,7 @@ async function policyLine(policy, seen, words, wrong) {
   const [kind, name, ...rest] = words;
   const define = (value) => {
     if (name === "none" || policy.names.has(name)) {
-      wrong("policy-name", "a name that stood before, or is reserved");
+      wrong("policy-name", "the name is already used, or is reserved");
     }
     policy.names.set(name, value);
   };
@@ -370,35 +370,35 @@ async function policyLine(policy, seen, words, wrong) {
     const key = await policyKey(policy, seen, name, LOG, wrong);
     const isOrigin = /^[!-*,-.0-@[-~]+\/quorate\/[0-9a-f]{16}\/(bft|hybrid)$/.test(key.name);
     if (!isOrigin || (policy.origin ?? key.name) !== key.name) {
-      wrong("policy-origin", "the log's name is not the one origin");
+      wrong("policy-origin", "the log's name is not an origin, or differs from an earlier one");
     }
     policy.origin = key.name;
   } else if (kind === "witness" && [3, 4].includes(words.length)) {
     const key = await policyKey(policy, seen, rest[0], COSIGNER, wrong);
-    seen.cosigners.has(key.name) && wrong("policy-name", "a cosigner's name that stood before");
+    seen.cosigners.has(key.name) && wrong("policy-name", "the cosigner's name is repeated");
     seen.cosigners.add(key.name);
     define({ key, depth: 0 });
   } else if (kind === "group" && words.length >= 4) {
     define(policyGroup(policy, seen, rest, wrong));
   } else if (kind === "quorum" && words.length === 2) {
-    policy.names.has(name) || wrong("policy-unknown-name", "an unknown name, or `none`");
-    policy.quorum === undefined || wrong("policy-quorum", "a second quorum");
+    policy.names.has(name) || wrong("policy-unknown-name", "the name is unknown, or is `none`");
+    policy.quorum === undefined || wrong("policy-quorum", "the quorum is already defined");
     policy.quorum = policy.names.get(name);
   } else {
-    wrong("policy-malformed", "none of log, witness, group and quorum");
+    wrong("policy-malformed", "expected a log, witness, group or quorum line");
   }
-  seen.lines[kind] <= MAX.lines || wrong("policy-too-many", "more than 1024 lines of a kind");
+  seen.lines[kind] <= MAX.lines || wrong("policy-too-many", "over 1024 lines of one kind");
 }
 
 function policyGroup(policy, seen, [stated, ...members], wrong) {
   const counts = { any: 1n, all: BigInt(members.length) };
   const threshold = Object.hasOwn(counts, stated) ? counts[stated] : number(stated);
   if (threshold === undefined || threshold < 1n || threshold > BigInt(members.length)) {
-    wrong("policy-threshold", "the threshold cannot be met, or asks for nothing");
+    wrong("policy-threshold", "the threshold must be between 1 and the number of members");
   }
   const parts = members.map((member) => {
-    policy.names.has(member) || wrong("policy-unknown-name", "an unknown name, or `none`");
-    seen.members.has(member) && wrong("policy-member-twice", "a member that belongs to a group");
+    policy.names.has(member) || wrong("policy-unknown-name", "the name is unknown, or is `none`");
+    seen.members.has(member) && wrong("policy-member-twice", "the member is already in a group");
     seen.members.add(member);
     return policy.names.get(member);
   });
@@ -415,17 +415,17 @@ async function policyKey(policy, seen, text, kind, wrong) {
   const material = unbase64(encoded ?? "");
   if (!isKeyName(name) || encoded === undefined || !material?.length) malformed();
   if (material[0] !== LOG && material[0] !== COSIGNER) {
-    wrong("key-type", "a verifier key of another type than 0x01 and 0x04");
+    wrong("key-type", "the verifier key's type is neither 0x01 nor 0x04");
   }
   if (material.length !== 33) malformed();
   const bytes = material.subarray(1);
   const hash = await sha256(new TextEncoder().encode(`${name}\n`), material);
   const id = hex(hash.subarray(0, 4));
   id === stated || wrong("key-id", "the verifier key's id is wrong");
-  material[0] === kind || wrong("key-type", "a key of the wrong type");
-  isSoundPoint(bytes) || wrong("key-weak", "a weak key");
+  material[0] === kind || wrong("key-type", "the key has the wrong type");
+  isSoundPoint(bytes) || wrong("key-weak", "the key is weak");
   if (seen.keys.has(hex(bytes)) || policy.keys.has(`${name} ${id}`)) {
-    wrong("key-twice", "a key that stood before");
+    wrong("key-twice", "the key is repeated");
   }
   seen.keys.add(hex(bytes));
   const key = { name, kind, key: bytes };
@@ -449,8 +449,8 @@ export function parseRequest(file) {
   const { start, fields, body } = messageParts(file);
   const [, method, path, query] =
     /^([!#$%&'*+.^_`|~A-Za-z0-9-]+) (\/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP\/1\.1$/.exec(start) ??
-    fail("file-start-line", "the request line is not one of HTTP/1.1 in origin form");
-  valuesOf(fields, "host").length === 1 || fail("file-host", "a request has exactly one Host");
+    fail("file-start-line", "the request line is not HTTP/1.1 in origin form");
+  valuesOf(fields, "host").length === 1 || fail("file-host", "a request needs exactly one Host");
   checkLength(fields, body);
   return { method, path, query: query ?? "?", fields, body };
 }
@@ -459,9 +459,9 @@ export function parseRequest(file) {
 export function parseResponse(file, method) {
   const { start, fields, body } = messageParts(file);
   const [, digits] = /^HTTP\/1\.1 ([0-9]{3}) /.exec(start) ??
-    fail("file-start-line", "the status line is not one of HTTP/1.1");
+    fail("file-start-line", "the status line is not HTTP/1.1");
   digits.startsWith("1") && fail("file-interim", "an interim response was saved");
-  /^[2-5]/.test(digits) || fail("file-start-line", `no status: ${digits}`);
+  /^[2-5]/.test(digits) || fail("file-start-line", `invalid status: ${digits}`);
   const status = Number(digits);
   if (hasBody(method, status)) checkLength(fields, body);
   else if (body.length > 0 || valuesOf(fields, "content-length").length > 1) failLength();
@@ -481,7 +481,7 @@ function messageParts(file) {
     return value !== undefined && TOKEN.test(name) ? [name, trimmed(value)] : malformed();
   });
   if (valuesOf(fields, "transfer-encoding").length > 0) {
-    fail("file-transfer-encoding", "Transfer-Encoding has no place in a saved file");
+    fail("file-transfer-encoding", "a saved file must not have Transfer-Encoding");
   }
   return { start: lines[0], fields, body: file.slice(end + 4) };
 }
@@ -533,7 +533,7 @@ async function importKey(key) {
 
 function subtle() {
   return globalThis.crypto?.subtle ?? fail("webcrypto-unavailable",
-    "no WebCrypto here: a page has it over https, or from localhost");
+    "WebCrypto is unavailable: load the page over https or from localhost");
 }
 
 function littleEndian(bytes) {
@@ -560,9 +560,9 @@ function fail(code, message) {
   throw new NotVerified(code, message);
 }
 
-const failEncoded = () => fail("content-coded", "a coded content cannot be checked");
-const failPartial = () => fail("content-partial", "a part of a content cannot be checked");
-const failLength = () => fail("file-content-length", "Content-Length does not fit the content");
+const failEncoded = () => fail("content-coded", "an encoded body cannot be checked");
+const failPartial = () => fail("content-partial", "a partial body cannot be checked");
+const failLength = () => fail("file-content-length", "Content-Length does not match the body");
 
 const isBytes = (value) => value instanceof Uint8Array;
 const hasBody = (method, status) => method !== "HEAD" && status !== 204 && status !== 304;
@@ -580,12 +580,12 @@ const lowerAscii = (name) => name.replace(/[A-Z]/g, (letter) => letter.toLowerCa
 /** Returns the value of a header that may occur at most once. */
 function single(fields, name) {
   const values = valuesOf(fields, name);
-  values.length < 2 || fail("field-repeated", `the field \`${name}\` is repeated`);
+  values.length < 2 || fail("field-repeated", `the header \`${name}\` is repeated`);
   return values[0];
 }
 
 function required(fields, name) {
-  return single(fields, name) ?? fail("field-missing", `the field \`${name}\` is missing`);
+  return single(fields, name) ?? fail("field-missing", `the header \`${name}\` is missing`);
 }
 
 /** Splits at the first separator. The second part is undefined if there is no separator. */

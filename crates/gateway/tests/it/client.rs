@@ -28,7 +28,7 @@ impl Client {
 
     /// Reads the next response.
     pub(crate) async fn read(&mut self, method: &str) -> ReceivedResponse {
-        self.try_read(method).await.expect("the connection ended without an answer")
+        self.try_read(method).await.expect("the connection ended without a response")
     }
 
     /// Reads the next response. Returns `None` if the connection ends before its first byte.
@@ -38,7 +38,7 @@ impl Client {
                 let response: Vec<u8> = self.bytes.drain(..length).collect();
                 let text = String::from_utf8_lossy(&response);
                 return Some(parse_response(&response, method).unwrap_or_else(|error| {
-                    panic!("not an answer ({error}): {text}");
+                    panic!("not a response ({error}): {text}");
                 }));
             }
             if !self.read_more().await {
@@ -112,7 +112,7 @@ pub(crate) fn problem(response: &ReceivedResponse) -> (u16, String) {
 pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
     let mut values = response.fields.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
     let value = values.next().map(|(_, value)| value.as_str());
-    assert!(values.next().is_none(), "{name} stands twice");
+    assert!(values.next().is_none(), "{name} is repeated");
     value
 }
 

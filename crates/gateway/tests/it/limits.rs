@@ -132,7 +132,7 @@ async fn a_connection_above_the_limit_gets_503() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, served).await.expect("a place that was given back stays taken");
+    timeout(TIMEOUT, served).await.expect("a closed connection still counts towards the limit");
 }
 
 #[tokio::test]

@@ -109,7 +109,7 @@ fn measure(name: &str, server: &ServerThread, request: &[u8]) -> f64 {
     let served = count.load(Relaxed) as f64;
     let rate = served / started.elapsed().as_secs_f64();
     let cost_us = (server.busy_ns() - busy) / 1_000.0 / served;
-    println!("{name}: {rate:.0} requests/s, {cost_us:.1} us of the server's thread each");
+    println!("{name}: {rate:.0} requests/s, {cost_us:.1} us of server CPU time each");
     cost_us
 }
 
@@ -157,9 +157,9 @@ fn the_gateway_alone_is_measured_slow() {
             tokio::spawn(connection);
         }
     });
-    let library = measure("the library alone, 3,000 bytes", &plain, request.as_bytes());
+    let library = measure("hyper alone, 3,000 bytes", &plain, request.as_bytes());
     let total = measure("the gateway", &gateway, request.as_bytes());
-    println!("the gateway adds {:.1} us a request", total - library);
+    println!("the gateway adds {:.1} us per request", total - library);
     // The bound is ten times the measured cost, so only a gross regression exceeds it.
     assert!(total < 500.0);
 }

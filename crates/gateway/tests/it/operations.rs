@@ -43,7 +43,7 @@ impl OperationsBackend for Node {
 
     async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {
         if self.production {
-            return Err(codes::FAULTS_REFUSED.refusal("this is no development cluster"));
+            return Err(codes::FAULTS_REFUSED.refusal("this is not a development cluster"));
         }
         *self.fault.lock().unwrap() = fault;
         Ok(())

@@ -144,7 +144,7 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
     assert!(gateway.tls.reload().unwrap());
     assert_eq!(gateway.presented().await, "two");
     gateway.round_trip(&mut open).await;
-    assert_eq!(presented(&open), "one", "what is open goes on as it began");
+    assert_eq!(presented(&open), "one", "an open connection keeps its certificate");
     let (one, one_key) = (fixture("one.pem"), fixture("one.key.pem"));
     let broken: [(&[u8], &[u8], &str); 5] = [
         (b"no certificate", &one_key, "tls-malformed"),
@@ -157,7 +157,7 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
     for (certificate, key, code) in broken {
         gateway.write(certificate, key);
         assert_eq!(gateway.tls.reload().unwrap_err().code(), code);
-        assert!(!gateway.tls.reload().unwrap(), "it is said once");
+        assert!(!gateway.tls.reload().unwrap(), "an error is reported only once");
         assert_eq!(gateway.presented().await, "two");
     }
     fs::remove_file(gateway.dir.path().join("key.pem")).unwrap();

@@ -168,7 +168,7 @@ async fn an_idle_http_2_connection_is_closed() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(crate::client::TIMEOUT, gone).await.expect("it stays open");
+    tokio::time::timeout(crate::client::TIMEOUT, gone).await.expect("the connection stays open");
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn an_http_2_client_with_a_closed_window_is_disconnected() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(crate::client::TIMEOUT, gone).await.expect("it stays open");
+    tokio::time::timeout(crate::client::TIMEOUT, gone).await.expect("the connection stays open");
     drop(held);
 }
 
