@@ -109,7 +109,7 @@ impl Admission {
         if head.version == Version::HTTP_2 {
             self.check_size(head)?;
         }
-        self.check_target(head)?;
+        framing::check_target(head.method.as_str(), target(head))?;
         match self.host(head) {
             // Load balancers send no host, or their target's address. That is safe here, because
             // the response has no proof and is the same for every client.
@@ -126,9 +126,8 @@ impl Admission {
     pub(crate) fn parse_head(&self, head: &Parts) -> Result<PartialRequest, Refusal> {
         let headers = &head.headers;
         check_unsupported(headers)?;
-        let target = head.uri.path_and_query().map_or("", |target| target.as_str());
-        let (path, query) =
-            split_target(target).ok_or_else(|| target_form("the target is not a path"))?;
+        let (path, query) = split_target(target(head))
+            .ok_or_else(|| codes::TARGET_FORM.refusal("the target is not a path"))?;
         if leads_to(&self.internal_paths, path) {
             let detail = "only replicas may call this path of the service";
             return Err(codes::COPY_OWN_PATH.refusal(detail));
@@ -175,7 +174,7 @@ impl Admission {
     }
 
     fn check_size(&self, head: &Parts) -> Result<(), Refusal> {
-        let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+        let target = target(head).len();
         let line =
             |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 4;
         let length = target + head.headers.iter().map(line).sum::<usize>();
@@ -184,11 +183,6 @@ impl Admission {
             return Err(framing::too_many_headers(self.header_lines_max));
         }
         Ok(())
-    }
-
-    fn check_target(&self, head: &Parts) -> Result<(), Refusal> {
-        let target = head.uri.path_and_query().map_or("", |target| target.as_str());
-        framing::check_target(head.method.as_str(), target)
     }
 
     /// Checks and returns the host that the request names. HTTP/1.0 may omit it.
@@ -251,14 +245,12 @@ impl Admission {
 
     /// Returns the header lines that a relay forwards in addition to the covered ones.
     fn relayed_headers(&self, headers: &HeaderMap) -> Result<Vec<(String, String)>, Refusal> {
-        let hop_by_hop = connection_options(headers);
+        let is_hop_by_hop = hop_by_hop_test(headers);
         let is_dropped = |name: &HeaderName| {
             RELAY_DROPPED_HEADERS.contains(&name.as_str())
                 || name.as_str().starts_with("quorate-")
                 || self.covered_names.contains(name)
-                || hop_by_hop
-                    .iter()
-                    .any(|hop_by_hop| name.as_str().eq_ignore_ascii_case(hop_by_hop))
+                || is_hop_by_hop(name.as_str())
         };
         let relayed = headers.iter().filter(|(name, _)| !is_dropped(name));
         relayed
@@ -332,10 +324,11 @@ fn ascii_value<'a>(name: &HeaderName, value: &'a HeaderValue) -> Result<&'a str,
     Ok(text.trim_matches([' ', '\t']))
 }
 
-/// Returns the header names that `Connection` lists as hop-by-hop.
-fn connection_options(headers: &HeaderMap) -> Vec<&str> {
+/// Returns a test for the header names that `Connection` lists as hop-by-hop.
+fn hop_by_hop_test(headers: &HeaderMap) -> impl Fn(&str) -> bool {
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim).collect()
+    let options: Vec<_> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
+    move |name| options.iter().any(|option| name.eq_ignore_ascii_case(option))
 }
 
 /// Returns the headers that the service gets in addition to the covered ones, sorted by name. Drops
@@ -344,11 +337,8 @@ fn additional_headers<'a>(
     headers: &'a HeaderMap,
     rules: FieldRules<'a>,
 ) -> impl Iterator<Item = (String, String)> + use<'a> {
-    let hop_by_hop = connection_options(headers);
-    let passes = |name: &str| {
-        rules.is_further(name)
-            && !hop_by_hop.iter().any(|hop_by_hop| name.eq_ignore_ascii_case(hop_by_hop))
-    };
+    let is_hop_by_hop = hop_by_hop_test(headers);
+    let passes = |name: &str| rules.is_further(name) && !is_hop_by_hop(name);
     let values = headers.iter().filter(|(name, _)| passes(name.as_str()));
     let values = values.filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
     joined_fields(values).into_iter()
@@ -364,18 +354,9 @@ fn joined_list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>,
 
 /// Joins the crumbs of an HTTP/2 cookie (RFC 9113, section 8.2.3).
 fn joined_cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
-    let mut joined: Option<String> = None;
-    for crumb in headers.get_all(COOKIE) {
-        let crumb = ascii_value(&COOKIE, crumb)?;
-        match &mut joined {
-            Some(joined) => {
-                joined.push_str("; ");
-                joined.push_str(crumb);
-            }
-            None => joined = Some(crumb.to_owned()),
-        }
-    }
-    Ok(joined)
+    let crumbs = headers.get_all(COOKIE).iter().map(|crumb| ascii_value(&COOKIE, crumb));
+    let crumbs = crumbs.collect::<Result<Vec<_>, _>>()?;
+    Ok((!crumbs.is_empty()).then(|| crumbs.join("; ")))
 }
 
 fn random_salt() -> Result<Salt, Refusal> {
@@ -384,8 +365,8 @@ fn random_salt() -> Result<Salt, Refusal> {
     Ok(Salt(salt))
 }
 
-fn target_form(detail: &str) -> Refusal {
-    codes::TARGET_FORM.refusal(detail)
+fn target(head: &Parts) -> &str {
+    head.uri.path_and_query().map_or("", |target| target.as_str())
 }
 
 fn refusal_for(fault: &RequestFault) -> Refusal {

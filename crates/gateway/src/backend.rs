@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_proof::Policy;
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
-use std::{future::Future, path::PathBuf};
+use std::path::PathBuf;
 
 /// The replica behind a gateway. A clone is a handle to the same replica.
 pub trait Backend: Clone + Send + Sync + 'static {

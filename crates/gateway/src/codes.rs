@@ -23,10 +23,7 @@ impl Code {
     #[must_use]
     pub fn refusal(&self, detail: impl Into<String>) -> Refusal {
         let refusal = Refusal::new(self.status, self.name, detail);
-        match self.retry_after_s {
-            Some(seconds) => refusal.retry_after(seconds),
-            None => refusal,
-        }
+        Refusal { retry_after_s: self.retry_after_s, ..refusal }
     }
 }
 

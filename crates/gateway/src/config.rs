@@ -3,7 +3,7 @@
 use crate::{framing::HEADER_LINES_MAX, limits::Limits};
 use http::{HeaderName, HeaderValue, header};
 use quorate_proof::{ChainRules, Coverage, PublicUrl};
-use std::{error::Error, fmt};
+use thiserror::Error;
 
 /// The configuration of a gateway.
 #[derive(Clone, Debug)]
@@ -29,16 +29,9 @@ pub struct GatewayConfig {
 }
 
 /// The reason why a configuration is invalid.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[error("{0}")]
 pub struct ConfigError(String);
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl Error for ConfigError {}
 
 impl GatewayConfig {
     /// Creates a configuration with default limits, and without aliases or additional headers.

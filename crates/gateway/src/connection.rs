@@ -19,7 +19,6 @@ use quorate_types::Refusal;
 use std::{
     convert::Infallible,
     error::Error,
-    future::Future,
     pin::pin,
     sync::{
         Arc,

@@ -4,10 +4,8 @@
 use crate::{
     backend::Submitted,
     config::GatewayConfig,
-    response::{ResponseWriter, without_proof},
+    response::{Reply, ResponseWriter, without_proof},
 };
-use bytes::Bytes;
-use http::Response;
 use quorate_types::{self as types, Refusal};
 
 /// Builds responses with and without their proofs.
@@ -25,23 +23,15 @@ impl Answers {
     ///
     /// # Errors
     /// A refusal if the response is not valid HTTP.
-    pub fn proven(
-        &self,
-        submitted: Submitted,
-        method: &str,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
-        self.0.proven(submitted, method, None, None)
+    pub fn proven(&self, submitted: Submitted, method: &str) -> Result<Reply, Refusal> {
+        self.0.certified(submitted.proven, Some(submitted.timing), method, None, None)
     }
 
     /// Builds the same response without the proof headers.
     ///
     /// # Errors
     /// As [`Self::proven`].
-    pub fn bare(
-        &self,
-        response: types::Response,
-        method: &str,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
+    pub fn bare(&self, response: types::Response, method: &str) -> Result<Reply, Refusal> {
         without_proof(response, method)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{
 #[derive(Clone, Debug)]
 pub struct Counters(Arc<Inner>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
     quota: Arc<Quota>,
     requests: AtomicU64,
@@ -24,13 +24,7 @@ struct Inner {
 impl Counters {
     pub(crate) fn new(quota: Arc<Quota>) -> Self {
         let refused = (0..=codes::ALL.len()).map(|_| AtomicU64::new(0)).collect();
-        Self(Arc::new(Inner {
-            quota,
-            requests: AtomicU64::new(0),
-            proven: AtomicU64::new(0),
-            refused,
-            rejected_connections: AtomicU64::new(0),
-        }))
+        Self(Arc::new(Inner { quota, refused, ..Inner::default() }))
     }
 
     /// Returns the number of requests received.
@@ -70,18 +64,13 @@ impl Counters {
 
     /// Like [`Self::write_metrics`], but starts each name with `prefix`.
     pub fn write_metrics_of(&self, prefix: &str, out: &mut String) {
-        let rejected_connections = self.0.rejected_connections.load(Relaxed);
+        let rejected = self.0.rejected_connections.load(Relaxed);
         for (name, kind, help, value) in [
             ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),
             ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
             ("requests_total", Kind::Counter, "Requests received.", self.requests()),
             ("proven_total", Kind::Counter, "Responses sent with a proof.", self.proven()),
-            (
-                "turned_away_total",
-                Kind::Counter,
-                "Connections above the limit.",
-                rejected_connections,
-            ),
+            ("turned_away_total", Kind::Counter, "Connections above the limit.", rejected),
         ] {
             single(out, &format!("{prefix}_{name}"), kind, help, value);
         }

@@ -10,7 +10,7 @@ use crate::{
     counters::Counters,
     limits::Limits,
     quota::{BodyPermit, Quota},
-    response::ResponseWriter,
+    response::{Reply, ResponseWriter},
     server::Server,
     tls::Tls,
     well_known::PUBLIC_URLS,
@@ -24,23 +24,12 @@ use http::{
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as _, Incoming};
 use quorate_types::{Refusal, Request};
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// The limits for discarding the body of a refused request in order to keep the connection.
 const DISCARD_BYTES_MAX: u64 = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// A response's head and body, and the request that stays in progress until they are sent.
-pub(crate) type Reply = (Response<()>, Bytes, Option<InFlightRequest>);
-
-/// The result of checking a request's head.
-pub(crate) enum Opened {
-    /// The head was enough to respond.
-    Reply(Reply),
-    /// The request is admitted, and counts as in progress.
-    InFlightRequest(InFlightRequest),
-}
 
 /// The state that the requests of one listener share.
 pub(crate) struct Frontend {
@@ -78,32 +67,25 @@ impl Frontend {
         }
     }
 
-    /// Checks a request's head, and either responds at once or admits the request.
-    pub(crate) fn open(
+    /// Checks a request's head. Returns the response if the request needs no handler.
+    pub(crate) fn check_head(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Connection,
         head: &Parts,
-    ) -> Result<Opened, Refusal> {
-        // The guard replaces a refused head with a placeholder that has this path.
-        if head.uri.path() == "*"
-            && let Some(refusal) = connection.pending_refusal.take()
-        {
-            return Err(refusal);
-        }
+    ) -> Result<Option<Reply>, Refusal> {
+        connection.pending_refusal.check(&head.uri)?;
         self.admission.check(head)?;
         if admission::is_preflight(head) {
-            let response = self.writer.preflight(head.headers.get(ORIGIN));
-            return Ok(Opened::Reply((response, Bytes::new(), None)));
+            return Ok(Some((self.writer.preflight(head.headers.get(ORIGIN)), Bytes::new())));
         }
         if head.uri.path() == PUBLIC_URLS
             && matches!(head.method, Method::GET | Method::HEAD)
             && let Some(urls) = self.admission.public_urls()
         {
             let page = Fetched { content_type: "text/plain; charset=utf-8", body: urls.into() };
-            let (response, bytes) = self.writer.resource(page, false, head.headers.get(ORIGIN));
-            return Ok(Opened::Reply((response, bytes, None)));
+            return Ok(Some(self.writer.resource(page, false, head.headers.get(ORIGIN))));
         }
-        Ok(Opened::InFlightRequest(connection.start_request()?))
+        Ok(None)
     }
 
     /// Reads the body, and returns the complete request.
@@ -121,10 +103,9 @@ impl Frontend {
             let (compressed, bytes_max) = (request.body, self.limits.body_bytes_max);
             body_permit.reserve(length.saturating_add(bytes_max), &self.limits)?;
             let task = tokio::task::spawn_blocking(move || coding::gunzip(&compressed, bytes_max));
-            let plain = task.await.map_err(|error| {
+            request.body = task.await.map_err(|error| {
                 codes::NOT_READY.refusal(format!("cannot decompress the body: {error}"))
-            })?;
-            request.body = plain?;
+            })??;
         }
         Ok(request)
     }
@@ -132,13 +113,13 @@ impl Frontend {
     /// Converts the result of a request to the HTTP response.
     pub(crate) async fn finish(
         &self,
-        result: Result<Reply, Refusal>,
+        result: Result<(Reply, Option<InFlightRequest>), Refusal>,
         head: &Parts,
         body: &mut Incoming,
     ) -> Response<Full<Bytes>> {
-        let (mut response, mut bytes, in_flight) = match result {
+        let ((mut response, mut bytes), in_flight) = match result {
             Ok(reply) => reply,
-            Err(refusal) => self.refuse(&refusal, head, body).await,
+            Err(refusal) => (self.refuse(&refusal, head, body).await, None),
         };
         if head.method == Method::HEAD && !bytes.is_empty() {
             // hyper would send the body over HTTP/2, which is a protocol error.
@@ -166,7 +147,7 @@ impl Frontend {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
         }
-        (response, bytes, None)
+        (response, bytes)
     }
 
     /// Reads the whole body, within the size limit and the timeout. Drops trailers.
@@ -213,25 +194,33 @@ impl Frontend {
     }
 }
 
-/// Awaits `future`, and keeps the request counted until it completes.
-///
-/// An HTTP/2 client can reset its stream and open another at no cost. The request continues after
-/// the reset, so it must stay counted, or nothing would limit a client's requests in progress.
-pub(crate) async fn run_to_completion<T: Send + 'static>(
-    version: Version,
-    in_flight: InFlightRequest,
-    body_permit: BodyPermit,
-    future: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-) -> Result<(T, InFlightRequest), Refusal> {
-    let task = async move { future.await.map(|answer| (answer, in_flight, body_permit)) };
-    let result = if version == Version::HTTP_2 {
-        tokio::spawn(task).await.map_err(|error| {
-            codes::NOT_READY.refusal(format!("the task of this request failed: {error}"))
-        })?
-    } else {
-        task.await
-    };
-    result.map(|(answer, in_flight, _)| (answer, in_flight))
+/// The quota that a request holds while a handler forwards it.
+pub(crate) struct Permits {
+    pub(crate) version: Version,
+    pub(crate) in_flight: InFlightRequest,
+    pub(crate) _body_permit: BodyPermit,
+}
+
+impl Permits {
+    /// Awaits `future`, and keeps the request counted until it completes.
+    ///
+    /// An HTTP/2 client can reset its stream and open another at no cost. The request continues
+    /// after the reset, so it must stay counted, or a client's requests would have no limit.
+    pub(crate) async fn hold_during<T: Send + 'static>(
+        self,
+        future: impl Future<Output = Result<T, Refusal>> + Send + 'static,
+    ) -> Result<(T, InFlightRequest), Refusal> {
+        let version = self.version;
+        let task = async move { future.await.map(|output| (output, self)) };
+        let (output, permits) = if version == Version::HTTP_2 {
+            tokio::spawn(task).await.map_err(|error| {
+                codes::NOT_READY.refusal(format!("the task of this request failed: {error}"))
+            })??
+        } else {
+            task.await?
+        };
+        Ok((output, permits.in_flight))
+    }
 }
 
 /// Discards the rest of a body if it is small and arrives quickly. Returns whether it did.

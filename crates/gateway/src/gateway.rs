@@ -1,22 +1,18 @@
 //! The gateway in front of a replica: submits each request, and responds with a proof.
 
 use crate::{
-    admission::HeaderFilter,
     backend::{Backend, Fetched, Submitted},
     codes,
     config::{ConfigError, GatewayConfig},
-    connection::InFlightRequest,
-    frontend::{Frontend, Reply, run_to_completion},
-    listener::{Handler, Listener},
-    response::ProofPreference,
+    frontend::Permits,
+    listener::{Call, Forwarded, Handler, Listener},
+    response::{ProofPreference, Reply},
     well_known::{self, Page},
 };
-use bytes::Bytes;
-use http::{HeaderValue, Method, Response, header::ORIGIN, request::Parts};
-use hyper::body::Incoming;
 use quorate_proof::certificate::with_certificate;
-use quorate_types::{self as types, Refusal};
+use quorate_types::{Refusal, Request};
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// An HTTP gateway in front of one replica.
 pub type Gateway<B> = Listener<ReplicaHandler<B>>;
@@ -37,93 +33,62 @@ impl<B: Backend> Gateway<B> {
 }
 
 impl<B: Backend> Handler for ReplicaHandler<B> {
-    const HEADER_FILTER: HeaderFilter = HeaderFilter::Covered;
+    async fn page(&self, call: Call<'_>, path: &str) -> Result<Reply, Refusal> {
+        let page = Page::parse(path)?;
+        well_known::check_method(call.head)?;
+        let fetched = match page {
+            Page::Resource(resource) => {
+                let fetched = timeout(call.limits.certify_timeout(), self.backend.fetch(resource));
+                fetched
+                    .await
+                    .map_err(|_| codes::NOT_READY.refusal("the replica does not respond"))??
+            }
+            Page::Status => {
+                let json = serde_json::to_vec(&self.backend.status().await).unwrap_or_default();
+                Fetched { content_type: "application/json", body: json.into() }
+            }
+            Page::Ready => ready(&self.backend).await?,
+        };
+        Ok(call.writer.resource(fetched, page.is_immutable(), call.origin))
+    }
 
-    async fn handle(
-        &self,
-        frontend: &Frontend,
-        head: &Parts,
-        body: &mut Incoming,
-        in_flight: InFlightRequest,
-    ) -> Result<Reply, Refusal> {
-        let origin = head.headers.get(ORIGIN);
-        if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
-            let (response, bytes) = self.well_known_page(frontend, path, head, origin).await?;
-            return Ok((response, bytes, Some(in_flight)));
-        }
-        let mut body_permit = in_flight.body_permit();
-        let request = frontend.read_request(head, body, &mut body_permit).await?;
+    async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
         // A large body must first reach the other replicas, so allow one more second per MiB.
         let transfer_allowance = Duration::from_secs((request.body.len() >> 20) as u64);
-        let timeout = frontend.limits.certify_timeout() + transfer_allowance;
-        let ordering = order(self.backend.clone(), timeout, request);
-        let (mut submitted, in_flight) =
-            run_to_completion(head.version, in_flight, body_permit, ordering).await?;
-        let mut preference = ProofPreference::from_headers(&head.headers);
+        let limit = call.limits.certify_timeout() + transfer_allowance;
+        let ordering = order(self.backend.clone(), limit, request);
+        let (Submitted { mut proven, timing }, in_flight) = permits.hold_during(ordering).await?;
+        let mut preference = ProofPreference::from_headers(&call.head.headers);
         if preference == Some(ProofPreference::Certificate) {
-            let proof = &mut submitted.proven.proof;
-            match self.backend.policy().and_then(|policy| with_certificate(policy, proof)) {
-                Some(shorter) => *proof = shorter,
+            match self.backend.policy().and_then(|policy| with_certificate(policy, &proven.proof)) {
+                Some(shorter) => proven.proof = shorter,
                 None => preference = Some(ProofPreference::Inline),
             }
         }
-        let method = head.method.as_str();
-        let (response, bytes) = frontend.writer.proven(submitted, method, origin, preference)?;
-        frontend.counters.count_proven();
-        Ok((response, bytes, Some(in_flight)))
+        let method = call.head.method.as_str();
+        let reply = call.writer.certified(proven, Some(timing), method, call.origin, preference)?;
+        Ok((reply, in_flight))
     }
 }
 
-impl<B: Backend> ReplicaHandler<B> {
-    async fn well_known_page(
-        &self,
-        frontend: &Frontend,
-        path: &str,
-        head: &Parts,
-        origin: Option<&HeaderValue>,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
-        let page = Page::parse(path)?;
-        if !matches!(head.method, Method::GET | Method::HEAD) {
-            return Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD"));
-        }
-        let fetched = match page {
-            Page::Resource(resource) => {
-                let timeout = frontend.limits.certify_timeout();
-                let fetched = tokio::time::timeout(timeout, self.backend.fetch(resource)).await;
-                fetched.map_err(|_| codes::NOT_READY.refusal("the replica does not respond"))??
-            }
-            Page::Status => {
-                let status = serde_json::to_vec(&self.backend.status().await);
-                Fetched {
-                    content_type: "application/json",
-                    body: status.unwrap_or_default().into(),
-                }
-            }
-            Page::Ready => self.ready().await?,
-        };
-        Ok(frontend.writer.resource(fetched, page.is_immutable(), origin))
+async fn ready(backend: &impl Backend) -> Result<Fetched, Refusal> {
+    let status = backend.status().await;
+    if status.ready {
+        return Ok(Fetched { content_type: "text/plain; charset=utf-8", body: "ready\n".into() });
     }
-
-    async fn ready(&self) -> Result<Fetched, Refusal> {
-        let status = self.backend.status().await;
-        if status.ready {
-            return Ok(well_known::ready());
-        }
-        let reason = status.reason.unwrap_or_else(|| "the replica is not ready".to_owned());
-        let code = status.reason_code.as_deref().and_then(codes::explain);
-        Err(code.unwrap_or(&codes::NOT_READY).refusal(reason))
-    }
+    let reason = status.reason.unwrap_or_else(|| "the replica is not ready".to_owned());
+    let code = status.reason_code.as_deref().and_then(codes::explain);
+    Err(code.unwrap_or(&codes::NOT_READY).refusal(reason))
 }
 
-/// Submits the request, and refuses with `certify-timeout` after `timeout`.
+/// Submits the request, and refuses with `certify-timeout` after `limit`.
 async fn order<B: Backend>(
     backend: B,
-    timeout: Duration,
-    request: types::Request,
+    limit: Duration,
+    request: Request,
 ) -> Result<Submitted, Refusal> {
-    let submitted = tokio::time::timeout(timeout, backend.submit(request)).await;
-    submitted.unwrap_or_else(|_| {
-        let detail = format!("no certified response within {} ms", timeout.as_millis());
-        Err(codes::CERTIFY_TIMEOUT.refusal(detail))
-    })
+    timeout(limit, backend.submit(request)).await.map_err(|_| {
+        let detail = format!("no certified response within {} ms", limit.as_millis());
+        codes::CERTIFY_TIMEOUT.refusal(detail)
+    })?
 }

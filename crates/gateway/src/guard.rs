@@ -13,7 +13,6 @@ use crate::{
 use bytes::{Buf, BytesMut};
 use quorate_types::Refusal;
 use std::{
-    future::Future,
     io,
     pin::{Pin, pin},
     sync::{
@@ -51,8 +50,12 @@ const LINGER_BYTES: usize = 64 << 20;
 pub(crate) struct PendingRefusal(Arc<Mutex<Option<Refusal>>>);
 
 impl PendingRefusal {
-    pub(crate) fn take(&self) -> Option<Refusal> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    /// Fails with the stored refusal if `uri` is that of the guard's placeholder.
+    pub(crate) fn check(&self, uri: &http::Uri) -> Result<(), Refusal> {
+        if uri.path() != "*" {
+            return Ok(());
+        }
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
     }
 
     fn put(&self, refusal: Refusal) {
@@ -116,8 +119,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
             buffer: BytesMut::new(),
             released: 0,
             stage: Stage::DetectVersion,
-            read_timer: Timer::default(),
-            write_timer: Timer::default(),
+            read_timer: Timer::UNARMED,
+            write_timer: Timer::UNARMED,
             linger: Linger::Open,
         }
     }
@@ -338,13 +341,9 @@ struct Timer<W> {
     armed_for: Option<W>,
 }
 
-impl<W> Default for Timer<W> {
-    fn default() -> Self {
-        Self { sleep: None, armed_for: None }
-    }
-}
-
 impl<W: Copy + PartialEq> Timer<W> {
+    const UNARMED: Self = Self { sleep: None, armed_for: None };
+
     /// Becomes ready when `timeout` has passed since the first poll for this wait.
     fn poll(&mut self, cx: &mut Context<'_>, wait: W, timeout: Duration) -> Poll<()> {
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));

@@ -8,30 +8,56 @@ use crate::{
     config::{ConfigError, GatewayConfig},
     connection::{Connection, InFlightRequest, Responder},
     counters::Counters,
-    frontend::{Frontend, Opened, Reply},
+    frontend::{Frontend, Permits},
+    limits::Limits,
+    response::{Reply, ResponseWriter},
     tls::Tls,
+    well_known,
 };
 use bytes::Bytes;
-use http::{Request, Response, request::Parts};
+use http::{HeaderValue, Request, Response, header::ORIGIN, request::Parts};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use quorate_types::Refusal;
+use quorate_types::{self as types, Refusal};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// Produces the response to a request whose head the listener has admitted.
 pub(crate) trait Handler: Send + Sync + 'static {
     /// The request headers that the handler gets.
-    const HEADER_FILTER: HeaderFilter;
+    const HEADER_FILTER: HeaderFilter = HeaderFilter::Covered;
 
-    /// Reads the request's body, and responds.
-    fn handle(
+    /// Applies the handler's own checks, before the listener reads the body.
+    fn check(&self, _call: Call<'_>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Returns the page at `path` under `/.well-known/quorate/`.
+    fn page(
         &self,
-        frontend: &Frontend,
-        head: &Parts,
-        body: &mut Incoming,
-        in_flight: InFlightRequest,
+        call: Call<'_>,
+        path: &str,
     ) -> impl Future<Output = Result<Reply, Refusal>> + Send;
+
+    /// Forwards a request for the service, and returns the response with its proof.
+    fn forward(
+        &self,
+        call: Call<'_>,
+        request: types::Request,
+        permits: Permits,
+    ) -> impl Future<Output = Forwarded> + Send;
+}
+
+/// The service's response, and the request that stays in progress until it is sent.
+pub(crate) type Forwarded = Result<(Reply, InFlightRequest), Refusal>;
+
+/// The context in which a handler responds to one request.
+#[derive(Clone, Copy)]
+pub(crate) struct Call<'a> {
+    pub(crate) head: &'a Parts,
+    pub(crate) origin: Option<&'a HeaderValue>,
+    pub(crate) writer: &'a ResponseWriter,
+    pub(crate) limits: &'a Limits,
 }
 
 /// An HTTP server for clients. A clone is a handle to the same server.
@@ -75,6 +101,31 @@ impl<H: Handler> Listener<H> {
     ) {
         self.0.frontend.server(self.clone(), Some(tls)).serve(socket, shutdown).await;
     }
+
+    async fn handle(
+        &self,
+        connection: &Arc<Connection>,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<(Reply, Option<InFlightRequest>), Refusal> {
+        let Shared { handler, frontend } = &*self.0;
+        if let Some(reply) = frontend.check_head(connection, head)? {
+            return Ok((reply, None));
+        }
+        let in_flight = connection.start_request()?;
+        let origin = head.headers.get(ORIGIN);
+        let call = Call { head, origin, writer: &frontend.writer, limits: &frontend.limits };
+        handler.check(call)?;
+        if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
+            return Ok((handler.page(call, path).await?, Some(in_flight)));
+        }
+        let mut body_permit = in_flight.body_permit();
+        let request = frontend.read_request(head, body, &mut body_permit).await?;
+        let permits = Permits { version: head.version, in_flight, _body_permit: body_permit };
+        let (reply, in_flight) = handler.forward(call, request, permits).await?;
+        frontend.counters.count_proven();
+        Ok((reply, Some(in_flight)))
+    }
 }
 
 impl<H: Handler> Responder for Listener<H> {
@@ -85,16 +136,10 @@ impl<H: Handler> Responder for Listener<H> {
         connection: Arc<Connection>,
         request: Request<Incoming>,
     ) -> Response<Full<Bytes>> {
-        let Shared { handler, frontend } = &*self.0;
+        let frontend = &self.0.frontend;
         frontend.counters.count_request();
         let (head, mut body) = request.into_parts();
-        let result = match frontend.open(&connection, &head) {
-            Ok(Opened::InFlightRequest(in_flight)) => {
-                handler.handle(frontend, &head, &mut body, in_flight).await
-            }
-            Ok(Opened::Reply(reply)) => Ok(reply),
-            Err(refusal) => Err(refusal),
-        };
+        let result = self.handle(&connection, &head, &mut body).await;
         frontend.finish(result, &head, &mut body).await
     }
 }

@@ -33,7 +33,7 @@ use axum::{
 use hyper::body::{Body as _, Incoming};
 use quorate_types::Refusal;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{future::Future, net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, time::timeout};
 use tower::ServiceExt as _;
 
@@ -162,9 +162,7 @@ impl Responder for Operations {
         connection: Arc<Connection>,
         request: http::Request<Incoming>,
     ) -> Response {
-        if request.uri().path() == "*"
-            && let Some(refusal) = connection.pending_refusal.take()
-        {
+        if let Err(refusal) = connection.pending_refusal.check(request.uri()) {
             return problem_response(&refusal);
         }
         let Ok(response) = self.0.clone().oneshot(request).await;
@@ -172,11 +170,26 @@ impl Responder for Operations {
     }
 }
 
-async fn readyz<B: OperationsBackend>(State(backend): State<B>) -> Response {
-    match backend.ready().await {
-        Ok(()) => "ready\n".into_response(),
-        Err(refusal) => problem_response(&refusal),
+/// A refusal that a route returns as a problem document.
+struct Problem(Refusal);
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        Self(refusal)
     }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        problem_response(&self.0)
+    }
+}
+
+type Routed = Result<Response, Problem>;
+
+async fn readyz<B: OperationsBackend>(State(backend): State<B>) -> Routed {
+    backend.ready().await?;
+    Ok("ready\n".into_response())
 }
 
 async fn metrics<B: OperationsBackend>(State(backend): State<B>) -> Response {
@@ -184,15 +197,14 @@ async fn metrics<B: OperationsBackend>(State(backend): State<B>) -> Response {
     ([(header::CONTENT_TYPE, content_type)], backend.metrics_text()).into_response()
 }
 
-async fn status<B: OperationsBackend>(State(backend): State<B>) -> Response {
+async fn status<B: OperationsBackend>(State(backend): State<B>) -> Routed {
     json_response(&backend.status().await)
 }
 
-fn json_response(value: &impl Serialize) -> Response {
-    match serde_json::to_vec(value) {
-        Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
-        Err(error) => problem_response(&codes::NOT_READY.refusal(error.to_string())),
-    }
+fn json_response(value: &impl Serialize) -> Routed {
+    let json = serde_json::to_vec(value);
+    let json = json.map_err(|error| codes::NOT_READY.refusal(error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
 async fn ui_file(Path(name): Path<String>) -> Response {
@@ -200,69 +212,50 @@ async fn ui_file(Path(name): Path<String>) -> Response {
 }
 
 /// Serves the policy and the log, for `/ui`.
-async fn published<B: OperationsBackend>(
-    State(backend): State<B>,
-    Path(path): Path<String>,
-) -> Response {
-    let resource = match Page::parse(&path) {
-        Ok(
-            Page::Resource(Fetch::Proof(_) | Fetch::Exchange(_) | Fetch::Engine(_))
-            | Page::Status
-            | Page::Ready,
-        ) => {
-            return not_found();
-        }
-        Ok(Page::Resource(resource)) => resource,
-        Err(refusal) => return problem_response(&refusal),
+async fn published<B: OperationsBackend>(State(backend): State<B>, path: Path<String>) -> Routed {
+    let resource = match Page::parse(&path)? {
+        Page::Resource(Fetch::Proof(_) | Fetch::Exchange(_) | Fetch::Engine(_))
+        | Page::Status
+        | Page::Ready => return Ok(not_found()),
+        Page::Resource(resource) => resource,
     };
-    match backend.published(resource).await {
-        Ok(Fetched { content_type, body }) => {
-            let headers = [
-                (header::CONTENT_TYPE, content_type),
-                (header::CACHE_CONTROL, "no-cache"),
-                (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            ];
-            (headers, body).into_response()
-        }
-        Err(refusal) => problem_response(&refusal),
-    }
+    let Fetched { content_type, body } = backend.published(resource).await?;
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    Ok((headers, body).into_response())
 }
 
 fn not_found() -> Response {
     problem_response(&codes::NOT_FOUND.refusal("there is no such page"))
 }
 
-async fn set_fault<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
-    match read_json(request, FAULT_BYTES_MAX).await {
-        Ok(fault) => empty_response(backend.set_fault(Some(fault)).await),
-        Err(refusal) => problem_response(&refusal),
-    }
+async fn set_fault<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Routed {
+    backend.set_fault(Some(read_json(request, FAULT_BYTES_MAX).await?)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn deploy<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
-    let taken = match read_json(request, VERSION_BYTES_MAX).await {
-        Ok(version) => backend.deploy(version).await,
-        Err(refusal) => Err(refusal),
-    };
-    match taken {
-        Ok(taken) => json_response(&taken),
-        Err(refusal) => problem_response(&refusal),
-    }
+async fn clear_fault<B: OperationsBackend>(State(backend): State<B>) -> Routed {
+    backend.set_fault(None).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn accept<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Response {
-    let recorded = match read_json(request, VERSION_BYTES_MAX).await {
-        Ok(acceptance) => backend.accept(acceptance).await,
-        Err(refusal) => Err(refusal),
-    };
-    recorded.map_or_else(|refusal| problem_response(&refusal), |recorded| json_response(&recorded))
+async fn deploy<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Routed {
+    let version = read_json(request, VERSION_BYTES_MAX).await?;
+    json_response(&backend.deploy(version).await?)
+}
+
+async fn accept<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Routed {
+    let acceptance = read_json(request, VERSION_BYTES_MAX).await?;
+    json_response(&backend.accept(acceptance).await?)
 }
 
 async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> Result<T, Refusal> {
     // A web page can send other content types across origins without a preflight.
-    let content_type =
-        request.headers().get(header::CONTENT_TYPE).map(|content_type| content_type.as_bytes());
-    if !content_type.is_some_and(|content_type| content_type.starts_with(b"application/json")) {
+    let content_type = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
+    if !content_type.is_some_and(|value| value.starts_with(b"application/json")) {
         return Err(codes::FAULT_MALFORMED.refusal("the body is not application/json"));
     }
     let body = read_body(request.into_body(), bytes_max).await?;
@@ -277,17 +270,6 @@ async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(_)) => Err(codes::BODY_TOO_LARGE.refusal("the body is too large or incomplete")),
         Err(_) => Err(codes::BODY_TIMEOUT.refusal("the body did not arrive in time")),
-    }
-}
-
-async fn clear_fault<B: OperationsBackend>(State(backend): State<B>) -> Response {
-    empty_response(backend.set_fault(None).await)
-}
-
-fn empty_response(result: Result<(), Refusal>) -> Response {
-    match result {
-        Ok(()) => StatusCode::NO_CONTENT.into_response(),
-        Err(refusal) => problem_response(&refusal),
     }
 }
 

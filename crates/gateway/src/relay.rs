@@ -15,18 +15,14 @@ use crate::{
     backend::Fetched,
     codes,
     config::{ConfigError, GatewayConfig},
-    connection::InFlightRequest,
-    frontend::{Frontend, Reply, run_to_completion},
-    listener::{Handler, Listener},
+    frontend::Permits,
+    listener::{Call, Forwarded, Handler, Listener},
     proxy_url::ProxyUrl,
-    response::ProofPreference,
+    response::{ProofPreference, Reply},
     well_known,
 };
-use http::{Method, header::ORIGIN, request::Parts};
-use hyper::body::Incoming;
 use quorate_proof::PublicUrl;
-use quorate_types::{self as types, Proven, Refusal};
-use std::future::Future;
+use quorate_types::{Proven, Refusal, Request};
 
 /// Gets and verifies the responses for a relay. A clone is a handle to the same upstream.
 pub trait Upstream: Clone + Send + Sync + 'static {
@@ -35,8 +31,7 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Refusal`] if no verified response arrived.
-    fn send(&self, request: types::Request)
-    -> impl Future<Output = Result<Proven, Refusal>> + Send;
+    fn send(&self, request: Request) -> impl Future<Output = Result<Proven, Refusal>> + Send;
 
     /// Returns the URL that the service sees as its own in the requests of [`Self::send`].
     fn public_url(&self) -> impl Future<Output = PublicUrl> + Send;
@@ -69,60 +64,42 @@ impl<U: Upstream> Relay<U> {
 impl<U: Upstream> Handler for RelayHandler<U> {
     const HEADER_FILTER: HeaderFilter = HeaderFilter::EndToEnd;
 
-    async fn handle(
-        &self,
-        frontend: &Frontend,
-        head: &Parts,
-        body: &mut Incoming,
-        in_flight: InFlightRequest,
-    ) -> Result<Reply, Refusal> {
-        let proxy_url = ProxyUrl::from_head(head);
-        check_origin(frontend, head, proxy_url.as_ref())?;
-        let origin = head.headers.get(ORIGIN);
-        if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
-            let page = self.upstream.page(path)?;
-            if !matches!(head.method, Method::GET | Method::HEAD) {
-                return Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD"));
-            }
-            let (response, bytes) = frontend.writer.resource(page, false, origin);
-            return Ok((response, bytes, Some(in_flight)));
+    /// Refuses web pages from origins that are not configured. Allows the pages that the relay
+    /// itself served, whose origin matches the `Host`.
+    fn check(&self, call: Call<'_>) -> Result<(), Refusal> {
+        let Some(origin) = call.origin else { return Ok(()) };
+        let is_own = |url: ProxyUrl| origin.to_str().is_ok_and(|origin| url.is_origin(origin));
+        if ProxyUrl::from_head(call.head).is_some_and(is_own) || call.writer.allows_origin(origin) {
+            return Ok(());
         }
-        let mut body_permit = in_flight.body_permit();
-        let mut request = frontend.read_request(head, body, &mut body_permit).await?;
-        if let Some(proxy_url) = &proxy_url {
-            proxy_url.translate_request(&mut request, self.upstream.public_url()).await;
+        let origin = String::from_utf8_lossy(origin.as_bytes());
+        Err(codes::ORIGIN_REFUSED.refusal(format!("this proxy does not allow the origin {origin}")))
+    }
+
+    async fn page(&self, call: Call<'_>, path: &str) -> Result<Reply, Refusal> {
+        let page = self.upstream.page(path)?;
+        well_known::check_method(call.head)?;
+        Ok(call.writer.resource(page, false, call.origin))
+    }
+
+    async fn forward(&self, call: Call<'_>, mut request: Request, permits: Permits) -> Forwarded {
+        let Call { head, origin, writer, .. } = call;
+        let proxy_url = ProxyUrl::from_head(head);
+        if let Some(url) = &proxy_url {
+            url.translate_request(&mut request, self.upstream.public_url()).await;
         }
         let upstream = self.upstream.clone();
         let sending = async move { upstream.send(request).await };
-        let (mut proven, in_flight) =
-            run_to_completion(head.version, in_flight, body_permit, sending).await?;
-        if let Some(proxy_url) = &proxy_url {
-            proxy_url
-                .translate_response(head, &mut proven.response, self.upstream.public_url())
-                .await;
+        let (mut proven, in_flight) = permits.hold_during(sending).await?;
+        if let Some(url) = &proxy_url {
+            url.translate_response(head, &mut proven.response, self.upstream.public_url()).await;
         }
-        let preference = ProofPreference::from_headers(&head.headers);
-        let method = head.method.as_str();
-        let (response, bytes) = frontend.writer.relayed(proven, method, origin, preference)?;
-        frontend.counters.count_proven();
-        Ok((response, bytes, Some(in_flight)))
+        // A relay stores no proofs to link to, and nothing authenticates a gateway's timing.
+        let preference = match ProofPreference::from_headers(&head.headers) {
+            Some(ProofPreference::Link) => None,
+            Some(ProofPreference::Certificate) => Some(ProofPreference::Inline),
+            preference => preference,
+        };
+        Ok((writer.certified(proven, None, head.method.as_str(), origin, preference)?, in_flight))
     }
-}
-
-/// Refuses web pages from origins that are not configured. Allows the pages that the relay itself
-/// served, whose origin matches the `Host`.
-fn check_origin(
-    frontend: &Frontend,
-    head: &Parts,
-    proxy_url: Option<&ProxyUrl>,
-) -> Result<(), Refusal> {
-    let Some(origin) = head.headers.get(ORIGIN) else { return Ok(()) };
-    let is_own = proxy_url
-        .zip(origin.to_str().ok())
-        .is_some_and(|(proxy_url, page)| proxy_url.is_origin(page));
-    if is_own || frontend.writer.allows_origin(origin) {
-        return Ok(());
-    }
-    let origin = String::from_utf8_lossy(origin.as_bytes());
-    Err(codes::ORIGIN_REFUSED.refusal(format!("this proxy does not allow the origin {origin}")))
 }

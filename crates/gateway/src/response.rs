@@ -1,7 +1,7 @@
 //! Builds the HTTP response for a certified response or a refusal.
 
 use crate::{
-    backend::{Fetched, Submitted, Timing},
+    backend::{Fetched, Timing},
     codes,
     config::GatewayConfig,
 };
@@ -16,7 +16,7 @@ use http::{
     },
 };
 use quorate_proof::{ChainRules, content_digest, response_content};
-use quorate_types::{Proven, Refusal, Response as Answer};
+use quorate_types::{Proven, Refusal, Response as ServiceResponse};
 use serde::Serialize;
 use std::{fmt::Write as _, ops::Range};
 
@@ -31,6 +31,18 @@ const QUORATE_STATE: HeaderName = HeaderName::from_static("quorate-state");
 const QUORATE_TIME: HeaderName = HeaderName::from_static("quorate-time");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
+/// The head and body of a response.
+pub(crate) type Reply = (Response<()>, Bytes);
+
+/// Returns the name and value of each preference (RFC 7240) that has a value.
+pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).filter_map(|preference| {
+        let (name, value) = preference.split(';').next()?.split_once('=')?;
+        Some((name.trim(), value.trim().trim_matches('"')))
+    })
+}
+
 /// How the client wants its proof (`Prefer: proof=..`, RFC 7240).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ProofPreference {
@@ -44,21 +56,14 @@ pub(crate) enum ProofPreference {
 impl ProofPreference {
     /// Returns the first `proof` preference that this gateway knows.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
-        let mut preferences = values.flat_map(|value| value.split(','));
-        preferences.find_map(|preference| {
-            let preference = preference.split(';').next().unwrap_or_default();
-            let (name, value) = preference.split_once('=')?;
-            if !name.trim().eq_ignore_ascii_case("proof") {
-                return None;
-            }
-            match value.trim().trim_matches('"') {
-                "inline" => Some(Self::Inline),
-                "certificate" => Some(Self::Certificate),
-                "link" => Some(Self::Link),
-                "none" => Some(Self::None),
-                _ => None,
-            }
+        let mut proofs =
+            preferences(headers).filter(|(name, _)| name.eq_ignore_ascii_case("proof"));
+        proofs.find_map(|(_, value)| match value {
+            "inline" => Some(Self::Inline),
+            "certificate" => Some(Self::Certificate),
+            "link" => Some(Self::Link),
+            "none" => Some(Self::None),
+            _ => None,
         })
     }
 
@@ -92,69 +97,40 @@ impl ResponseWriter {
         }
     }
 
-    /// Builds the head and body of a certified response from this gateway's replica.
-    ///
-    /// # Errors
-    /// `answer-malformed` if a covered header is not valid HTTP. The proof would not verify without
-    /// that header.
-    pub(crate) fn proven(
-        &self,
-        submitted: Submitted,
-        method: &str,
-        origin: Option<&HeaderValue>,
-        preference: Option<ProofPreference>,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
-        let Submitted { proven, timing } = submitted;
-        self.certified(proven, Some(timing), method, origin, preference)
-    }
-
-    /// Builds a certified response from an upstream gateway. It has no link to the proof, because a
-    /// relay stores no proofs, and no timing, because nothing authenticates that.
-    pub(crate) fn relayed(
-        &self,
-        proven: Proven,
-        method: &str,
-        origin: Option<&HeaderValue>,
-        preference: Option<ProofPreference>,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
-        let preference = match preference {
-            Some(ProofPreference::Link) => None,
-            Some(ProofPreference::Certificate) => Some(ProofPreference::Inline),
-            preference => preference,
-        };
-        self.certified(proven, None, method, origin, preference)
-    }
-
     /// Builds a sequencer's response, with the headers that carry its receipts.
     pub(crate) fn sequenced(
         &self,
-        response: Answer,
-        receipt_headers: Vec<(HeaderName, String)>,
+        response: ServiceResponse,
+        receipt_headers: Vec<(&'static str, String)>,
         method: &str,
         origin: Option<&HeaderValue>,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
+    ) -> Result<Reply, Refusal> {
         let digest = content_digest(response_content(method, &response));
         let (mut response, body) = without_proof(response, method)?;
         let mut values = HeaderBuffer::with_capacity(512);
         values.add(CONTENT_DIGEST, |out| out.push_str(&digest));
         for (name, value) in receipt_headers {
-            values.add(name, |out| out.push_str(&value));
+            values.add(HeaderName::from_static(name), |out| out.push_str(&value));
         }
         values.write(response.headers_mut())?;
         self.cors.write(response.headers_mut(), origin);
         Ok((response, body))
     }
 
-    /// Adds `Server-Timing` and the link to the proof only if `timing` is present, which means that
-    /// the response comes from this gateway's own replica.
-    fn certified(
+    /// Builds a certified response. Only one from this gateway's own replica has a `timing`, and
+    /// gets `Server-Timing` and a link to the proof.
+    ///
+    /// # Errors
+    /// `answer-malformed` if a covered header is not valid HTTP. The proof would not verify without
+    /// that header.
+    pub(crate) fn certified(
         &self,
         proven: Proven,
         timing: Option<Timing>,
         method: &str,
         origin: Option<&HeaderValue>,
         preference: Option<ProofPreference>,
-    ) -> Result<(Response<()>, Bytes), Refusal> {
+    ) -> Result<Reply, Refusal> {
         let digest = content_digest(response_content(method, &proven.response));
         let (mut response, body) = without_proof(proven.response, method)?;
         let headers = response.headers_mut();
@@ -208,11 +184,7 @@ impl ResponseWriter {
     }
 
     /// Builds an RFC 9457 problem document, with this gateway's challenge and CORS headers.
-    pub(crate) fn refusal(
-        &self,
-        refusal: &Refusal,
-        origin: Option<&HeaderValue>,
-    ) -> (Response<()>, Bytes) {
+    pub(crate) fn refusal(&self, refusal: &Refusal, origin: Option<&HeaderValue>) -> Reply {
         let (mut response, body) = problem(refusal);
         let headers = response.headers_mut();
         if refusal.status == 401 {
@@ -232,7 +204,7 @@ impl ResponseWriter {
         fetched: Fetched,
         is_immutable: bool,
         origin: Option<&HeaderValue>,
-    ) -> (Response<()>, Bytes) {
+    ) -> Reply {
         let mut response = Response::new(());
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(fetched.content_type));
@@ -257,7 +229,7 @@ impl ResponseWriter {
 }
 
 /// Builds a problem document with `"proven": false`, without CORS headers.
-pub(crate) fn problem(refusal: &Refusal) -> (Response<()>, Bytes) {
+pub(crate) fn problem(refusal: &Refusal) -> Reply {
     #[derive(Serialize)]
     struct Problem<'a> {
         r#type: &'static str,
@@ -293,27 +265,18 @@ pub(crate) fn problem(refusal: &Refusal) -> (Response<()>, Bytes) {
 }
 
 /// Converts the service's response to HTTP, without the proof headers.
-pub(crate) fn without_proof(
-    service_response: Answer,
-    method: &str,
-) -> Result<(Response<()>, Bytes), Refusal> {
-    let has_no_body = response_content(method, &service_response).is_empty();
-    let body = if has_no_body { Bytes::new() } else { service_response.body.clone() };
+pub(crate) fn without_proof(source: ServiceResponse, method: &str) -> Result<Reply, Refusal> {
+    let has_no_body = response_content(method, &source).is_empty();
     let mut response = Response::new(());
-    *response.status_mut() = StatusCode::from_u16(service_response.status).map_err(malformed)?;
+    *response.status_mut() = StatusCode::from_u16(source.status).map_err(malformed)?;
     let headers = response.headers_mut();
     headers.reserve(24);
-    write_headers(headers, service_response)?;
-    Ok((response, body))
-}
-
-fn write_headers(headers: &mut HeaderMap, service_response: Answer) -> Result<(), Refusal> {
-    for (name, value) in service_response.fields {
+    for (name, value) in source.fields {
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(malformed)?;
         let value = HeaderValue::from_maybe_shared(Bytes::from(value)).map_err(malformed)?;
         headers.append(name, value);
     }
-    Ok(())
+    Ok((response, if has_no_body { Bytes::new() } else { source.body }))
 }
 
 fn malformed(error: impl std::fmt::Display) -> Refusal {

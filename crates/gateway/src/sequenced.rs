@@ -4,25 +4,16 @@
 //! final receipt if the client waits for one (`Prefer: proof=final`).
 
 use crate::{
-    admission::HeaderFilter,
-    codes,
+    backend::Fetched,
     config::{ConfigError, GatewayConfig},
-    connection::InFlightRequest,
-    frontend::{Frontend, Reply, run_to_completion},
-    listener::{Handler, Listener},
+    frontend::Permits,
+    listener::{Call, Forwarded, Handler, Listener},
+    response::{Reply, preferences},
     well_known,
 };
 use bytes::Bytes;
-use http::{
-    HeaderName, HeaderValue, Method, Response, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN},
-    request::Parts,
-};
-use hyper::body::Incoming;
-use quorate_types::{self as types, Refusal};
-use std::future::Future;
-
-const PREFER: HeaderName = HeaderName::from_static("prefer");
+use http::{StatusCode, request::Parts};
+use quorate_types::{self as types, Refusal, Request};
 
 /// Orders and executes requests, and issues receipts. A clone is a handle to the same sequencer.
 pub trait Sequencer: Clone + Send + Sync + 'static {
@@ -32,7 +23,7 @@ pub trait Sequencer: Clone + Send + Sync + 'static {
     /// A [`Refusal`] if the request was not ordered, or did not become final in time.
     fn send(
         &self,
-        request: types::Request,
+        request: Request,
         wait_for_final: bool,
     ) -> impl Future<Output = Result<Promised, Refusal>> + Send;
 
@@ -82,64 +73,31 @@ impl<S: Sequencer> Sequenced<S> {
 }
 
 impl<S: Sequencer> Handler for SequencerHandler<S> {
-    const HEADER_FILTER: HeaderFilter = HeaderFilter::Covered;
-
-    async fn handle(
-        &self,
-        frontend: &Frontend,
-        head: &Parts,
-        body: &mut Incoming,
-        in_flight: InFlightRequest,
-    ) -> Result<Reply, Refusal> {
-        let origin = head.headers.get(ORIGIN);
-        if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
-            if !matches!(head.method, Method::GET | Method::HEAD) {
-                return Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD"));
-            }
-            let page = self.sequencer.page(path).await?;
-            let (response, bytes) = page_response(frontend, page, origin);
-            return Ok((response, bytes, Some(in_flight)));
-        }
-        let mut body_permit = in_flight.body_permit();
-        let request = frontend.read_request(head, body, &mut body_permit).await?;
-        let (sequencer, wait_for_final) = (self.sequencer.clone(), waits_for_final(head));
-        let sending = async move { sequencer.send(request, wait_for_final).await };
-        let (promised, in_flight) =
-            run_to_completion(head.version, in_flight, body_permit, sending).await?;
-        let Promised { response, told: receipt_headers } = promised;
-        let receipt_headers =
-            receipt_headers.into_iter().map(|(name, value)| (HeaderName::from_static(name), value));
-        let (receipt_headers, method) = (receipt_headers.collect(), head.method.as_str());
-        let (response, bytes) =
-            frontend.writer.sequenced(response, receipt_headers, method, origin)?;
-        frontend.counters.count_proven();
-        Ok((response, bytes, Some(in_flight)))
+    async fn page(&self, call: Call<'_>, path: &str) -> Result<Reply, Refusal> {
+        well_known::check_method(call.head)?;
+        let SequencerPage { status, content_type, body } = self.sequencer.page(path).await?;
+        let page = Fetched { content_type, body };
+        let (mut response, body) = call.writer.resource(page, false, call.origin);
+        *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
+        Ok((response, body))
     }
-}
 
-fn page_response(
-    frontend: &Frontend,
-    page: SequencerPage,
-    origin: Option<&HeaderValue>,
-) -> (Response<()>, Bytes) {
-    let SequencerPage { status, content_type, body } = page;
-    let fetched = crate::backend::Fetched { content_type, body };
-    let (mut response, bytes) = frontend.writer.resource(fetched, false, origin);
-    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
-    debug_assert!(response.headers().contains_key(CONTENT_TYPE));
-    debug_assert!(response.headers().contains_key(CACHE_CONTROL));
-    (response, bytes)
+    async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
+        let (sequencer, wait_for_final) = (self.sequencer.clone(), waits_for_final(call.head));
+        let sending = async move { sequencer.send(request, wait_for_final).await };
+        let (sequenced, in_flight) = permits.hold_during(sending).await?;
+        let method = call.head.method.as_str();
+        let reply =
+            call.writer.sequenced(sequenced.response, sequenced.told, method, call.origin)?;
+        Ok((reply, in_flight))
+    }
 }
 
 /// Returns whether the client sent `Prefer: proof=final` or `wait=final`. A front end may drop the
 /// second form, because `wait` takes seconds in RFC 7240.
 fn waits_for_final(head: &Parts) -> bool {
-    let values = head.headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|preference| {
-        let preference = preference.split(';').next().unwrap_or_default();
-        let (name, value) = preference.split_once('=').unwrap_or((preference, ""));
-        let is_named = ["proof", "wait"].iter().any(|it| name.trim().eq_ignore_ascii_case(it));
-        is_named && value.trim().trim_matches('"') == "final"
+    preferences(&head.headers).any(|(name, value)| {
+        ["proof", "wait"].iter().any(|known| name.eq_ignore_ascii_case(known)) && value == "final"
     })
 }
 
@@ -158,7 +116,8 @@ mod tests {
             ("return=final", false),
             ("final", false),
         ] {
-            let (head, ()) = Request::get("/").header(PREFER, value).body(()).unwrap().into_parts();
+            let (head, ()) =
+                Request::get("/").header("prefer", value).body(()).unwrap().into_parts();
             assert_eq!(waits_for_final(&head), waits, "{value}");
         }
     }

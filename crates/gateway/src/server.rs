@@ -9,7 +9,7 @@ use crate::{
     response::problem,
     tls::Tls,
 };
-use std::{future::Future, io, pin::pin, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,

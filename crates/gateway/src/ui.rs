@@ -3,15 +3,9 @@
 //! The files use no framework, and are embedded in the binary. The page fetches only `/status`, the
 //! log and the policy, and runs only these scripts.
 
-use axum::{
-    http::{
-        HeaderName, HeaderValue,
-        header::{
-            CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY,
-            X_CONTENT_TYPE_OPTIONS,
-        },
-    },
-    response::{IntoResponse, Response},
+use axum::response::{IntoResponse, Response};
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 
 /// A file of the page: its name under `/ui/`, its media type and its text.
@@ -46,14 +40,14 @@ pub(crate) fn file(name: &str) -> Option<Response> {
 }
 
 fn file_response(asset: &Asset) -> Response {
-    let (_, content_type, text) = asset;
-    let headers: [(HeaderName, HeaderValue); 5] = [
-        (CONTENT_TYPE, HeaderValue::from_static(content_type)),
+    let (_, content_type, text) = *asset;
+    let headers = [
+        (CONTENT_TYPE, content_type),
         // An upgrade of the binary may change the files.
-        (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
-        (CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY)),
-        (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-        (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+        (CACHE_CONTROL, "no-cache"),
+        (CONTENT_SECURITY_POLICY, SECURITY_POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (REFERRER_POLICY, "no-referrer"),
     ];
-    (headers, *text).into_response()
+    (headers, text).into_response()
 }

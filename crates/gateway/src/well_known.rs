@@ -12,11 +12,8 @@
 //! | `log/tile/L/K[.p/W]` | hashes, as C2SP tlog-tiles |
 //! | `log/tile/entries/K[.p/W]` | entries |
 
-use crate::{
-    backend::{Fetch, Fetched},
-    codes,
-};
-use bytes::Bytes;
+use crate::{backend::Fetch, codes};
+use http::{Method, request::Parts};
 use quorate_types::{Index, Refusal};
 
 /// The reserved prefix.
@@ -28,9 +25,12 @@ pub(crate) const READY: &str = "readyz";
 /// The path of the page that lists the service's public URLs, the default one first.
 pub const PUBLIC_URLS: &str = "/.well-known/quorate/public-urls";
 
-/// Returns the body of `readyz` for a replica that is ready.
-pub(crate) fn ready() -> Fetched {
-    Fetched { content_type: "text/plain; charset=utf-8", body: Bytes::from_static(b"ready\n") }
+/// Refuses methods other than GET and HEAD.
+pub(crate) fn check_method(head: &Parts) -> Result<(), Refusal> {
+    match head.method {
+        Method::GET | Method::HEAD => Ok(()),
+        _ => Err(codes::METHOD_NOT_ALLOWED.refusal("this page allows only GET and HEAD")),
+    }
 }
 
 /// A page under [`PREFIX`].
