@@ -2,7 +2,7 @@
 
 import { connect, moment } from "./checker.mjs";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine,
+  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -74,7 +74,10 @@ function showStatus(status) {
     setText("heights", heights);
   }
   showReplicas(status);
-  showDivergent(status.divergent);
+  const { diverged, silent } = splitDivergent(status);
+  showDivergent(diverged);
+  byId("silence").hidden = silent.length === 0;
+  byId("silent").replaceChildren(...silent.map((line) => element("p", line, "warn")));
 }
 
 /** Says whether the replica is ready. If it is not, gives the reason and its code. */

@@ -3,6 +3,20 @@
 /** Returns whether a replica signed something wrong. A differing instance does not prove that. */
 export const isByzantine = ({ evidence }) => !evidence?.copy;
 
+/**
+ * Separates the replicas that diverged from those whose instance gave no response, as
+ * `quorate status` does. Returns { diverged, silent }, where `silent` has one line per instance.
+ */
+export function splitDivergent({ divergent, peers }) {
+  const isSilent = ({ evidence }) => evidence?.copy === "silent";
+  const silent = divergent.filter(isSilent).map(({ id, evidence }) => {
+    const isDown = peers.some((peer) => peer.id === id && !peer.connected);
+    const cause = isDown ? "the link to that replica is down" : "that replica's status says why";
+    return `r${id} ${describeEvidence(evidence)}; ${cause}`;
+  });
+  return { diverged: divergent.filter((one) => !isSilent(one)), silent };
+}
+
 /** Describes the evidence against a replica. The text follows the replica's name. */
 export function describeEvidence(evidence) {
   if (evidence?.copy === "silent") return "has a service instance that gave no response";

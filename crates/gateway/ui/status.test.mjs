@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine,
+  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine, splitDivergent,
 } from "./status.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
@@ -36,6 +36,20 @@ test("a differing instance is shown, and its replica does not count as Byzantine
   assert.equal(description, "has a service instance that responded differently");
   assert.equal(describeEvidence(charge.evidence), "diverged: wrong-result");
   assert.equal(describeEvidence(undefined), "diverged: see the evidence");
+});
+
+test("an instance that gave no response is silent, and not divergent", () => {
+  const instance = (id, copy) => ({ id, evidence: { copy, slot: 7 } });
+  const differs = instance(0, "differs");
+  const divergent = [differs, instance(1, "silent"), instance(2, "silent"), charge];
+  const peers = [{ id: 1, connected: true }, { id: 2, connected: false }];
+  assert.deepEqual(splitDivergent({ divergent, peers }), {
+    diverged: [differs, charge],
+    silent: [
+      "r1 has a service instance that gave no response; that replica's status says why",
+      "r2 has a service instance that gave no response; the link to that replica is down",
+    ],
+  });
 });
 
 test("layer 2 is shown with its heights and its leader, if it has one", () => {
