@@ -12,8 +12,8 @@ fn head(line: &str, headers: &str) -> String {
 
 async fn assert_all_refused(gateway: &TestGateway, cases: &[(String, u16, &str)]) {
     for (bytes, status, code) in cases {
-        let seen = expect_refusal(gateway.address, bytes).await;
-        assert_eq!(seen, (*status, (*code).to_owned()), "{bytes:.100?}");
+        let refusal = expect_refusal(gateway.address, bytes).await;
+        assert_eq!(refusal, (*status, (*code).to_owned()), "{bytes:.100?}");
     }
     assert!(gateway.replicas.requests().is_empty());
     assert_eq!(gateway.counters.refused(), cases.len() as u64);
@@ -69,8 +69,8 @@ async fn bad_chunks_are_refused() {
         "0x5\r\nhello\r\n0\r\n\r\n",
         "5;a\nb\r\nhello\r\n0\r\n\r\n",
     ] {
-        let seen = expect_refusal(gateway.address, format!("{chunked}{bad}")).await;
-        assert_eq!(seen, (400, "body-malformed".to_owned()), "{bad:?}");
+        let refusal = expect_refusal(gateway.address, format!("{chunked}{bad}")).await;
+        assert_eq!(refusal, (400, "body-malformed".to_owned()), "{bad:?}");
     }
     for partial in [chunked + "5\r\nhel", head("POST /a", "Content-Length: 5\r\n") + "hel"] {
         let mut client = Client::connect(gateway.address).await;

@@ -25,8 +25,8 @@ const SENT: &str = "X-CSRFToken: t\r\nOrigin: https://a.example\r\nRange: bytes=
 async fn the_service_gets_all_end_to_end_headers_and_no_proxy_headers() {
     let gateway = start_gateway().await;
     let (sent, received) = round_trip(gateway.address, &request("GET /page", SENT)).await;
-    let seen = gateway.replicas.requests().remove(0);
-    let fields: Vec<_> = seen.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+    let ordered = gateway.replicas.requests().remove(0);
+    let fields: Vec<_> = ordered.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
     let expected = [
         ("accept", "text/html, text/plain"),
         ("depth", "1"),

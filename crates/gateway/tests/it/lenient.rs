@@ -33,8 +33,8 @@ async fn put(gateway: &TestGateway, body: &[u8]) -> (u16, String) {
 async fn a_gzip_body_is_decompressed_up_to_the_size_limit() {
     let gateway = TestGateway::with(|config| config.limits.body_bytes_max = 10_000).await;
     assert_eq!(put(&gateway, &gzip(&[b'a'; 10_000])).await.0, 201);
-    let seen = gateway.replicas.requests().remove(0);
-    assert_eq!((seen.body.len(), seen.field("content-encoding")), (10_000, None));
+    let ordered = gateway.replicas.requests().remove(0);
+    assert_eq!((ordered.body.len(), ordered.field("content-encoding")), (10_000, None));
     assert_eq!(put(&gateway, &gzip(&[b'a'; 10_001])).await, (413, "body-too-large".to_owned()));
     assert_eq!(put(&gateway, b"not packed").await, (400, "body-malformed".to_owned()));
 }
@@ -47,9 +47,9 @@ async fn an_absolute_url_supplies_the_path_and_the_host() {
         client.write(format!("{line} HTTP/1.1\r\nHost: ignored.example\r\n\r\n")).await;
         assert_eq!(client.read("GET").await.status, 404);
     }
-    let seen = gateway.replicas.requests();
-    assert!(seen.iter().all(|it| (it.path.as_str(), it.query.as_str()) == ("/a", "?b")));
-    assert_eq!(seen.len(), 2);
+    let ordered = gateway.replicas.requests();
+    assert!(ordered.iter().all(|it| (it.path.as_str(), it.query.as_str()) == ("/a", "?b")));
+    assert_eq!(ordered.len(), 2);
 }
 
 #[tokio::test]
@@ -73,8 +73,8 @@ async fn the_ordered_request_records_the_public_url_and_a_client_cannot_forge_it
         let text = format!("GET /a HTTP/1.1\r\nHost: {host}\r\n{forged}\r\n\r\n");
         round_trip(gateway.address, &text).await;
     }
-    let seen = gateway.replicas.requests();
-    let recorded: Vec<_> = seen.iter().map(|request| request.field("forwarded")).collect();
+    let ordered = gateway.replicas.requests();
+    let recorded: Vec<_> = ordered.iter().map(|request| request.field("forwarded")).collect();
     assert_eq!(recorded, [None, None, Some("host=\"shop.example:8443\";proto=https")]);
     let text =
         format!("GET {} HTTP/1.1\r\nHost: {AUTHORITY}\r\n\r\n", quorate_gateway::PUBLIC_URLS);

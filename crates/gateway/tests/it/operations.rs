@@ -84,7 +84,7 @@ async fn the_health_metrics_and_status_pages_are_served() {
 #[tokio::test]
 async fn the_web_page_runs_only_its_own_scripts() {
     let address = start(Node::default()).await;
-    let mut seen = 0;
+    let mut references = 0;
     for (path, content_type) in [
         ("", "text/html; charset=utf-8"),
         ("/style.css", "text/css; charset=utf-8"),
@@ -107,17 +107,17 @@ async fn the_web_page_runs_only_its_own_scripts() {
             assert!(!text.contains(inline), "{path} has {inline}");
         }
         // Every referenced file exists: `"./x.mjs"` in scripts, and `"/ui/x"` in the page.
-        for named in text
+        for file in text
             .split('"')
             .filter_map(|word| word.strip_prefix("/ui/").or_else(|| word.strip_prefix("./")))
         {
             let (_, received) =
-                round_trip(address, &request(&format!("GET /ui/{named}"), "", "")).await;
-            assert_eq!(received.status, 200, "{path} names {named}");
-            seen += 1;
+                round_trip(address, &request(&format!("GET /ui/{file}"), "", "")).await;
+            assert_eq!(received.status, 200, "{path} names {file}");
+            references += 1;
         }
     }
-    assert!(seen >= 6, "only {seen} names were seen");
+    assert!(references >= 6, "found only {references} references");
     let (_, received) = round_trip(address, &request("GET /ui/none.mjs", "", "")).await;
     assert_eq!(problem(&received), (404, "not-found".to_owned()));
 }

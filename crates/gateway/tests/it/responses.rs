@@ -61,9 +61,9 @@ async fn the_service_gets_the_target_and_the_covered_headers_unchanged() {
          Content-Type: text/plain\r\nPrefer: proof=inline\r\nAUTHORIZATION: Basic eDp5\r\n"
     );
     round_trip(gateway.address, &request("POST /a%2Fb/%2e./../c?d=e?f&&%", &headers, "x")).await;
-    let seen = gateway.replicas.requests().remove(0);
-    assert_eq!((seen.path.as_str(), seen.query.as_str()), ("/a%2Fb/%2e./../c", "?d=e?f&&%"));
-    let fields: Vec<_> = seen.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+    let ordered = gateway.replicas.requests().remove(0);
+    assert_eq!((ordered.path.as_str(), ordered.query.as_str()), ("/a%2Fb/%2e./../c", "?d=e?f&&%"));
+    let fields: Vec<_> = ordered.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
     assert_eq!(
         fields,
         [
@@ -74,7 +74,7 @@ async fn the_service_gets_the_target_and_the_covered_headers_unchanged() {
             ("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""),
         ]
     );
-    assert_eq!(seen.signature, None);
+    assert_eq!(ordered.signature, None);
 }
 
 #[tokio::test]
