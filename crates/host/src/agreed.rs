@@ -55,7 +55,7 @@ const MODULES: &[(&str, &str)] = embedded! {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Agreed {
     /// The replica's folder of keys, with the secret that all instances share.
-    pub keys: PathBuf,
+    pub keys_dir: PathBuf,
     /// What the program draws before its first request is made of this. It must be another text for
     /// each start, except for a start after which every request is executed again: a program would
     /// else give the ids of its last run once more, to other users.
@@ -66,10 +66,10 @@ pub struct Agreed {
 
 /// What a program is started with.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Prepared {
+pub struct PreparedCommand {
     /// The command line. Where it sets `PYTHONPATH` or `NODE_OPTIONS`, ours comes first, and what
     /// it says is kept.
-    pub line: String,
+    pub command: String,
     /// Variables to add to the environment.
     pub variables: Vec<(&'static str, String)>,
 }
@@ -107,14 +107,14 @@ impl AgreedError {
 impl Agreed {
     /// For a program that is started before every request of a log that begins at this time.
     #[must_use]
-    pub fn at_the_beginning(keys: PathBuf, genesis_ms: u64) -> Self {
-        Self { keys, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
+    pub fn at_the_beginning(keys_dir: PathBuf, genesis_ms: u64) -> Self {
+        Self { keys_dir, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
     }
 
     /// For one that goes on before this entry, at this time, with what earlier versions left, and
     /// executes every request since.
-    pub(super) fn going_on(self, before: Index, time: UnixMillis) -> Self {
-        Self { start_seed: format!("entry {before}"), start_ms: time.0, ..self }
+    pub(super) fn resuming_at(self, next: Index, time: UnixMillis) -> Self {
+        Self { start_seed: format!("entry {next}"), start_ms: time.0, ..self }
     }
 
     /// The clock before the first request.
@@ -124,7 +124,7 @@ impl Agreed {
 
     /// Reads the secret.
     pub(super) fn secret(&self) -> Result<CommonSecret, AgreedError> {
-        CommonSecret::read(&self.keys).map_err(|error| match error {
+        CommonSecret::read(&self.keys_dir).map_err(|error| match error {
             KeyError::Missing { .. } => AgreedError::NoSecretYet,
             error => AgreedError::Secret(error.to_string()),
         })
@@ -135,32 +135,36 @@ impl Agreed {
     ///
     /// # Errors
     /// [`AgreedError`]. Without these values it would disagree with the others, and must not start.
-    pub fn prepare(&self, folder: &Path, line: &str) -> Result<Prepared, AgreedError> {
+    pub fn prepare(&self, folder: &Path, command: &str) -> Result<PreparedCommand, AgreedError> {
         let secret = self.secret()?;
-        write(folder, &secret).map_err(|error| AgreedError::Files {
+        write_modules(folder, &secret).map_err(|error| AgreedError::Files {
             path: folder.to_owned(),
             reason: error.to_string(),
         })?;
-        let ours = [
-            ("PYTHONPATH", text(&folder.join(PYTHON)), ":"),
-            ("NODE_OPTIONS", format!("--require {}", quoted(&text(&folder.join(NODE)))), " "),
+        let loaders = [
+            ("PYTHONPATH", path_text(&folder.join(PYTHON)), ":"),
+            (
+                "NODE_OPTIONS",
+                format!("--require {}", quote_for_node(&path_text(&folder.join(NODE)))),
+                " ",
+            ),
         ];
         let mut variables = vec![
             ("PYTHONHASHSEED", hash_seed(&secret).to_string()),
-            ("QUORATE_SECRET_FILE", text(&folder.join(SECRET))),
+            ("QUORATE_SECRET_FILE", path_text(&folder.join(SECRET))),
             ("QUORATE_START_SEED", self.start_seed.clone()),
             ("QUORATE_START_TIME", self.start_ms.to_string()),
         ];
-        let mut line = line.to_owned();
-        for (name, value, between) in ours {
-            line = with_first(&line, name, &value, between);
+        let mut command = command.to_owned();
+        for (name, value, separator) in loaders {
+            command = prepend_to_variable(&command, name, &value, separator);
             variables.push((name, value));
         }
-        Ok(Prepared { line, variables })
+        Ok(PreparedCommand { command, variables })
     }
 }
 
-fn write(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
+fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
     if folder.to_string_lossy().contains(':') {
         // `PYTHONPATH` is a list with colons, and knows no way to write one.
         return Err(io::Error::other("Python takes no folder with a colon in its path"));
@@ -175,7 +179,7 @@ fn write(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
         fs::write(path, text)?;
     }
     let secret: String =
-        derived(secret, "programs").iter().map(|byte| format!("{byte:02x}")).collect();
+        derive(secret, "programs").iter().map(|byte| format!("{byte:02x}")).collect();
     let path = folder.join(SECRET);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(secret.as_bytes())
@@ -184,41 +188,41 @@ fn write(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
 /// The order of Python's sets. With a number that everybody knows, a client could choose keys that
 /// slow dictionaries down.
 fn hash_seed(secret: &CommonSecret) -> u32 {
-    let [a, b, c, d, ..] = derived(secret, "order of sets");
+    let [a, b, c, d, ..] = derive(secret, "order of sets");
     u32::from_be_bytes([a, b, c, d])
 }
 
 /// Each purpose has a value of its own, which tells nothing of the secret or of another.
-fn derived(secret: &CommonSecret, purpose: &str) -> [u8; 32] {
+fn derive(secret: &CommonSecret, purpose: &str) -> [u8; 32] {
     let hash = Sha256::new_with_prefix("quorate-agreed/1 ").chain_update(secret.bytes());
     hash.chain_update(purpose).finalize().into()
 }
 
-fn text(path: &Path) -> String {
+fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
 /// A path as Node reads it in `NODE_OPTIONS`.
-fn quoted(path: &str) -> String {
+fn quote_for_node(path: &str) -> String {
     format!("\"{}\"", path.replace('\\', r"\\").replace('"', "\\\""))
 }
 
 /// The command line, with a value put in front of what it sets a variable to: the shell joins texts
 /// that follow each other, whatever quotes they stand in.
-fn with_first(line: &str, name: &str, value: &str, between: &str) -> String {
-    let (mut new, mut rest) = (String::new(), line);
+fn prepend_to_variable(command: &str, name: &str, value: &str, separator: &str) -> String {
+    let (mut result, mut rest) = (String::new(), command);
     let assignment = format!("{name}=");
     while let Some(at) = rest.find(&assignment) {
         let (before, after) = rest.split_at(at + assignment.len());
-        new.push_str(before);
-        let is_word =
+        result.push_str(before);
+        let is_in_longer_name =
             before[..at].ends_with(|it: char| !it.is_whitespace() && !";&|(".contains(it));
-        if !is_word {
-            new.push_str(&format!("'{}{between}'", value.replace('\'', r"'\''")));
+        if !is_in_longer_name {
+            result.push_str(&format!("'{}{separator}'", value.replace('\'', r"'\''")));
         }
         rest = after;
     }
-    new + rest
+    result + rest
 }
 
 #[cfg(test)]
@@ -229,18 +233,21 @@ mod tests {
 
     /// A folder of keys with a secret, and what says so.
     fn agreed() -> (tempfile::TempDir, Agreed) {
-        let keys = tempfile::tempdir().unwrap();
-        CommonSecret::of([&Share::generate().unwrap()]).create(keys.path()).unwrap();
-        let path = keys.path().to_owned();
-        (keys, Agreed { keys: path, start_seed: "chain".to_owned(), start_ms: 1_700_000_000_000 })
+        let keys_dir = tempfile::tempdir().unwrap();
+        CommonSecret::of([&Share::generate().unwrap()]).create(keys_dir.path()).unwrap();
+        let path = keys_dir.path().to_owned();
+        (
+            keys_dir,
+            Agreed { keys_dir: path, start_seed: "chain".to_owned(), start_ms: 1_700_000_000_000 },
+        )
     }
 
     /// What a command line prints in the environment that it is prepared for.
-    fn said(folder: &Path, line: &str) -> String {
+    fn output_of(folder: &Path, command: &str) -> String {
         let (_keys, agreed) = agreed();
-        let Prepared { line, variables } = agreed.prepare(folder, line).unwrap();
-        let done = Command::new("sh").arg("-c").arg(line).envs(variables).output().unwrap();
-        String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap()
+        let PreparedCommand { command, variables } = agreed.prepare(folder, command).unwrap();
+        let output = Command::new("sh").arg("-c").arg(command).envs(variables).output().unwrap();
+        String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap()
     }
 
     #[test]
@@ -264,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn the_programs_secret_is_its_owners_alone_and_is_not_the_replicas() {
-        let (folder, (keys, agreed)) = (tempfile::tempdir().unwrap(), agreed());
+    fn the_programs_secret_is_private_and_differs_from_the_replicas_secret() {
+        let (folder, (keys_dir, agreed)) = (tempfile::tempdir().unwrap(), agreed());
         // A start after another finds what that one left.
         for _ in 0..2 {
             agreed.prepare(folder.path(), "").unwrap();
@@ -273,32 +280,32 @@ mod tests {
         let file = folder.path().join(SECRET);
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let written = fs::read_to_string(file).unwrap();
-        let common = fs::read_to_string(keys.path().join("common.key")).unwrap();
+        let common = fs::read_to_string(keys_dir.path().join("common.key")).unwrap();
         assert!(written.len() == 64 && !common.contains(&written));
     }
 
     #[test]
-    fn what_a_command_line_sets_is_kept_behind_what_we_add() {
+    fn the_modules_are_prepended_to_variables_that_a_command_line_sets() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("it's one");
         let paths = "env PYTHONPATH=\"my lib\" sh -c 'echo \"$PYTHONPATH\"'";
         let python = folder.join("python");
-        assert_eq!(said(&folder, paths), format!("{}:my lib\n", python.display()));
+        assert_eq!(output_of(&folder, paths), format!("{}:my lib\n", python.display()));
         let both =
             "MY_PYTHONPATH=a; NODE_OPTIONS='--no-warnings'; echo $MY_PYTHONPATH $NODE_OPTIONS";
         let node = folder.join("node/agreed.cjs");
         assert_eq!(
-            said(&folder, both),
+            output_of(&folder, both),
             format!("a --require \"{}\" --no-warnings\n", node.display())
         );
     }
 
     #[test]
-    fn without_a_secret_or_with_a_folder_that_python_cannot_read_nothing_starts() {
-        let (keys, agreed) = agreed();
+    fn a_missing_secret_or_a_colon_in_the_folder_prevents_the_start() {
+        let (keys_dir, agreed) = agreed();
         assert_eq!(agreed.prepare(Path::new("/a:b"), "").unwrap_err().code(), "agreed-files");
-        fs::remove_file(keys.path().join("common.key")).unwrap();
-        let error = agreed.prepare(&keys.path().join("agreed"), "").unwrap_err();
+        fs::remove_file(keys_dir.path().join("common.key")).unwrap();
+        let error = agreed.prepare(&keys_dir.path().join("agreed"), "").unwrap_err();
         assert_eq!(error.code(), "agreed-secret");
     }
 }

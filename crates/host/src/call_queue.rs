@@ -1,6 +1,6 @@
 //! Calls that wait for the instance, and where answers go.
 
-use super::worker::{Answered, Ended};
+use super::worker::{AnswerCallback, DriverGone};
 use quorate_types::{Call, Index, Response, Slot, UnixMillis};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -9,7 +9,7 @@ use tokio::{
 };
 
 /// How long a call waits for an instance that is being restored.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// What the driver asks for.
 #[derive(Debug)]
@@ -19,94 +19,95 @@ pub(super) enum Work {
     /// It is known whether the instance kept up with what was agreed on.
     Agreed { slot: Slot, kept_up: bool },
     /// Look into the log, which has grown.
-    Grown,
+    LogGrew,
     /// The replica lost its disk.
-    Lose,
+    DiskLost,
 }
 
 /// See the module.
 pub(super) struct CallQueue {
     work: Receiver<Work>,
-    waiting: Option<Waiting>,
+    pending: Option<PendingCalls>,
     /// The last that was told; what was told before, the log says too.
     agreed: Option<(Slot, bool)>,
     is_disk_lost: bool,
-    answered: Answered,
+    on_answers: AnswerCallback,
 }
 
-struct Waiting {
+struct PendingCalls {
     slot: Slot,
     calls: Arc<Vec<Call>>,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl CallQueue {
-    pub(super) fn new(work: Receiver<Work>, answered: Answered) -> Self {
-        Self { work, waiting: None, agreed: None, is_disk_lost: false, answered }
+    pub(super) fn new(work: Receiver<Work>, on_answers: AnswerCallback) -> Self {
+        Self { work, pending: None, agreed: None, is_disk_lost: false, on_answers }
     }
 
     /// Waits for what comes next.
-    pub(super) async fn next(&mut self) -> Result<(), Ended> {
-        let work = self.work.recv().await.ok_or(Ended)?;
-        self.take_in(work);
+    pub(super) async fn next(&mut self) -> Result<(), DriverGone> {
+        let work = self.work.recv().await.ok_or(DriverGone)?;
+        self.handle(work);
         Ok(())
     }
 
     /// Waits for what comes next, or for the end of the patience with the call that waits, if there
     /// is to be one.
-    pub(super) async fn hold(&mut self, has_end: bool) -> Result<(), Ended> {
-        let until = self.waiting.as_ref().map(|waiting| waiting.until);
-        let Some(until) = until.filter(|_| has_end) else {
+    pub(super) async fn next_or_give_up(&mut self, has_deadline: bool) -> Result<(), DriverGone> {
+        let deadline = self.pending.as_ref().map(|pending| pending.deadline);
+        let Some(deadline) = deadline.filter(|_| has_deadline) else {
             return self.next().await;
         };
         tokio::select! {
             next = self.next() => return next,
-            () = sleep_until(until) => self.give_up(),
+            () = sleep_until(deadline) => self.give_up(),
         }
         Ok(())
     }
 
-    fn take_in(&mut self, work: Work) {
+    fn handle(&mut self, work: Work) {
         match work {
             Work::Call { slot, calls } => {
                 // The slot before was agreed on without this instance.
                 self.give_up();
-                self.waiting = Some(Waiting { slot, calls, until: Instant::now() + PATIENCE });
+                self.pending =
+                    Some(PendingCalls { slot, calls, deadline: Instant::now() + CALL_WAIT_MAX });
             }
             Work::Agreed { slot, kept_up } => self.agreed = Some((slot, kept_up)),
-            Work::Grown => {}
-            Work::Lose => self.is_disk_lost = true,
+            Work::LogGrew => {}
+            Work::DiskLost => self.is_disk_lost = true,
         }
     }
 
     /// The slot that was agreed on last, and whether the instance kept up, if that is news.
-    pub(super) fn agreed(&mut self) -> Option<(Slot, bool)> {
+    pub(super) fn take_agreed(&mut self) -> Option<(Slot, bool)> {
         self.agreed.take()
     }
 
     /// Whether the replica lost its disk, if that is news.
-    pub(super) fn is_disk_lost(&mut self) -> bool {
+    pub(super) fn take_disk_lost(&mut self) -> bool {
         std::mem::take(&mut self.is_disk_lost)
     }
 
     /// The place of the first call that waits.
-    pub(super) fn first(&self) -> Option<Index> {
-        self.waiting.as_ref()?.calls.first().map(|call| call.index)
+    pub(super) fn first_index(&self) -> Option<Index> {
+        self.pending.as_ref()?.calls.first().map(|call| call.index)
     }
 
     /// Whether no call waits, and none is on its way.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_none() && self.work.is_empty()
+        self.pending.is_none() && self.work.is_empty()
     }
 
     /// The agreed time of the calls that wait.
     pub(super) fn time(&self) -> Option<UnixMillis> {
-        self.waiting.as_ref()?.calls.first().map(|call| call.time)
+        self.pending.as_ref()?.calls.first().map(|call| call.time)
     }
 
     /// Takes the calls that wait.
     pub(super) fn take(&mut self) -> Option<(Slot, Arc<Vec<Call>>)> {
-        self.waiting.take().map(|waiting| (waiting.slot, waiting.calls))
+        self.pending.take().map(|pending| (pending.slot, pending.calls))
     }
 
     /// Leaves the calls that wait without answers.
@@ -117,6 +118,6 @@ impl CallQueue {
     }
 
     pub(super) fn answer(&self, slot: Slot, answers: Vec<Option<Response>>) {
-        (self.answered)(slot, answers);
+        (self.on_answers)(slot, answers);
     }
 }

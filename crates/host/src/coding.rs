@@ -10,22 +10,22 @@ use std::io;
 
 /// How a content is packed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Coding {
-    Plain,
+pub(super) enum ContentCoding {
+    Identity,
     Gzip,
     Deflate,
 }
 
-impl Coding {
+impl ContentCoding {
     /// The coding of an answer; `None` for one that is not unpacked here. By the first rules none
     /// is.
     pub(super) fn of(headers: &HeaderMap, chain: ChainRules) -> Option<Self> {
-        let mut coding = Self::Plain;
+        let mut coding = Self::Identity;
         let values = headers.get_all(CONTENT_ENCODING);
         for value in values.iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b',')) {
             coding = match value.trim_ascii().to_ascii_lowercase().as_slice() {
                 b"" | b"identity" => continue,
-                _ if coding != Self::Plain || chain < ChainRules::V2 => return None,
+                _ if coding != Self::Identity || chain < ChainRules::V2 => return None,
                 b"gzip" | b"x-gzip" => Self::Gzip,
                 b"deflate" => Self::Deflate,
                 _ => return None,
@@ -35,14 +35,14 @@ impl Coding {
     }
 
     /// The plain content; `None` for one of more than `most` bytes.
-    pub(super) fn unpack(self, content: Bytes, most: usize) -> io::Result<Option<Bytes>> {
+    pub(super) fn decode(self, body: Bytes, bytes_max: usize) -> io::Result<Option<Bytes>> {
         match self {
-            _ if content.is_empty() => Ok(Some(content)),
-            Self::Plain => Ok(Some(content)),
-            Self::Gzip => unpack(MultiGzDecoder::new(&content[..]), most),
+            _ if body.is_empty() => Ok(Some(body)),
+            Self::Identity => Ok(Some(body)),
+            Self::Gzip => unpack(MultiGzDecoder::new(&body[..]), bytes_max),
             // Some servers leave out the frame that the name stands for.
-            Self::Deflate => unpack(ZlibDecoder::new(&content[..]), most)
-                .or_else(|_| unpack(DeflateDecoder::new(&content[..]), most)),
+            Self::Deflate => unpack(ZlibDecoder::new(&body[..]), bytes_max)
+                .or_else(|_| unpack(DeflateDecoder::new(&body[..]), bytes_max)),
         }
     }
 }
@@ -56,52 +56,52 @@ mod tests {
     };
     use std::io::Write as _;
 
-    fn coding(values: &[&'static str], chain: ChainRules) -> Option<Coding> {
+    fn coding(values: &[&'static str], chain: ChainRules) -> Option<ContentCoding> {
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append(CONTENT_ENCODING, http::HeaderValue::from_static(value));
         }
-        Coding::of(&headers, chain)
+        ContentCoding::of(&headers, chain)
     }
 
     #[test]
-    fn one_coding_is_known_and_none_by_the_first_rules() {
+    fn a_single_coding_is_supported_but_none_under_rules_v1() {
         let v2 = |values: &[&'static str]| coding(values, ChainRules::V2);
-        assert_eq!(v2(&[]), Some(Coding::Plain));
-        assert_eq!(v2(&["identity", ""]), Some(Coding::Plain));
-        assert_eq!(v2(&["GZip"]), Some(Coding::Gzip));
-        assert_eq!(v2(&["identity, deflate"]), Some(Coding::Deflate));
+        assert_eq!(v2(&[]), Some(ContentCoding::Identity));
+        assert_eq!(v2(&["identity", ""]), Some(ContentCoding::Identity));
+        assert_eq!(v2(&["GZip"]), Some(ContentCoding::Gzip));
+        assert_eq!(v2(&["identity, deflate"]), Some(ContentCoding::Deflate));
         assert_eq!(
             (v2(&["br"]), v2(&["gzip, gzip"]), v2(&["gzip", "deflate"])),
             (None, None, None)
         );
         assert_eq!(coding(&["gzip"], ChainRules::V1), None);
-        assert_eq!(coding(&["identity"], ChainRules::V1), Some(Coding::Plain));
+        assert_eq!(coding(&["identity"], ChainRules::V1), Some(ContentCoding::Identity));
     }
 
     #[test]
-    fn what_was_packed_comes_out_whole_too_long_or_broken() {
+    fn decoding_returns_the_body_or_detects_that_it_is_too_long_or_truncated() {
         let plain = b"hello, hello, hello".repeat(50);
         let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
         let mut zlib = ZlibEncoder::new(Vec::new(), Compression::default());
-        let mut bare = DeflateEncoder::new(Vec::new(), Compression::default());
+        let mut raw = DeflateEncoder::new(Vec::new(), Compression::default());
         gzip.write_all(&plain).unwrap();
         zlib.write_all(&plain).unwrap();
-        bare.write_all(&plain).unwrap();
-        let packed = [
-            (Coding::Gzip, gzip.finish().unwrap()),
-            (Coding::Deflate, zlib.finish().unwrap()),
-            (Coding::Deflate, bare.finish().unwrap()),
+        raw.write_all(&plain).unwrap();
+        let compressed = [
+            (ContentCoding::Gzip, gzip.finish().unwrap()),
+            (ContentCoding::Deflate, zlib.finish().unwrap()),
+            (ContentCoding::Deflate, raw.finish().unwrap()),
         ];
-        for (coding, packed) in packed {
-            let unpack = |length: usize, most| {
-                coding.unpack(Bytes::copy_from_slice(&packed[..length]), most)
+        for (coding, compressed) in compressed {
+            let decode = |length: usize, bytes_max| {
+                coding.decode(Bytes::copy_from_slice(&compressed[..length]), bytes_max)
             };
-            let whole = packed.len();
-            assert_eq!(unpack(whole, plain.len()).unwrap().unwrap(), plain);
-            assert_eq!(unpack(whole, plain.len() - 1).unwrap(), None);
-            assert!(unpack(whole / 2, plain.len()).is_err());
-            assert_eq!(unpack(0, 0).unwrap().unwrap(), "");
+            let whole = compressed.len();
+            assert_eq!(decode(whole, plain.len()).unwrap().unwrap(), plain);
+            assert_eq!(decode(whole, plain.len() - 1).unwrap(), None);
+            assert!(decode(whole / 2, plain.len()).is_err());
+            assert_eq!(decode(0, 0).unwrap().unwrap(), "");
         }
     }
 }

@@ -11,28 +11,28 @@ use std::collections::BTreeSet;
 const ATTEMPTS_MAX: u32 = 3;
 
 /// How many requests are left out, at most.
-const LEFT_OUT_MAX: usize = 1_000;
+const SKIPPED_MAX: usize = 1_000;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct CrashingRequests {
     last: Option<(Index, u32)>,
-    left_out: BTreeSet<Index>,
+    skipped: BTreeSet<Index>,
 }
 
 impl CrashingRequests {
     /// Counts a failure at a request.
-    pub(super) fn count(&mut self, index: Index) {
-        let before = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
-        self.last = Some((index, before + 1));
-        if before + 1 >= ATTEMPTS_MAX && self.left_out.len() < LEFT_OUT_MAX {
-            self.left_out.insert(index);
+    pub(super) fn count_failure(&mut self, index: Index) {
+        let failures = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
+        self.last = Some((index, failures + 1));
+        if failures + 1 >= ATTEMPTS_MAX && self.skipped.len() < SKIPPED_MAX {
+            self.skipped.insert(index);
         }
     }
 
     /// Whether a request has failed often enough to be left out.
-    pub(super) fn leaves_out(&self, index: Index) -> bool {
-        self.left_out.contains(&index)
+    pub(super) fn is_skipped(&self, index: Index) -> bool {
+        self.skipped.contains(&index)
     }
 }
 
@@ -41,13 +41,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_ends_the_instance_each_time_is_left_out_at_last() {
+    fn a_request_that_always_crashes_the_instance_is_eventually_skipped() {
         let mut crashing = CrashingRequests::default();
         for _ in 0..2 {
-            crashing.count(Index(7));
-            assert!(!crashing.leaves_out(Index(7)));
+            crashing.count_failure(Index(7));
+            assert!(!crashing.is_skipped(Index(7)));
         }
-        crashing.count(Index(7));
-        assert!(crashing.leaves_out(Index(7)) && !crashing.leaves_out(Index(8)));
+        crashing.count_failure(Index(7));
+        assert!(crashing.is_skipped(Index(7)) && !crashing.is_skipped(Index(8)));
     }
 }

@@ -9,85 +9,91 @@ use tokio::{
 
 /// What a fake does with a request.
 #[derive(Clone, Debug)]
-pub(crate) enum Deed {
+pub(crate) enum Behaviour {
     /// Writes these bytes, and goes on.
-    Say(Vec<u8>),
+    Reply(Vec<u8>),
     /// Writes these bytes, and closes the connection.
-    SayAndClose(Vec<u8>),
+    ReplyAndClose(Vec<u8>),
     /// Never answers.
     Hang,
 }
 
 /// The requests that a fake heard, each as it came, and how many connections it had.
 #[derive(Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct Received {
     pub(crate) requests: Vec<String>,
     pub(crate) connections: usize,
 }
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Fake {
+pub(crate) struct FakeInstance {
     pub(crate) address: String,
-    pub(crate) heard: Arc<Mutex<Heard>>,
+    pub(crate) received: Arc<Mutex<Received>>,
 }
 
-impl Fake {
+impl FakeInstance {
     /// Listens; `behaviour` is told the request, and how many came before it.
-    pub(crate) async fn start(deed: impl Fn(&str, usize) -> Deed + Send + Sync + 'static) -> Self {
-        Self::start_at("127.0.0.1:0", deed).await
+    pub(crate) async fn start(
+        behaviour: impl Fn(&str, usize) -> Behaviour + Send + Sync + 'static,
+    ) -> Self {
+        Self::start_at("127.0.0.1:0", behaviour).await
     }
 
     /// The same at a certain address.
     pub(crate) async fn start_at(
         address: &str,
-        deed: impl Fn(&str, usize) -> Deed + Send + Sync + 'static,
+        behaviour: impl Fn(&str, usize) -> Behaviour + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let heard = Arc::new(Mutex::new(Heard::default()));
-        let (deed, ears) = (Arc::new(deed), Arc::clone(&heard));
+        let received = Arc::new(Mutex::new(Received::default()));
+        let (behaviour, shared) = (Arc::new(behaviour), Arc::clone(&received));
         tokio::spawn(async move {
             loop {
                 let (socket, _) = listener.accept().await.unwrap();
-                ears.lock().unwrap().connections += 1;
-                tokio::spawn(serve(socket, Arc::clone(&deed), Arc::clone(&ears)));
+                shared.lock().unwrap().connections += 1;
+                tokio::spawn(serve(socket, Arc::clone(&behaviour), Arc::clone(&shared)));
             }
         });
-        Self { address, heard }
+        Self { address, received }
     }
 
     /// The first lines of all requests heard.
-    pub(crate) fn lines(&self) -> Vec<String> {
-        let heard = self.heard.lock().unwrap();
-        heard.requests.iter().map(|it| it.lines().next().unwrap_or_default().to_owned()).collect()
+    pub(crate) fn request_lines(&self) -> Vec<String> {
+        let received = self.received.lock().unwrap();
+        received
+            .requests
+            .iter()
+            .map(|it| it.lines().next().unwrap_or_default().to_owned())
+            .collect()
     }
 }
 
-async fn serve<F: Fn(&str, usize) -> Deed>(
+async fn serve<F: Fn(&str, usize) -> Behaviour>(
     mut socket: TcpStream,
-    deed: Arc<F>,
-    ears: Arc<Mutex<Heard>>,
+    behaviour: Arc<F>,
+    shared: Arc<Mutex<Received>>,
 ) {
-    while let Some(request) = read(&mut socket).await {
-        let before = ears.lock().unwrap().requests.len();
-        ears.lock().unwrap().requests.push(request.clone());
-        match deed(&request, before) {
-            Deed::Say(bytes) => {
+    while let Some(request) = read_request(&mut socket).await {
+        let earlier = shared.lock().unwrap().requests.len();
+        shared.lock().unwrap().requests.push(request.clone());
+        match behaviour(&request, earlier) {
+            Behaviour::Reply(bytes) => {
                 if socket.write_all(&bytes).await.is_err() {
                     return;
                 }
             }
-            Deed::SayAndClose(bytes) => {
+            Behaviour::ReplyAndClose(bytes) => {
                 let _ = socket.write_all(&bytes).await;
                 return;
             }
-            Deed::Hang => std::future::pending().await,
+            Behaviour::Hang => std::future::pending().await,
         }
     }
 }
 
-async fn read(socket: &mut TcpStream) -> Option<String> {
+async fn read_request(socket: &mut TcpStream) -> Option<String> {
     let mut bytes = Vec::new();
     loop {
         let text = String::from_utf8_lossy(&bytes);
@@ -98,10 +104,10 @@ async fn read(socket: &mut TcpStream) -> Option<String> {
                 return Some(text.into_owned());
             }
         }
-        let mut more = [0; 4096];
-        match socket.read(&mut more).await {
+        let mut buffer = [0; 4096];
+        match socket.read(&mut buffer).await {
             Ok(0) | Err(_) => return None,
-            Ok(read) => bytes.extend_from_slice(&more[..read]),
+            Ok(read) => bytes.extend_from_slice(&buffer[..read]),
         }
     }
 }

@@ -16,31 +16,31 @@ const METHODS_MAX: usize = 16;
 
 /// The first difference of a replay that is not accepted, and what else is known.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Findings {
+pub(super) struct ReplayFindings {
     pub(super) first: Difference,
-    pub(super) later: Later,
+    pub(super) later: LaterDifferences,
     /// How many attempts have failed, and whether no further one follows.
     pub(super) attempts: u32,
     pub(super) is_stopped: bool,
     /// The operators who accept the first difference, by the log before entry `checked`.
     pub(super) accepted_by: Vec<ReplicaId>,
-    pub(super) checked: Index,
+    pub(super) checked_before: Index,
     /// How many operators must accept it.
-    pub(super) needed: usize,
+    pub(super) quorum: usize,
     /// Whether other instances have answered a request since this replica started.
     pub(super) others_answer: bool,
 }
 
 /// The differences that follow the first one.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Later {
+pub(super) struct LaterDifferences {
     count: u64,
     parts: Parts,
     methods: BTreeSet<String>,
     details: Vec<String>,
 }
 
-impl Later {
+impl LaterDifferences {
     pub(super) fn add(&mut self, difference: Difference) {
         self.count = self.count.saturating_add(1);
         self.parts = self.parts | difference.parts;
@@ -59,22 +59,22 @@ fn detail_line(difference: &Difference) -> String {
     format!("entry {}: {}\n", difference.entry, difference.detail)
 }
 
-impl Findings {
-    pub(super) fn new(first: Difference, later: Later, needed: usize) -> Self {
+impl ReplayFindings {
+    pub(super) fn new(first: Difference, later: LaterDifferences, quorum: usize) -> Self {
         Self {
-            checked: first.entry,
+            checked_before: first.entry,
             first,
             later,
             attempts: 0,
             is_stopped: false,
             accepted_by: Vec::new(),
-            needed,
+            quorum,
             others_answer: false,
         }
     }
 
     /// The command that accepts all differences found.
-    fn command(&self) -> String {
+    fn accept_command(&self) -> String {
         let (entry, parts) = (self.first.entry, self.first.parts | self.later.parts);
         let methods: Vec<_> = self.later.methods.iter().map(String::as_str).collect();
         let later = match methods.is_empty() {
@@ -97,16 +97,16 @@ impl Findings {
             summary: self.first.summary.clone(),
             later: self.later.count,
             attempts: self.attempts,
-            accept: self.command(),
+            accept: self.accept_command(),
             accepted_by: self.accepted_by.iter().map(|replica| replica.0).collect(),
-            needed: self.needed,
-            checked: self.checked.0,
+            needed: self.quorum,
+            checked: self.checked_before.0,
         }
     }
 }
 
 /// One sentence per line. Gateways publish the text, so it quotes no request and no answer.
-impl fmt::Display for Findings {
+impl fmt::Display for ReplayFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "the instance's replay differs from the log: it answers {}.", self.first)?;
         match self.later.count {
@@ -123,8 +123,8 @@ impl fmt::Display for Findings {
             f,
             "If the program or its environment changed, undo that and restart the replica."
         )?;
-        let (needed, command) = (self.needed, self.command());
-        write!(f, "If the difference is harmless, {needed} operators run `{command}`")?;
+        let (quorum, accept_command) = (self.quorum, self.accept_command());
+        write!(f, "If the difference is harmless, {quorum} operators run `{accept_command}`")?;
         write!(f, ", each with its --config (under `quorate dev`: once, with a gateway's URL)")?;
         let names: Vec<_> = self.accepted_by.iter().map(ToString::to_string).collect();
         if names.is_empty() { Ok(()) } else { write!(f, "; accepted by {}", names.join(", ")) }

@@ -16,17 +16,19 @@ const DATA: u8 = 1;
 const MESSAGES: u8 = 2;
 
 /// Whether an answer to this request may be put into packets of the usual length.
-pub(super) fn is_packed(request: &Request, content_type: &str) -> bool {
-    let of_git = content_type.starts_with("application/x-git-");
-    let says = |word: &[u8]| request.body.windows(word.len()).take(4096).any(|it| it == word);
-    of_git && content_type.ends_with("-result") && (says(b"side-band-64k") || says(b"command="))
+pub(super) fn can_repack(request: &Request, content_type: &str) -> bool {
+    let is_git = content_type.starts_with("application/x-git-");
+    let contains = |word: &[u8]| request.body.windows(word.len()).take(4096).any(|it| it == word);
+    is_git
+        && content_type.ends_with("-result")
+        && (contains(b"side-band-64k") || contains(b"command="))
 }
 
 /// The same answer in its one form; `None` where it is not made of packets.
-pub(super) fn repacked(content: &[u8]) -> Option<Bytes> {
-    let mut out = Vec::with_capacity(content.len());
+pub(super) fn repack(body: &[u8]) -> Option<Bytes> {
+    let mut out = Vec::with_capacity(body.len());
     let (mut data, mut messages) = (Vec::new(), Vec::new());
-    let mut rest = content;
+    let mut rest = body;
     while !rest.is_empty() {
         let (digits, _) = rest.split_first_chunk::<4>()?;
         let length = usize::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
@@ -49,8 +51,8 @@ pub(super) fn repacked(content: &[u8]) -> Option<Bytes> {
 fn flush(out: &mut Vec<u8>, messages: &mut Vec<u8>, data: &mut Vec<u8>) {
     let lines = messages.split_inclusive(|byte| matches!(byte, b'\r' | b'\n'));
     let kept: Vec<u8> = lines.filter(|line| !is_progress(line)).flatten().copied().collect();
-    for (band, content) in [(MESSAGES, &kept), (DATA, &*data)] {
-        for part in content.chunks(PACKET_MAX - 5) {
+    for (band, body) in [(MESSAGES, &kept), (DATA, &*data)] {
+        for part in body.chunks(PACKET_MAX - 5) {
             out.extend_from_slice(format!("{:04x}", part.len() + 5).as_bytes());
             out.push(band);
             out.extend_from_slice(part);
@@ -72,12 +74,12 @@ mod tests {
     use super::*;
     use quorate_types::Salt;
 
-    fn packet(content: &[u8]) -> Vec<u8> {
-        [format!("{:04x}", content.len() + 4).as_bytes(), content].concat()
+    fn packet(body: &[u8]) -> Vec<u8> {
+        [format!("{:04x}", body.len() + 4).as_bytes(), body].concat()
     }
 
     #[test]
-    fn packets_are_filled_and_progress_is_left_out() {
+    fn packets_are_filled_and_progress_is_dropped() {
         let slow = [
             packet(b"NAK\n"),
             packet(b"\x02Counting objects:  50% (1/2)\r"),
@@ -87,28 +89,28 @@ mod tests {
             packet(b"\x01CK"),
             b"0000".to_vec(),
         ];
-        let swift =
+        let fast =
             [packet(b"NAK\n"), packet(b"\x02Total 2\n"), packet(b"\x01PACK"), b"0000".to_vec()];
-        assert_eq!(repacked(&slow.concat()).unwrap(), swift.concat());
-        assert_eq!(repacked(&swift.concat()).unwrap(), swift.concat());
+        assert_eq!(repack(&slow.concat()).unwrap(), fast.concat());
+        assert_eq!(repack(&fast.concat()).unwrap(), fast.concat());
     }
 
     #[test]
-    fn long_packs_take_several_packets_and_other_contents_stay() {
+    fn long_packs_are_split_and_other_bodies_are_unchanged() {
         let data = vec![7; 100_000];
         let parts = |length: usize| -> Vec<u8> {
             data.chunks(length).flat_map(|part| packet(&[&[DATA], part].concat())).collect()
         };
-        assert_eq!(repacked(&parts(1_000)), repacked(&parts(65_515)));
-        assert_eq!(repacked(&parts(1_000)).unwrap(), parts(65_515));
+        assert_eq!(repack(&parts(1_000)), repack(&parts(65_515)));
+        assert_eq!(repack(&parts(1_000)).unwrap(), parts(65_515));
         for other in [&b"PACK"[..], b"12", b"ffff", b"\xff\xff\xff\xff", b"-001"] {
-            assert_eq!(repacked(other), None, "{other:?}");
+            assert_eq!(repack(other), None, "{other:?}");
         }
-        assert_eq!(repacked(b"").unwrap(), "");
+        assert_eq!(repack(b"").unwrap(), "");
     }
 
     #[test]
-    fn only_clients_that_take_long_packets_get_them() {
+    fn only_clients_that_accept_long_packets_get_them() {
         let request = |body: &'static str| Request {
             method: "POST".into(),
             path: "/a.git/git-upload-pack".into(),
@@ -119,9 +121,9 @@ mod tests {
             signature: None,
         };
         let result = "application/x-git-upload-pack-result";
-        assert!(is_packed(&request("0032want 12 side-band-64k ofs-delta\n"), result));
-        assert!(is_packed(&request("0011command=fetch"), result));
-        assert!(!is_packed(&request("0032want 12 side-band\n"), result));
-        assert!(!is_packed(&request("0011command=fetch"), "text/plain"));
+        assert!(can_repack(&request("0032want 12 side-band-64k ofs-delta\n"), result));
+        assert!(can_repack(&request("0011command=fetch"), result));
+        assert!(!can_repack(&request("0032want 12 side-band\n"), result));
+        assert!(!can_repack(&request("0011command=fetch"), "text/plain"));
     }
 }

@@ -10,10 +10,11 @@
 //! replica says so in its place, the same at all replicas, and the instances stay in step.
 
 use super::{
-    coding::Coding,
+    coding::ContentCoding,
     connection::Connection,
-    exchange::{Answered, Exchange, Reading, Unfinished},
-    git, json,
+    git,
+    in_flight::{InFlightRequest, OverdueRequests, RawResponse, ReadOptions},
+    json,
     listener::listeners,
 };
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 const UNCOVERABLE: u16 = 0;
 
 /// How much longer than the first time a request may take that is executed again.
-pub(super) const REPEATED_TIMEOUTS: u32 = 10;
+pub(super) const REPLAY_TIMEOUT_FACTOR: u32 = 10;
 
 /// How an instance is called. But for the time, equal at all replicas.
 #[derive(Clone, Debug)]
@@ -60,14 +61,14 @@ pub struct Rules {
 impl Rules {
     /// The URL that the client used, by what the order says; the usual one where that is none of
     /// the service's. By the first rules instances are told nothing but NAME.
-    fn used_url(&self, request: &Request) -> Option<PublicUrl> {
+    fn client_url(&self, request: &Request) -> Option<PublicUrl> {
         if self.chain == ChainRules::V1 {
             return None;
         }
         let used = request.field(FORWARDED).and_then(PublicUrl::of_forwarded);
         let known = |url: &PublicUrl| self.public_urls.is_empty() || self.public_urls.contains(url);
-        let usual = || self.public_urls.first().cloned();
-        used.filter(known).or_else(usual).or_else(|| PublicUrl::new(false, &self.authority))
+        let default_url = || self.public_urls.first().cloned();
+        used.filter(known).or_else(default_url).or_else(|| PublicUrl::new(false, &self.authority))
     }
 }
 
@@ -108,7 +109,7 @@ impl NoAnswer {
 
 impl From<hyper::Error> for NoAnswer {
     fn from(error: hyper::Error) -> Self {
-        let reason = super::connection::deepest(&error);
+        let reason = super::connection::root_cause(&error);
         if error.is_parse() { Self::Garbage(reason) } else { Self::Broken(reason) }
     }
 }
@@ -116,20 +117,20 @@ impl From<hyper::Error> for NoAnswer {
 /// See the module.
 #[derive(Debug)]
 pub struct ServiceInstance {
-    at: Endpoint,
+    endpoint: Endpoint,
     rules: Rules,
     /// A content of one byte too many, which stands for every content that is too long.
     too_long: Bytes,
-    line: Option<Connection>,
-    unfinished: Unfinished,
+    connection: Option<Connection>,
+    overdue: OverdueRequests,
 }
 
 impl ServiceInstance {
     /// An instance to which nothing was said yet.
     #[must_use]
-    pub fn new(at: Endpoint, rules: Rules) -> Self {
+    pub fn new(endpoint: Endpoint, rules: Rules) -> Self {
         let too_long = vec![0; rules.body_max.saturating_add(1)].into();
-        Self { at, rules, too_long, line: None, unfinished: Unfinished::default() }
+        Self { endpoint, rules, too_long, connection: None, overdue: OverdueRequests::default() }
     }
 
     /// Has the instance execute one request.
@@ -137,153 +138,161 @@ impl ServiceInstance {
     /// # Errors
     /// [`NoAnswer`]: what the instance holds may be unknown then.
     pub async fn call(&mut self, call: &Call) -> Result<Response, NoAnswer> {
-        self.call_within(call, self.rules.call_timeout).await
+        self.call_with_timeout(call, self.rules.call_timeout).await
     }
 
     /// Has the instance execute a request that instances answered before. Nobody waits for it, and
     /// all instances of a machine may do so at the same time: it has longer.
-    pub(super) async fn repeat(&mut self, call: &Call) -> Result<Response, NoAnswer> {
-        self.call_within(call, self.rules.call_timeout.saturating_mul(REPEATED_TIMEOUTS)).await
+    pub(super) async fn replay(&mut self, call: &Call) -> Result<Response, NoAnswer> {
+        self.call_with_timeout(call, self.rules.call_timeout.saturating_mul(REPLAY_TIMEOUT_FACTOR))
+            .await
     }
 
     /// Has the instance execute a request of layer 2, within so many times its usual time.
     pub(super) async fn call_for_layer2(
         &mut self,
         call: &Call,
-        timeouts: u32,
+        timeout_factor: u32,
     ) -> Result<Response, NoAnswer> {
-        let answer =
-            self.call_within(call, self.rules.call_timeout.saturating_mul(timeouts)).await?;
-        let fits = answer.body.len() <= self.rules.body_max;
-        Ok(if fits { answer } else { Response::new(UNCOVERABLE) })
+        let response = self
+            .call_with_timeout(call, self.rules.call_timeout.saturating_mul(timeout_factor))
+            .await?;
+        let fits = response.body.len() <= self.rules.body_max;
+        Ok(if fits { response } else { Response::new(UNCOVERABLE) })
     }
 
-    async fn call_within(&mut self, call: &Call, within: Duration) -> Result<Response, NoAnswer> {
+    async fn call_with_timeout(
+        &mut self,
+        call: &Call,
+        timeout: Duration,
+    ) -> Result<Response, NoAnswer> {
         if leads_to(&self.rules.own_paths, &call.request.path) {
             let detail = "the path is the replica's own way to its instance of the service";
             return Ok(Response::problem(403, "copy-own-path", detail));
         }
-        let Some(message) = self.message(call) else {
+        let Some(message) = self.build_request(call) else {
             let detail = "the request cannot be written in HTTP/1.1 to the service's copies";
             return Ok(Response::problem(400, "copy-request-unwritable", detail));
         };
         let only_reads = matches!(*message.method(), Method::GET | Method::HEAD);
         let is_head = message.method() == Method::HEAD;
         // A line that is not put back is closed, also when the time is over.
-        let line = self.line.take();
-        let deadline = Instant::now() + within;
-        let line =
-            Connection::fresh(line, &self.at, deadline).await.map_err(NoAnswer::Unreachable)?;
-        let wants = match self.rules.chain {
+        let connection = self.connection.take();
+        let deadline = Instant::now() + timeout;
+        let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline)
+            .await
+            .map_err(NoAnswer::Unreachable)?;
+        let wants_body = match self.rules.chain {
             ChainRules::V1 => |head: &Parts| coding_of(head, ChainRules::V1).is_some(),
             ChainRules::V2 => |head: &Parts| coding_of(head, ChainRules::V2).is_some(),
         };
-        let reading = Reading { wants, bytes_max: self.rules.body_max };
-        let mut exchange = Exchange::start(line, self.at.clone(), message, reading, deadline);
-        let answered = self.unfinished.wait(&mut exchange, within).await;
-        if only_reads && matches!(answered, Err(NoAnswer::TimedOut(_))) {
-            self.unfinished.let_finish(exchange);
+        let options = ReadOptions { wants_body, bytes_max: self.rules.body_max };
+        let mut in_flight =
+            InFlightRequest::start(connection, self.endpoint.clone(), message, options, deadline);
+        let result = self.overdue.wait(&mut in_flight, timeout).await;
+        if only_reads && matches!(result, Err(NoAnswer::TimedOut(_))) {
+            self.overdue.let_finish(in_flight);
         }
-        let Answered { mut head, content, line } = answered?;
+        let RawResponse { mut head, body, connection } = result?;
         let Some(coding) = coding_of(&head, self.rules.chain) else {
             return Ok(Response::new(UNCOVERABLE));
         };
-        self.line = line;
-        if coding != Coding::Plain {
+        self.connection = connection;
+        if coding != ContentCoding::Identity {
             // It is the length of what is not passed on.
             head.headers.remove(header::CONTENT_LENGTH);
         }
-        let has_content = !is_head && !matches!(head.status.as_u16(), 204 | 304);
-        let content = match content {
-            Some(content) if has_content => coding.unpack(content, self.rules.body_max),
-            content => Ok(content.map(|_| Bytes::new())),
+        let has_body = !is_head && !matches!(head.status.as_u16(), 204 | 304);
+        let body = match body {
+            Some(body) if has_body => coding.decode(body, self.rules.body_max),
+            body => Ok(body.map(|_| Bytes::new())),
         };
-        Ok(match content {
-            Ok(Some(content)) => {
-                let content = self.in_one_form(&call.request, &head, content);
-                self.answer(&head, content)
+        Ok(match body {
+            Ok(Some(body)) => {
+                let body = self.normalize_body(&call.request, &head, body);
+                self.covered_response(&head, body)
             }
-            Ok(None) => self.answer(&head, self.too_long.clone()),
+            Ok(None) => self.covered_response(&head, self.too_long.clone()),
             Err(_) => Response::new(UNCOVERABLE),
         })
     }
 
     /// Whether the instance gives no sign of life any more.
     pub(super) fn is_stuck(&self) -> bool {
-        self.unfinished.is_stuck()
+        self.overdue.is_stuck()
     }
 
     /// A content that is too long, for the replica to refuse.
-    pub(crate) fn too_long(&self) -> Bytes {
+    pub(crate) fn too_long_body(&self) -> Bytes {
         self.too_long.clone()
     }
 
     /// The sockets that listen where the next call would have to connect anew; `None` where it
     /// would not, or where none can be seen.
     pub(super) fn listeners(&self) -> Option<Vec<u64>> {
-        let is_connected = self.line.as_ref().is_some_and(Connection::is_fresh);
-        if is_connected { None } else { listeners(&self.at) }
+        let is_connected = self.connection.as_ref().is_some_and(Connection::is_reusable);
+        if is_connected { None } else { listeners(&self.endpoint) }
     }
 
     /// The instance listens elsewhere from now on.
-    pub(super) fn move_to(&mut self, at: Endpoint) {
-        self.hang_up();
-        self.at = at;
+    pub(super) fn set_endpoint(&mut self, endpoint: Endpoint) {
+        self.disconnect();
+        self.endpoint = endpoint;
     }
 
     /// Closes the connection.
-    pub(crate) fn hang_up(&mut self) {
-        self.line = None;
-        self.unfinished.forget();
+    pub(crate) fn disconnect(&mut self) {
+        self.connection = None;
+        self.overdue.clear();
     }
 
     /// What says the same in many ways, by chance or by the clock.
-    fn in_one_form(&self, request: &Request, head: &Parts, content: Bytes) -> Bytes {
+    fn normalize_body(&self, request: &Request, head: &Parts, body: Bytes) -> Bytes {
         let content_type = head.headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
-        let is_packed = self.rules.chain >= ChainRules::V2
-            && content_type.is_some_and(|it| git::is_packed(request, it));
-        let repacked = if is_packed { git::repacked(&content) } else { None };
-        repacked.unwrap_or(content)
+        let can_repack = self.rules.chain >= ChainRules::V2
+            && content_type.is_some_and(|it| git::can_repack(request, it));
+        let repacked = if can_repack { git::repack(&body) } else { None };
+        repacked.unwrap_or(body)
     }
 
     /// The covered parts of an answer.
-    fn answer(&self, head: &Parts, body: Bytes) -> Response {
-        let mut answer = Response { status: head.status.as_u16(), fields: Vec::new(), body };
+    fn covered_response(&self, head: &Parts, body: Bytes) -> Response {
+        let mut response = Response { status: head.status.as_u16(), fields: Vec::new(), body };
         let is_json = head.headers.get(header::CONTENT_TYPE).is_some_and(is_json);
-        let respelled = self.rules.canonical_json && is_json;
-        let kept = |name: &str| {
+        let canonicalize = self.rules.canonical_json && is_json;
+        let is_kept = |name: &str| {
             let dropped = self.rules.volatile.iter().any(|volatile| volatile == name);
             // A GET's content has another length once it is spelled anew.
-            !dropped && name != "quorate-covers" && !(respelled && name == "content-length")
+            !dropped && name != "quorate-covers" && !(canonicalize && name == "content-length")
         };
         match self.rules.chain {
             ChainRules::V1 => {
-                let names = self.rules.coverage.response_fields().filter(|name| kept(name));
-                names.for_each(|name| push_field(&mut answer, name, &head.headers));
+                let names = self.rules.coverage.response_fields().filter(|name| is_kept(name));
+                names.for_each(|name| push_header(&mut response, name, &head.headers));
             }
             ChainRules::V2 => {
                 let configured = &self.rules.coverage;
                 // An answer to `HEAD` tells the length of what a `GET` would get.
-                let is_empty = answer.body.is_empty();
+                let is_empty = response.body.is_empty();
                 let passes = |name: &str| {
                     configured.response_fields().any(|own| own == name)
                         || passing::response_field_passes(name)
                         || is_empty && name == "content-length"
                 };
-                push_fields(&mut answer, |name| kept(name) && passes(name), &head.headers);
+                push_headers(&mut response, |name| is_kept(name) && passes(name), &head.headers);
             }
         }
-        if respelled && let Some(canonical) = json::canonical(&answer.body) {
-            answer.body = canonical;
+        if canonicalize && let Some(canonical) = json::canonical(&response.body) {
+            response.body = canonical;
         }
-        answer
+        response
     }
 
     /// The request as the instance sees it; `None` for one that HTTP/1.1 cannot carry.
-    fn message(&self, call: &Call) -> Option<http::Request<Full<Bytes>>> {
+    fn build_request(&self, call: &Call) -> Option<http::Request<Full<Bytes>>> {
         let Request { method, path, query, fields, body, .. } = &*call.request;
         let target = if query == "?" { path.clone() } else { format!("{path}{query}") };
-        let url = self.rules.used_url(&call.request);
+        let url = self.rules.client_url(&call.request);
         let host = url.as_ref().map_or(&self.rules.authority, |url| &url.authority);
         let mut builder = http::Request::builder()
             .method(method.as_str())
@@ -308,42 +317,49 @@ impl ServiceInstance {
         }
         let message = builder.body(Full::new(body.clone())).ok()?;
         // The instance must see the target byte for byte, in origin form and no other.
-        let kept = message.uri().path_and_query().is_some_and(|kept| kept.as_str() == target);
-        (kept && message.uri().authority().is_none() && *method != "CONNECT").then_some(message)
+        let target_sent = message
+            .uri()
+            .path_and_query()
+            .is_some_and(|target_sent| target_sent.as_str() == target);
+        (target_sent && message.uri().authority().is_none() && *method != "CONNECT")
+            .then_some(message)
     }
 }
 
 /// Adds the fields that are kept, but for those that `Connection` names.
-fn push_fields(answer: &mut Response, kept: impl Fn(&str) -> bool, headers: &HeaderMap) {
+fn push_headers(response: &mut Response, is_kept: impl Fn(&str) -> bool, headers: &HeaderMap) {
     let values = headers.get_all(header::CONNECTION).iter().filter_map(|it| it.to_str().ok());
     let named: Vec<_> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
-    let ends = |name: &str| named.iter().any(|named| name.eq_ignore_ascii_case(named));
-    let passing = headers.iter().filter(|(name, _)| kept(name.as_str()) && !ends(name.as_str()));
-    answer.fields.extend(passing.map(|(name, value)| (name.as_str().to_owned(), text(value))));
+    let is_hop_by_hop = |name: &str| named.iter().any(|named| name.eq_ignore_ascii_case(named));
+    let passing =
+        headers.iter().filter(|(name, _)| is_kept(name.as_str()) && !is_hop_by_hop(name.as_str()));
+    response
+        .fields
+        .extend(passing.map(|(name, value)| (name.as_str().to_owned(), header_text(value))));
 }
 
 /// A value's bytes outside ASCII as the characters of the same number: no exchange covers either.
-fn text(value: &HeaderValue) -> String {
+fn header_text(value: &HeaderValue) -> String {
     let text: String = value.as_bytes().iter().copied().map(char::from).collect();
     text.trim_matches([' ', '\t']).to_owned()
 }
 
 /// Adds a covered field. Lists that stand in several lines become one; what may stand only once is
 /// left as it is, for the replica to refuse.
-fn push_field(answer: &mut Response, name: &str, headers: &HeaderMap) {
-    let mut values = headers.get_all(name).iter().map(text);
+fn push_header(response: &mut Response, name: &str, headers: &HeaderMap) {
+    let mut values = headers.get_all(name).iter().map(header_text);
     if matches!(name, "set-cookie" | "content-type" | "etag" | "location") {
-        answer.fields.extend(values.map(|value| (name.to_owned(), value)));
+        response.fields.extend(values.map(|value| (name.to_owned(), value)));
     } else if let Some(first) = values.next() {
         let joined = values.fold(first, |joined, value| joined + ", " + &value);
-        answer.fields.push((name.to_owned(), joined));
+        response.fields.push((name.to_owned(), joined));
     }
 }
 
 /// How an answer's content is packed; `None` where it has none that can be covered.
-fn coding_of(head: &Parts, chain: ChainRules) -> Option<Coding> {
+fn coding_of(head: &Parts, chain: ChainRules) -> Option<ContentCoding> {
     let is_http = head.status != StatusCode::SWITCHING_PROTOCOLS;
-    is_http.then(|| Coding::of(&head.headers, chain)).flatten()
+    is_http.then(|| ContentCoding::of(&head.headers, chain)).flatten()
 }
 
 fn is_json(content_type: &HeaderValue) -> bool {

@@ -20,17 +20,17 @@ pub fn canonical(text: &[u8]) -> Option<Bytes> {
     let text = std::str::from_utf8(text).ok()?;
     serde_json::from_str::<IgnoredAny>(text).ok()?;
     let mut out = Vec::with_capacity(text.len());
-    let mut scan = Scan { rest: text };
-    scan.value(&mut out, 0)?;
+    let mut scanner = Scanner { rest: text };
+    scanner.value(&mut out, 0)?;
     Some(out.into())
 }
 
 /// What is left of a text that is known to be JSON.
-struct Scan<'a> {
+struct Scanner<'a> {
     rest: &'a str,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> Scanner<'a> {
     fn value(&mut self, out: &mut Vec<u8>, depth: usize) -> Option<()> {
         match self.peek()? {
             _ if depth > DEPTH_MAX => None,
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn members_stand_in_order_at_every_depth_and_blanks_are_gone() {
+    fn members_are_sorted_at_every_depth_and_whitespace_is_removed() {
         let json = " { \"b\" : [ { \"z\":1, \"a\" : null } , true ],\n\t\"a\":{} , \"\":[] } ";
         assert_eq!(
             text(json).as_deref(),
@@ -159,15 +159,15 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_one_meaning_is_left_alone() {
+    fn invalid_ambiguous_or_too_deep_json_is_rejected() {
         let deep = |depth| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
         assert!(text(&deep(DEPTH_MAX)).is_some());
         assert_eq!(text(&deep(DEPTH_MAX + 2)), None);
         assert_eq!(text(&deep(100_000)), None);
-        for wrong in
+        for invalid in
             ["{\"a\":1,\"a\":2}", "{\"a\":1,\"\\u0061\":2}", "{", "", "[1,]", "1 2", "{a:1}"]
         {
-            assert_eq!(text(wrong), None, "{wrong}");
+            assert_eq!(text(invalid), None, "{invalid}");
         }
         assert_eq!(canonical(b"\"\xff\""), None);
     }

@@ -1,9 +1,9 @@
 //! Instances on a chain with a layer 2: behind a replica, and beside a sequencer.
 
 use super::{
-    instance::{NoAnswer, REPEATED_TIMEOUTS, Rules, ServiceInstance},
+    instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, Rules, ServiceInstance},
     program::{Program, ProgramPlan},
-    worker::{PAUSE_LEAST, PAUSE_MOST},
+    worker::{PAUSE_MAX, PAUSE_MIN},
 };
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_replica::was_called;
@@ -22,14 +22,14 @@ use tokio::{
 use tracing::warn;
 
 /// After so many entries in a row that no instance answered, an overdue request is given up.
-const SILENT_MAX: u32 = 3;
+const UNANSWERED_MAX: u32 = 3;
 
 /// How many requests of a batch with a difference are named.
 const NAMED_MAX: usize = 20;
 
 /// How many times a sequencer's time a replica's instance has for a request: what was promised
 /// must not fail there by a hair.
-pub(super) const TIMEOUTS: u32 = 3;
+pub(super) const LAYER2_TIMEOUT_FACTOR: u32 = 3;
 
 /// Layer 2 before an instance: it is called for an entry of the log, and calls the instance for
 /// each request that the entry executes.
@@ -39,22 +39,22 @@ pub struct Unbatcher {
     /// The entry behind the last one that it was called for.
     next: Index,
     /// How many since then the instances did not answer.
-    silent: u32,
+    unanswered: u32,
 }
 
 impl Unbatcher {
     /// At the beginning of the chain of this policy; none where that has no layer 2.
     #[must_use]
     pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
-        let members = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
-        let hosted = Hosted::new(coverage.clone(), members, policy.clone().into());
-        Some(Self { hosted, next: Index(1), silent: 0 })
+        let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
+        let hosted = Hosted::new(coverage.clone(), sequencers, policy.clone().into());
+        Some(Self { hosted, next: Index(1), unanswered: 0 })
     }
 
     /// Goes back to the beginning, as the instance does.
     pub(super) fn reset(&mut self) {
         self.hosted.reset();
-        (self.next, self.silent) = (Index(1), 0);
+        (self.next, self.unanswered) = (Index(1), 0);
     }
 
     /// The entries before one that it was not called for.
@@ -67,7 +67,7 @@ impl Unbatcher {
         let response = &exchange.response;
         let is_first = response.field(quorate_proof::passing::FIRST_ANSWER).is_none();
         if response.status == 502 && is_first && !was_called(ChainRules::NEWEST, exchange) {
-            self.silent = self.silent.saturating_add(1);
+            self.unanswered = self.unanswered.saturating_add(1);
         }
     }
 
@@ -79,23 +79,24 @@ impl Unbatcher {
         &mut self,
         call: &Call,
         (instance, mut program): (&mut ServiceInstance, Option<&mut Program>),
-        timeouts: u32,
+        timeout_factor: u32,
     ) -> Result<Response, NoAnswer> {
         self.next = call.index.next();
-        let mut begun = self.hosted.begin(call, std::mem::take(&mut self.silent) >= SILENT_MAX);
-        while let Some(call) = begun.next_call() {
+        let mut execution =
+            self.hosted.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX);
+        while let Some(call) = execution.next_call() {
             if let Some(program) = &mut program {
                 program.begin(call.time);
             }
-            let answer = instance.call_for_layer2(call, timeouts).await?;
-            begun.take(answer);
+            let answer = instance.call_for_layer2(call, timeout_factor).await?;
+            execution.take(answer);
         }
-        Ok(begun.finish())
+        Ok(execution.finish())
     }
 }
 
 /// The clients' requests in an entry's batch, for an operator who judges a difference in it.
-pub(super) fn requests_in(exchange: &Exchange) -> String {
+pub(super) fn describe_batch(exchange: &Exchange) -> String {
     let Some(batch) = executed(exchange) else { return String::new() };
     let records = batch.records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
     let named = records.take(NAMED_MAX).map(|(record, _)| match record.asked {
@@ -109,23 +110,23 @@ pub(super) fn requests_in(exchange: &Exchange) -> String {
 /// Runs a sequencer's instance of a program, for as long as the sequencer has jobs for it.
 pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver<InstanceJob>) {
     /// A program that dies at once is not started again at once.
-    const STARTS_APART: Duration = Duration::from_secs(1);
+    const START_INTERVAL: Duration = Duration::from_secs(1);
     let (mut program, mut instance, mut next_start) = (Program::new(plan), None, Instant::now());
     while let Some(job) = jobs.recv().await {
         match (job, &mut instance) {
             (InstanceJob::Restart(done), _) => {
                 sleep_until(next_start).await;
-                next_start = Instant::now() + STARTS_APART;
+                next_start = Instant::now() + START_INTERVAL;
                 instance = Some(start(&mut program, &rules).await);
                 let _ = done.send(());
             }
             // The port of a program that ended may be somebody else's by now.
             (InstanceJob::Call { call, is_first, reply }, Some(instance))
-                if program.ended().is_none() =>
+                if program.try_wait().is_none() =>
             {
                 program.begin(call.time);
-                let timeouts = if is_first { 1 } else { REPEATED_TIMEOUTS };
-                match instance.call_for_layer2(&call, timeouts).await {
+                let timeout_factor = if is_first { 1 } else { REPLAY_TIMEOUT_FACTOR };
+                match instance.call_for_layer2(&call, timeout_factor).await {
                     Ok(answer) => _ = reply.send(answer),
                     Err(reason) => {
                         warn!(%reason, code = reason.code(), "the instance is to be restored")
@@ -141,15 +142,15 @@ pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver
 }
 
 async fn start(program: &mut Program, rules: &Rules) -> ServiceInstance {
-    let mut pause = PAUSE_LEAST;
+    let mut pause = PAUSE_MIN;
     loop {
         match program.start_anew().await {
-            Ok(at) => return ServiceInstance::new(at, rules.clone()),
+            Ok(endpoint) => return ServiceInstance::new(endpoint, rules.clone()),
             Err(reason) => {
                 warn!(%reason, code = reason.code(), "the service's program does not run")
             }
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MOST);
+        pause = (pause * 2).min(PAUSE_MAX);
     }
 }

@@ -39,39 +39,39 @@
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
 
 pub mod agreed;
-mod alone;
 mod call_queue;
 mod coding;
 mod connection;
 mod crashing_requests;
-mod exchange;
 #[cfg(test)]
 mod fake;
-mod figures;
 mod findings;
 mod git;
+mod history;
+mod holdback;
+mod in_flight;
 mod instance;
 mod json;
 mod layer2;
 mod listener;
-mod lost;
-mod past;
+mod metrics;
 pub mod program;
 mod reset;
 mod restore;
 mod review;
-mod saves;
-mod stored;
+mod snapshot_store;
+mod snapshots;
+mod state_loss;
 mod version_schedule;
 mod worker;
 
-pub use figures::{InstanceFigures, InstanceState, Trouble, write_metrics};
+pub use history::Past;
 pub use instance::{NoAnswer, Rules, ServiceInstance};
 pub use json::canonical;
 pub use layer2::{Unbatcher, serve_sequencer};
-pub use lost::DEPLOY_MISSING;
-pub use past::Past;
+pub use metrics::{InstanceFigures, InstanceProblem, InstanceState, write_metrics};
 pub use reset::Reset;
 pub use review::ReviewPlan;
-pub use saves::{SavePlan, Saves};
-pub use worker::{Answered, Host, Parts};
+pub use snapshots::{SavePlan, Saves};
+pub use state_loss::DEPLOY_MISSING;
+pub use worker::{AnswerCallback, Host, Parts};

@@ -18,28 +18,28 @@ use std::{fs, io, net::ToSocketAddrs as _};
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 
 /// A socket's state in them: it listens.
-const LISTENS: &str = "0A";
+const STATE_LISTEN: &str = "0A";
 
 /// The most parts of an answer that are read.
-const ANSWER_PARTS_MAX: usize = 64;
+const RESPONSE_PARTS_MAX: usize = 64;
 
 /// The numbers of the sockets that listen at an address of this host, ascending; `None` where there
 /// is none to be seen, as for an instance on another host or in another network namespace.
-pub(super) fn listeners(at: &Endpoint) -> Option<Vec<u64>> {
-    let mut addresses = at.address().to_socket_addrs().ok()?;
+pub(super) fn listeners(endpoint: &Endpoint) -> Option<Vec<u64>> {
+    let mut addresses = endpoint.address().to_socket_addrs().ok()?;
     let address = addresses.find(|address| address.ip().is_loopback())?;
-    if let Ok(found) = asked(address.port()) {
+    if let Ok(found) = query_kernel(address.port()) {
         return if found.is_empty() { None } else { Some(found) };
     }
     let tables = TABLES.iter().filter_map(|table| fs::read_to_string(table).ok());
     let mut found: Vec<u64> =
-        tables.flat_map(|table| of_port(&table, address.port()).collect::<Vec<_>>()).collect();
+        tables.flat_map(|table| parse_table(&table, address.port()).collect::<Vec<_>>()).collect();
     found.sort_unstable();
     if found.is_empty() { None } else { Some(found) }
 }
 
 /// Asks the kernel for the sockets that listen at a port.
-fn asked(port: u16) -> io::Result<Vec<u64>> {
+fn query_kernel(port: u16) -> io::Result<Vec<u64>> {
     let flags = SocketFlags::CLOEXEC;
     let (family, kind) = (AddressFamily::NETLINK, SocketType::DGRAM);
     let socket = socket_with(family, kind, flags, Some(netlink::SOCK_DIAG))?;
@@ -47,12 +47,12 @@ fn asked(port: u16) -> io::Result<Vec<u64>> {
     for family in [AddressFamily::INET, AddressFamily::INET6] {
         let family = u8::try_from(family.as_raw()).map_err(io::Error::other)?;
         let to = netlink::SocketAddrNetlink::new(0, 0);
-        sendto(&socket, &question(family, port), SendFlags::empty(), &to)?;
-        let mut answer = [0; 8192];
+        sendto(&socket, &diag_request(family, port), SendFlags::empty(), &to)?;
+        let mut response = [0; 8192];
         // Each part of an answer is a message or several; the last one says so.
-        for _ in 0..ANSWER_PARTS_MAX {
-            let (length, _) = recv(&socket, &mut answer[..], RecvFlags::empty())?;
-            if read_answer(answer.get(..length).unwrap_or_default(), &mut found)? {
+        for _ in 0..RESPONSE_PARTS_MAX {
+            let (length, _) = recv(&socket, &mut response[..], RecvFlags::empty())?;
+            if parse_response(response.get(..length).unwrap_or_default(), &mut found)? {
                 break;
             }
         }
@@ -62,7 +62,7 @@ fn asked(port: u16) -> io::Result<Vec<u64>> {
 }
 
 /// `nlmsghdr` and `inet_diag_req_v2` of `linux/netlink.h` and `linux/inet_diag.h`.
-fn question(family: u8, port: u16) -> [u8; 72] {
+fn diag_request(family: u8, port: u16) -> [u8; 72] {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const REQUEST_AND_DUMP: u16 = 0x301;
     const TCP: u8 = 6;
@@ -78,21 +78,22 @@ fn question(family: u8, port: u16) -> [u8; 72] {
 }
 
 /// Takes the sockets' numbers out of a part of an answer; tells whether it was the last one.
-fn read_answer(mut part: &[u8], found: &mut Vec<u64>) -> io::Result<bool> {
+fn parse_response(mut part: &[u8], found: &mut Vec<u64>) -> io::Result<bool> {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;
     // After the header, `inet_diag_msg` has the number in its last four bytes.
     const INODE: std::ops::Range<usize> = 84..88;
-    let cut = || io::Error::from(io::ErrorKind::InvalidData);
+    let truncated = || io::Error::from(io::ErrorKind::InvalidData);
     while let Some((head, _)) = part.split_first_chunk::<16>() {
         let [a, b, c, d, kind @ .., _, _, _, _, _, _, _, _, _, _] = *head;
-        let length = usize::try_from(u32::from_ne_bytes([a, b, c, d])).map_err(|_| cut())?;
+        let length = usize::try_from(u32::from_ne_bytes([a, b, c, d])).map_err(|_| truncated())?;
         match u16::from_ne_bytes(kind) {
             DONE => return Ok(true),
             ERROR => return Err(io::Error::other("the kernel does not list sockets")),
             _ => {}
         }
-        let inode = part.get(INODE).and_then(|bytes| bytes.try_into().ok()).ok_or_else(cut)?;
+        let inode =
+            part.get(INODE).and_then(|bytes| bytes.try_into().ok()).ok_or_else(truncated)?;
         found.push(u64::from(u32::from_ne_bytes(inode)));
         part = part.get(length.next_multiple_of(4).max(16)..).unwrap_or_default();
     }
@@ -100,14 +101,14 @@ fn read_answer(mut part: &[u8], found: &mut Vec<u64>) -> io::Result<bool> {
 }
 
 /// The numbers of a table's sockets that listen at a port.
-fn of_port(table: &str, port: u16) -> impl Iterator<Item = u64> {
+fn parse_table(table: &str, port: u16) -> impl Iterator<Item = u64> {
     table.lines().skip(1).filter_map(move |line| {
-        let mut fields = line.split_ascii_whitespace();
-        let (_, local) = fields.nth(1)?.rsplit_once(':')?;
-        let state = fields.nth(1)?;
-        let inode = fields.nth(5)?.parse().ok()?;
-        let here = u16::from_str_radix(local, 16).ok()? == port && state == LISTENS;
-        here.then_some(inode)
+        let mut columns = line.split_ascii_whitespace();
+        let (_, local) = columns.nth(1)?.rsplit_once(':')?;
+        let state = columns.nth(1)?;
+        let inode = columns.nth(5)?.parse().ok()?;
+        let matches = u16::from_str_radix(local, 16).ok()? == port && state == STATE_LISTEN;
+        matches.then_some(inode)
     })
 }
 
@@ -123,12 +124,12 @@ mod tests {
              0 41234 1 0000000000000000 100 0 0 10 0\n   \
              1: 0100007F:2328 0100007F:C350 01 00000000:00000000 00:00000000 00000000     0        \
              0 41299 1 0000000000000000 20 4 30 10 -1\nnonsense\n";
-        assert_eq!(of_port(table, 9000).collect::<Vec<_>>(), [41234]);
-        assert_eq!(of_port(table, 9001).count(), 0);
+        assert_eq!(parse_table(table, 9000).collect::<Vec<_>>(), [41234]);
+        assert_eq!(parse_table(table, 9001).count(), 0);
     }
 
     #[test]
-    fn a_program_that_was_started_anew_listens_at_another_socket() {
+    fn a_restarted_program_listens_on_another_socket() {
         let first = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = first.local_addr().unwrap();
         let endpoint = Endpoint::parse(&address.to_string()).unwrap();
@@ -142,11 +143,11 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_and_its_tables_say_the_same() {
+    fn sock_diag_and_proc_list_the_same_sockets() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let table = fs::read_to_string(TABLES[0]).unwrap();
-        let in_table: Vec<_> = of_port(&table, port).collect();
-        assert_eq!((in_table.len(), asked(port).unwrap()), (1, in_table));
+        let in_table: Vec<_> = parse_table(&table, port).collect();
+        assert_eq!((in_table.len(), query_kernel(port).unwrap()), (1, in_table));
     }
 }

@@ -25,6 +25,7 @@
 
 mod descendants;
 mod environment;
+mod file_times;
 mod files;
 mod guard;
 mod output;
@@ -34,22 +35,22 @@ mod readiness;
 mod sandbox;
 pub mod states;
 pub mod versions;
-mod written;
 
 pub use files::{FilesError, copy_files};
 pub use guard::run_program;
 pub use port::Port;
 pub use readiness::Readiness;
 pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS, port_range};
-pub use versions::Inheritance;
+pub use versions::InheritedFiles;
 
 pub use descendants::parent_of;
 pub use guard::guarded;
 pub use output::Output;
 pub use sandbox::Kernel;
 
-use super::agreed::{Agreed, AgreedError, Prepared};
-use guard::{Job, Order};
+use super::agreed::{Agreed, AgreedError, PreparedCommand};
+use file_times::FileTimes;
+use guard::{GuardedJob, ProcessRole};
 use quorate_client::Endpoint;
 use quorate_types::UnixMillis;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -67,13 +68,12 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tracing::info;
-use written::Written;
 
 /// How often a program that starts is asked whether it listens.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// How long the guard may take to end the program before both are killed from here.
-const END_MAX: Duration = Duration::from_millis(2_500);
+const STOP_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// This very binary, also where its file was replaced meanwhile.
 const THIS_BINARY: &str = "/proc/self/exe";
@@ -91,7 +91,7 @@ pub struct ProgramPlan {
     /// The folder of which the program gets a copy to work in; without it, an empty one.
     pub files: Option<PathBuf>,
     /// What earlier versions of the program left, over which the files are laid.
-    pub inherits: Option<Inheritance>,
+    pub inherits: Option<InheritedFiles>,
     /// The folder of everything that the program writes. Nobody else uses it.
     pub home: PathBuf,
     /// Files and folders that the program may not read, even inside a folder that is open.
@@ -116,32 +116,33 @@ pub struct ProgramPlan {
 
 impl ProgramPlan {
     /// Makes the program's folder anew; tells how to start the program in it.
-    fn prepare(&self) -> Result<Prepared, ProgramError> {
+    fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
         // First of all, since it is the one thing that may be missing for long.
         let _ = self.agreed.as_ref().map(Agreed::secret).transpose()?;
         let time = self.agreed.as_ref().map(Agreed::start_time);
-        self.make_folder(time)?;
+        self.create_folder(time)?;
         match &self.agreed {
             Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), &self.line)?),
-            None => Ok(Prepared { line: self.line.clone(), variables: Vec::new() }),
+            None => Ok(PreparedCommand { command: self.line.clone(), variables: Vec::new() }),
         }
     }
 
     /// A command line for `sh` without marks.
-    fn fill(&self, line: &str, port: u16) -> String {
-        line.replace("{port}", &port.to_string())
+    fn expand(&self, command: &str, port: u16) -> String {
+        command
+            .replace("{port}", &port.to_string())
             .replace("{i}", &self.number.to_string())
-            .replace("{dir}", &for_shell(&files::work(&self.home)))
+            .replace("{dir}", &quote_for_shell(&files::work(&self.home)))
     }
 
     /// Makes the program's folder anew, with files of this time.
-    fn make_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
+    fn create_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
         match (&self.inherits, &self.files) {
             (Some(inherits), Some(files)) => {
-                files::make(&self.home, None, time)?;
-                inherits.lay(&self.home, files, time)
+                files::recreate(&self.home, None, time)?;
+                inherits.install(&self.home, files, time)
             }
-            _ => files::make(&self.home, self.files.as_deref(), time),
+            _ => files::recreate(&self.home, self.files.as_deref(), time),
         }
     }
 }
@@ -156,58 +157,62 @@ pub enum ProgramError {
     #[error(transparent)]
     Agreed(#[from] AgreedError),
     /// The system did not start it.
-    #[error("`{line}` cannot be started: {reason}")]
+    #[error("`{command}` cannot be started: {reason}")]
     Start {
         /// The command line.
-        line: String,
+        command: String,
         /// What the system said.
         reason: String,
     },
     /// It ended.
-    #[error("`{line}` ended{}", quoted(.said))]
+    #[error("`{command}` ended{}", quote_output(.output))]
     Ended {
         /// The command line.
-        line: String,
+        command: String,
         /// Its last lines.
-        said: String,
+        output: String,
     },
     /// It runs, and nobody listens.
     #[error(
-        "`{line}` does not listen at 127.0.0.1:{port} after {} s{}",
+        "`{command}` does not listen at 127.0.0.1:{port} after {} s{}",
         .after.as_secs(),
-        quoted(.said)
+        quote_output(.output)
     )]
     NotListening {
         /// The command line.
-        line: String,
+        command: String,
         /// Where it should.
         port: u16,
         /// How long it was waited for.
         after: Duration,
         /// Its last lines.
-        said: String,
+        output: String,
     },
     /// It listens, and does not say that it is ready.
-    #[error("`{line}` has not printed {text:?} after {} s{}", .after.as_secs(), quoted(.said))]
+    #[error("`{command}` has not printed {text:?} after {} s{}", .after.as_secs(), quote_output(.output))]
     NotReady {
         /// The command line.
-        line: String,
+        command: String,
         /// What it should print.
         text: String,
         /// How long it was waited for.
         after: Duration,
         /// Its last lines.
-        said: String,
+        output: String,
     },
 }
 
-fn quoted(said: &str) -> String {
-    if said.is_empty() { ", and said nothing".to_owned() } else { format!("; it said:\n{said}") }
+fn quote_output(output: &str) -> String {
+    if output.is_empty() {
+        ", and said nothing".to_owned()
+    } else {
+        format!("; it said:\n{output}")
+    }
 }
 
 impl ProgramError {
     /// Whether it will run as soon as all replicas did once.
-    pub(super) fn is_early(&self) -> bool {
+    pub(super) fn is_waiting_for_secret(&self) -> bool {
         matches!(self, Self::Agreed(AgreedError::NoSecretYet))
     }
 
@@ -229,21 +234,21 @@ impl ProgramError {
 #[derive(Debug)]
 pub struct Program {
     plan: ProgramPlan,
-    running: Option<Running>,
+    running: Option<RunningProgram>,
 }
 
 #[derive(Debug)]
-struct Running {
-    line: String,
+struct RunningProgram {
+    command: String,
     guard: Child,
     /// The guard's process group.
     group: Option<Pid>,
     /// The guard ends the program when this is closed.
-    leash: Option<ChildStdin>,
+    lifeline: Option<ChildStdin>,
     output: Output,
     _port: Port,
     /// The times of its files; `None` where the system does not say what is written.
-    written: Option<Written>,
+    file_times: Option<FileTimes>,
 }
 
 impl Program {
@@ -261,31 +266,31 @@ impl Program {
         self.end().await;
         let plan = self.plan.clone();
         let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
-        let prepared = prepared.map_err(|error| self.cannot_start(&error))??;
-        let port = Port::claim().map_err(|error| self.cannot_start(&error))?;
+        let prepared = prepared.map_err(|error| self.start_error(&error))??;
+        let port = Port::claim().map_err(|error| self.start_error(&error))?;
         let number = port.number();
-        let running = self.spawn(&prepared, port).map_err(|error| self.cannot_start(&error))?;
+        let running = self.spawn(&prepared, port).map_err(|error| self.start_error(&error))?;
         self.running = Some(running);
-        let until = Instant::now() + self.plan.start_timeout;
-        let at = self.wait_for_port(number, until).await?;
-        self.wait_until_ready(until).await?;
-        info!(%at, "the service's program runs");
-        Ok(at)
+        let deadline = Instant::now() + self.plan.start_timeout;
+        let endpoint = self.wait_for_port(number, deadline).await?;
+        self.wait_until_ready(deadline).await?;
+        info!(%endpoint, "the service's program runs");
+        Ok(endpoint)
     }
 
     /// A request of this time begins.
     pub fn begin(&mut self, time: UnixMillis) {
-        if let Some(written) = self.running.as_mut().and_then(|it| it.written.as_mut()) {
-            written.begin(Duration::from_millis(time.0));
+        if let Some(file_times) = self.running.as_mut().and_then(|it| it.file_times.as_mut()) {
+            file_times.begin_request(Duration::from_millis(time.0));
         }
     }
 
     /// Why the program is gone, if it ended by itself.
-    pub fn ended(&mut self) -> Option<ProgramError> {
+    pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
         // An error means that it cannot be waited for any more, so that it is no longer ours.
         let is_gone = !matches!(running.guard.try_wait(), Ok(None));
-        is_gone.then(|| running.ended())
+        is_gone.then(|| running.exit_error())
     }
 
     /// Waits until the program ends by itself; for ever where none runs.
@@ -293,7 +298,7 @@ impl Program {
         match &mut self.running {
             Some(running) => {
                 let _ = running.guard.wait().await;
-                running.ended()
+                running.exit_error()
             }
             None => std::future::pending().await,
         }
@@ -301,40 +306,44 @@ impl Program {
 
     /// Ends the program with everything that it started: asked first, then killed.
     pub async fn end(&mut self) {
-        self.end_within(END_MAX).await;
+        self.stop_within(STOP_TIMEOUT).await;
     }
 
     /// The same for a program whose files are kept: it gets time to save what it has acknowledged.
-    pub async fn end_after_saving(&mut self) {
-        if let Some(leash) = self.running.as_mut().and_then(|it| it.leash.as_mut()) {
+    pub async fn stop_after_saving(&mut self) {
+        if let Some(lifeline) = self.running.as_mut().and_then(|it| it.lifeline.as_mut()) {
             // A guard that has ended needs no time.
-            let _ = leash.write_all(guard::LET_IT_SAVE).await;
+            let _ = lifeline.write_all(guard::SAVE_REQUEST).await;
         }
-        self.end_within(END_MAX + guard::SAVE_GRACE).await;
+        self.stop_within(STOP_TIMEOUT + guard::SAVE_GRACE).await;
     }
 
-    async fn end_within(&mut self, within: Duration) {
+    async fn stop_within(&mut self, limit: Duration) {
         let Some(mut running) = self.running.take() else { return };
-        running.leash = None;
-        let _ = timeout(within, running.guard.wait()).await;
+        running.lifeline = None;
+        let _ = timeout(limit, running.guard.wait()).await;
         // A guard that hangs is killed. The sandbox's init then ends the program.
         running.kill();
     }
 
-    fn cannot_start(&self, reason: &dyn std::fmt::Display) -> ProgramError {
-        ProgramError::Start { line: self.plan.line.clone(), reason: reason.to_string() }
+    fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {
+        ProgramError::Start { command: self.plan.line.clone(), reason: reason.to_string() }
     }
 
-    fn spawn(&self, prepared: &Prepared, claimed: Port) -> io::Result<Running> {
+    fn spawn(&self, prepared: &PreparedCommand, claimed: Port) -> io::Result<RunningProgram> {
         let (plan, port) = (&self.plan, claimed.number());
         let work = files::work(&plan.home);
-        let job = Job { line: plan.fill(&prepared.line, port), lock: files::lock(&plan.home) };
-        let order = Order::Guard(job, Sandbox::of(plan, port)?);
+        let job = GuardedJob {
+            line: plan.expand(&prepared.command, port),
+            lock: files::lock(&plan.home),
+        };
+        let role = ProcessRole::Guard(job, Sandbox::of(plan, port)?);
         let start = plan.agreed.as_ref().map(Agreed::start_time);
-        let written = Written::watch(&plan.home, start);
-        let written = written.inspect_err(|error| info!(%error, "files keep their own times")).ok();
+        let file_times = FileTimes::watch(&plan.home, start);
+        let file_times =
+            file_times.inspect_err(|error| info!(%error, "files keep their own times")).ok();
         let (reader, writer) = io::pipe()?;
-        let mut guard = Command::from(order.command()?)
+        let mut guard = Command::from(role.command()?)
             .env_clear()
             .envs(environment::variables(&plan.home, port))
             .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
@@ -344,61 +353,65 @@ impl Program {
             .stderr(writer)
             .process_group(0)
             .spawn()?;
-        let leash = guard.stdin.take();
+        let lifeline = guard.stdin.take();
         let group = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let text = plan.readiness.output.as_deref().unwrap_or_default();
-        let output = Output::follow_for(reader, files::log(&plan.home), text)?;
-        let line = plan.fill(&plan.line, port);
-        Ok(Running { line, guard, group, leash, output, _port: claimed, written })
+        let output = Output::follow_and_search(reader, files::log(&plan.home), text)?;
+        let command = plan.expand(&plan.line, port);
+        Ok(RunningProgram { command, guard, group, lifeline, output, _port: claimed, file_times })
     }
 
     /// Waits until somebody listens at the port.
-    async fn wait_for_port(&mut self, port: u16, until: Instant) -> Result<Endpoint, ProgramError> {
+    async fn wait_for_port(
+        &mut self,
+        port: u16,
+        deadline: Instant,
+    ) -> Result<Endpoint, ProgramError> {
         loop {
-            if let Some(error) = self.ended() {
+            if let Some(error) = self.try_wait() {
                 return Err(error);
             }
             // Some programs take `localhost` for the address of IPv6 alone.
             for host in ["127.0.0.1", "[::1]"] {
                 let address = format!("{host}:{port}");
                 if TcpStream::connect(&address).await.is_ok() {
-                    return Endpoint::parse(&address).map_err(|error| self.cannot_start(&error));
+                    return Endpoint::parse(&address).map_err(|error| self.start_error(&error));
                 }
             }
-            if Instant::now() >= until {
-                let (line, after, said) = self.give_up().await;
-                return Err(ProgramError::NotListening { line, port, after, said });
+            if Instant::now() >= deadline {
+                let (command, after, output) = self.give_up().await;
+                return Err(ProgramError::NotListening { command, port, after, output });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_PERIOD).await;
         }
     }
 
-    async fn wait_until_ready(&mut self, until: Instant) -> Result<(), ProgramError> {
-        while self.running.as_ref().is_some_and(|running| !running.output.has_text()) {
-            if let Some(error) = self.ended() {
+    async fn wait_until_ready(&mut self, deadline: Instant) -> Result<(), ProgramError> {
+        while self.running.as_ref().is_some_and(|running| !running.output.has_found_text()) {
+            if let Some(error) = self.try_wait() {
                 return Err(error);
             }
-            if Instant::now() >= until {
-                let (line, after, said) = self.give_up().await;
+            if Instant::now() >= deadline {
+                let (command, after, output) = self.give_up().await;
                 let text = self.plan.readiness.output.clone().unwrap_or_default();
-                return Err(ProgramError::NotReady { line, text, after, said });
+                return Err(ProgramError::NotReady { command, text, after, output });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_PERIOD).await;
         }
         timeout(self.plan.readiness.wait, self.wait_for_end()).await.map_or(Ok(()), Err)
     }
 
     /// Ends a program that took too long. Returns its command line, its timeout and its last lines.
     async fn give_up(&mut self) -> (String, Duration, String) {
-        let said = self.running.as_ref().map(|it| it.output.last_words()).unwrap_or_default();
+        let output = self.running.as_ref().map(|it| it.output.last_words()).unwrap_or_default();
         self.end().await;
-        (self.plan.line.clone(), self.plan.start_timeout, said)
+        (self.plan.line.clone(), self.plan.start_timeout, output)
     }
 }
 
-impl Running {
-    fn ended(&self) -> ProgramError {
-        ProgramError::Ended { line: self.line.clone(), said: self.output.all_last_words() }
+impl RunningProgram {
+    fn exit_error(&self) -> ProgramError {
+        ProgramError::Ended { command: self.command.clone(), output: self.output.all_last_words() }
     }
 
     /// Kills whatever is left of the guard's group.
@@ -410,7 +423,7 @@ impl Running {
 }
 
 /// A path as a word of the shell; as it is where that is the same, since it may stand in quotes.
-fn for_shell(path: &Path) -> String {
+fn quote_for_shell(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@%,:=".contains(&byte);
     if text.bytes().all(is_plain) {
@@ -425,15 +438,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_with_blanks_is_one_word_of_the_shell() {
-        assert_eq!(for_shell(Path::new("/srv/shop-1/data")), "/srv/shop-1/data");
-        assert_eq!(for_shell(Path::new("/my files/it's")), r"'/my files/it'\''s'");
+    fn a_path_with_spaces_is_quoted_for_the_shell() {
+        assert_eq!(quote_for_shell(Path::new("/srv/shop-1/data")), "/srv/shop-1/data");
+        assert_eq!(quote_for_shell(Path::new("/my files/it's")), r"'/my files/it'\''s'");
     }
 
     #[test]
-    fn an_error_ends_with_what_the_program_said() {
-        let ended = |said: &str| {
-            let error = ProgramError::Ended { line: "flask run".to_owned(), said: said.to_owned() };
+    fn an_error_ends_with_the_programs_output() {
+        let ended = |output: &str| {
+            let error =
+                ProgramError::Ended { command: "flask run".to_owned(), output: output.to_owned() };
             error.to_string()
         };
         assert_eq!(ended("No module shop"), "`flask run` ended; it said:\nNo module shop");

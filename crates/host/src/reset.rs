@@ -1,12 +1,12 @@
 //! How an instance is put back to its initial state.
 
-use super::{connection::post, lost::Lost, program::ProgramPlan};
+use super::{connection::post, program::ProgramPlan, state_loss::StateLoss};
 use quorate_client::Url;
 use std::{path::PathBuf, process::Stdio, time::Duration};
 use tokio::{process::Command, time::timeout};
 
 /// How long a reset may take.
-const RESET_LIMIT: Duration = Duration::from_secs(30);
+const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How an instance is put back to its beginning.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,11 +26,11 @@ pub enum Reset {
 
 impl Reset {
     /// Resets an instance that this replica does not run itself.
-    pub(super) async fn run(&self) -> Result<(), Lost> {
-        timeout(RESET_LIMIT, run(self))
+    pub(super) async fn run(&self) -> Result<(), StateLoss> {
+        timeout(RESET_TIMEOUT, run(self))
             .await
-            .unwrap_or_else(|_| Err(format!("not within {} s", RESET_LIMIT.as_secs())))
-            .map_err(Lost::Reset)
+            .unwrap_or_else(|_| Err(format!("not within {} s", RESET_TIMEOUT.as_secs())))
+            .map_err(StateLoss::Reset)
     }
 }
 
@@ -39,7 +39,7 @@ async fn run(reset: &Reset) -> Result<(), String> {
         // Its start is the reset.
         Reset::Program(_) => Ok(()),
         Reset::Url(url) => {
-            let status = post(url).await.map_err(|none| none.to_string())?;
+            let status = post(url).await.map_err(|error| error.to_string())?;
             if status.is_success() { Ok(()) } else { Err(format!("{url} answered {status}")) }
         }
         Reset::Command { argv, folder } => {

@@ -2,17 +2,17 @@
 //! request that the instances executed since, in order, from the log.
 
 use super::{
-    alone::Alone,
     crashing_requests::CrashingRequests,
-    figures::{InstanceFigures, InstanceState, Trouble},
-    instance::{NoAnswer, REPEATED_TIMEOUTS, ServiceInstance},
-    layer2::{TIMEOUTS, Unbatcher, requests_in},
-    lost::Lost,
-    past::{Past, only_reads},
+    history::{Past, is_read_only},
+    holdback::Holdback,
+    instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
+    layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, describe_batch},
+    metrics::{InstanceFigures, InstanceProblem, InstanceState},
     program::{Program, ProgramPlan},
     reset::Reset,
-    review::{Review, ReviewPlan},
-    saves::Saves,
+    review::{ReplayReview, ReviewPlan},
+    snapshots::Saves,
+    state_loss::StateLoss,
     version_schedule::VersionSchedule,
 };
 use quorate_ledger::Disk;
@@ -28,54 +28,54 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 /// How long a process may take to be gone once its connections broke.
-const CRASH_MAX: Duration = Duration::from_millis(200);
+const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Where the service's requests begin: entry 0 is genesis.
-const BEGINNING: Index = Index(1);
+const FIRST_INDEX: Index = Index(1);
 
 /// Tracks a service instance's state and restores it from the log.
 pub(super) struct Restorer<D> {
     instance: ServiceInstance,
     /// With it every request changes what is held, whatever its method: it moves the clock.
     layer2: Option<Unbatcher>,
-    past: Past<D>,
+    history: Past<D>,
     reset: Option<Reset>,
     /// The instance, where this replica runs it itself.
     program: Option<Program>,
     /// The versions of that program.
     schedule: Option<VersionSchedule>,
-    saves: Option<Saves<D>>,
-    sight: Arc<InstanceFigures>,
+    snapshots: Option<Saves<D>>,
+    metrics: Arc<InstanceFigures>,
     /// The instance executed everything before this place, unless it is lost.
     next: Index,
     /// What a replay continues from. After a start on an empty log, the requests that the replica
     /// then fetches are the real restore, and get its checks.
-    continues: Start,
+    replay_origin: ReplayOrigin,
     /// Whether the instance was sent anything since its beginning.
-    touched: bool,
-    lost: bool,
+    has_executed: bool,
+    is_lost: bool,
     /// The sockets at which the instance listened when it was last connected to, if they can be
     /// seen.
     listeners: Option<Vec<u64>>,
     /// The last slot whose calls the instance executed, until it is known whether it kept up.
-    served: Option<Served>,
-    review: Review,
+    served: Option<ServedSlot>,
+    review: ReplayReview,
     crashing: CrashingRequests,
-    alone: Alone,
+    holdback: Holdback,
     /// Whether the instance was lost by its own doing, and not by a request.
     failed_by_itself: bool,
 }
 
 /// Whether a request is executed for the one who waits for its answer, or from the log.
 #[derive(Clone, Copy)]
-enum Times {
-    First,
-    Again,
+enum Execution {
+    Live,
+    Replay,
 }
 
 /// The state from which an instance executes requests of the log.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Start {
+enum ReplayOrigin {
     /// Its own: it only missed them.
     Lagging,
     /// Its saved state.
@@ -86,7 +86,7 @@ enum Start {
 
 /// A slot's calls that the instance executed, with its answers.
 #[derive(Debug)]
-struct Served {
+struct ServedSlot {
     slot: Slot,
     /// As many as were given.
     answers: Vec<(Index, Response)>,
@@ -98,14 +98,15 @@ struct Served {
 impl<D: Disk> Restorer<D> {
     /// Creates a restorer for an instance in its initial state.
     pub(super) fn new(
-        (instance, layer2): (ServiceInstance, Option<Unbatcher>),
-        past: Past<D>,
+        instance: ServiceInstance,
+        layer2: Option<Unbatcher>,
+        history: Past<D>,
         reset: Option<Reset>,
-        saves: Option<Saves<D>>,
+        snapshots: Option<Saves<D>>,
         review: ReviewPlan,
-        sight: Arc<InstanceFigures>,
+        metrics: Arc<InstanceFigures>,
     ) -> Self {
-        let review = Review::new(review, past.end(), Arc::clone(&sight));
+        let review = ReplayReview::new(review, history.end(), Arc::clone(&metrics));
         let plan = match &reset {
             Some(Reset::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
@@ -113,37 +114,39 @@ impl<D: Disk> Restorer<D> {
         Self {
             instance,
             layer2,
-            past,
+            history,
             reset,
             program: plan.clone().map(Program::new),
             schedule: plan.map(VersionSchedule::new),
-            saves,
-            sight,
-            next: BEGINNING,
-            continues: Start::Lagging,
-            touched: false,
-            lost: false,
+            snapshots,
+            metrics,
+            next: FIRST_INDEX,
+            replay_origin: ReplayOrigin::Lagging,
+            has_executed: false,
+            is_lost: false,
             listeners: None,
             served: None,
             review,
             crashing: CrashingRequests::default(),
-            alone: Alone::default(),
+            holdback: Holdback::default(),
             failed_by_itself: false,
         }
     }
 
     /// Whether there is a way to a state of the instance that is known.
     pub(super) fn can_restore(&self) -> bool {
-        self.reset.is_some() || self.saves.as_ref().is_some_and(Saves::holds_one)
+        self.reset.is_some() || self.snapshots.as_ref().is_some_and(Saves::has_snapshot)
     }
 
     /// Nothing was ever executed, so that no snapshot can be of this log.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn begin_at_genesis(&mut self) {
         if self.program.is_some() {
-            self.lose(&Lost::NotStarted);
+            self.mark_lost(&StateLoss::NotStarted);
         }
-        if let Some(saves) = self.saves.as_mut().filter(|saves| saves.holds_one()) {
-            saves.throw_away("the replica is at its beginning");
+        if let Some(snapshots) =
+            self.snapshots.as_mut().filter(|snapshots| snapshots.has_snapshot())
+        {
+            snapshots.discard("the replica is at its beginning");
         }
     }
 
@@ -151,7 +154,7 @@ impl<D: Disk> Restorer<D> {
     pub(super) async fn watch(&mut self) {
         if self.review.is_stopped() {
             self.review.tick().await;
-            let schedule = self.schedule.as_ref().zip(self.sight.blocked_at());
+            let schedule = self.schedule.as_ref().zip(self.metrics.blocked_at());
             let is_bypassed =
                 schedule.is_some_and(|(schedule, entry)| schedule.has_state_after(entry));
             // An operator may have fixed the instance and restarted it.
@@ -163,15 +166,15 @@ impl<D: Disk> Restorer<D> {
         }
         match &mut self.program {
             Some(program) => {
-                let ended = program.wait_for_end().await;
-                self.lose(&Lost::Program(ended));
+                let exit = program.wait_for_end().await;
+                self.mark_lost(&StateLoss::Program(exit));
             }
             None => std::future::pending().await,
         }
     }
 
     /// Ends the instance's program, where it is this replica's.
-    pub(super) async fn end(&mut self) {
+    pub(super) async fn stop(&mut self) {
         if let Some(program) = &mut self.program {
             program.end().await;
         }
@@ -183,7 +186,7 @@ impl<D: Disk> Restorer<D> {
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.lost
+        self.is_lost
     }
 
     /// Whether the replay differed too often to be tried again without an operator.
@@ -193,75 +196,79 @@ impl<D: Disk> Restorer<D> {
 
     /// Looks for new acceptances of the difference at which the replay stopped.
     pub(super) async fn read_acceptances(&mut self) {
-        self.review.refresh(&self.past).await;
+        self.review.refresh(&self.history).await;
         self.publish();
     }
 
     /// Lost, and nothing can be done about it.
     pub(super) fn is_fenced(&self) -> bool {
-        self.lost && !self.can_restore()
+        self.is_lost && !self.can_restore()
     }
 
     /// Whether the instance misses requests that go before a call at this place. What lies between
     /// the log's end and the first call of a slot, no instance executes.
-    pub(super) fn is_before(&self, index: Index) -> bool {
-        self.next < index.min(self.past.end())
+    pub(super) fn lags_behind(&self, index: Index) -> bool {
+        self.next < index.min(self.history.end())
     }
 
     /// Whether the log has a request that the instance has not executed. A replica that has lost
     /// its disk gets such requests from the others, without a call.
     pub(super) fn misses_request(&mut self) -> bool {
         // With versions of a program, `look` has passed the entries that are no requests.
-        while self.schedule.is_none() && self.next < self.past.end() {
-            match self.past.item(self.next).and_then(|item| self.past.call(self.next, &item)) {
+        while self.schedule.is_none() && self.next < self.history.end() {
+            match self
+                .history
+                .item(self.next)
+                .and_then(|item| self.history.call_at(self.next, &item))
+            {
                 Ok(None) => self.next = self.next.next(),
                 _ => return true,
             }
         }
         self.schedule.is_some()
-            && self.look().is_ok_and(|is_followed| !is_followed)
-            && self.next < self.past.end()
+            && self.scan().is_ok_and(|is_switch_due| !is_switch_due)
+            && self.next < self.history.end()
     }
 
     /// Whether another version of the program goes on here. The log tells it in entries that no
     /// instance executes.
-    pub(super) fn is_followed(&mut self) -> bool {
-        if self.lost {
+    pub(super) fn is_switch_due(&mut self) -> bool {
+        if self.is_lost {
             return false;
         }
-        let looked = self.look();
-        looked.inspect_err(|lost| self.lose(lost)).unwrap_or(false)
+        let scanned = self.scan();
+        scanned.inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
     }
 
     /// Whether a lost instance may go on with another version of its program than the last attempt
     /// had.
     pub(super) fn has_new_version(&mut self) -> bool {
-        let Some(schedule) = self.schedule.as_mut().filter(|_| self.lost) else { return false };
-        schedule.look_ahead(&self.past).is_ok_and(|()| schedule.is_followed())
+        let Some(schedule) = self.schedule.as_mut().filter(|_| self.is_lost) else { return false };
+        schedule.scan_ahead(&self.history).is_ok_and(|()| schedule.is_switch_due())
     }
 
     /// Looks at the log up to the next request that the instance is to execute.
-    fn look(&mut self) -> Result<bool, Lost> {
+    fn scan(&mut self) -> Result<bool, StateLoss> {
         let Some(schedule) = &mut self.schedule else { return Ok(false) };
-        while !schedule.is_followed() && schedule.looked() < self.past.end() {
-            let item = self.past.item(schedule.looked())?;
-            if schedule.looked() >= self.next {
-                if self.past.call(schedule.looked(), &item)?.is_some() {
+        while !schedule.is_switch_due() && schedule.scanned() < self.history.end() {
+            let item = self.history.item(schedule.scanned())?;
+            if schedule.scanned() >= self.next {
+                if self.history.call_at(schedule.scanned(), &item)?.is_some() {
                     break;
                 }
-                self.next = schedule.looked().next();
+                self.next = schedule.scanned().next();
             }
-            schedule.look_at(self.past.rules.version, &item);
+            schedule.scan_entry(self.history.rules.version, &item);
         }
-        Ok(schedule.is_followed())
+        Ok(schedule.is_switch_due())
     }
 
     /// What was agreed on about a slot is known. Where the instance did not keep up, its answers
     /// may have come too late to count, and be the agreed ones all the same: the log tells.
-    pub(super) fn agreed(&mut self, slot: Slot, kept_up: bool) {
+    pub(super) fn on_agreed(&mut self, slot: Slot, kept_up: bool) {
         if self.served.as_ref().is_some_and(|served| served.slot == slot) {
             if kept_up {
-                self.alone.forget();
+                self.holdback.reset();
             } else {
                 self.check_served();
             }
@@ -270,56 +277,59 @@ impl<D: Disk> Restorer<D> {
     }
 
     /// Whether the log tells by now what became of the slot that the instance executed last.
-    pub(super) fn is_recorded(&self) -> bool {
-        self.served.as_ref().is_some_and(|served| served.end <= self.past.end())
+    pub(super) fn is_served_slot_logged(&self) -> bool {
+        self.served.as_ref().is_some_and(|served| served.end <= self.history.end())
     }
 
     /// Compares what the instance answered last with what the log says of it, unless that was done.
     /// The replica may have taken the slot from others, without a word about this instance.
     pub(super) fn check_served(&mut self) {
         let Some(served) = self.served.take() else { return };
-        let judged = |(index, answer): &(Index, Response)| {
-            self.past.judge(*index, answer, self.layer2.is_none())
+        let check = |(index, answer): &(Index, Response)| {
+            self.history.check_answer(*index, answer, self.layer2.is_none())
         };
         let checked = match served.answers.len() < served.calls {
-            true => Err(Lost::Differs),
-            false => served.answers.iter().try_for_each(judged),
+            true => Err(StateLoss::Differs),
+            false => served.answers.iter().try_for_each(check),
         };
-        if let Err(lost) = checked {
-            if matches!(lost, Lost::Alone) {
-                self.alone.note();
+        if let Err(loss) = checked {
+            if matches!(loss, StateLoss::ExecutedAlone) {
+                self.holdback.back_off();
             }
-            self.lose(&lost);
+            self.mark_lost(&loss);
         }
     }
 
     /// Whether the instance leaves a request of this time to the others, since it was alone.
     pub(super) fn waits_for_others(&mut self, time: UnixMillis) -> bool {
-        self.alone.waits(time) && !self.past.is_answered()
+        self.holdback.must_wait(time) && !self.history.is_last_answered()
     }
 
     /// It is no longer known what the instance holds.
-    pub(super) fn lose(&mut self, lost: &Lost) {
-        self.lost = true;
-        self.alone.wait_anew();
-        self.failed_by_itself = matches!(lost, Lost::Differs | Lost::Lagged(_) | Lost::Program(_));
+    pub(super) fn mark_lost(&mut self, loss: &StateLoss) {
+        self.is_lost = true;
+        self.holdback.restart_wait();
+        self.failed_by_itself = matches!(
+            loss,
+            StateLoss::Differs | StateLoss::DiffersAfterLag(_) | StateLoss::Program(_)
+        );
         self.served = None;
-        self.instance.hang_up();
-        let (code, reason) = (lost.code(), lost);
+        self.instance.disconnect();
+        let (code, reason) = (loss.code(), loss);
         let first = self.publish();
-        if matches!(lost, Lost::NotStarted) {
+        if matches!(loss, StateLoss::NotStarted) {
             return;
         }
-        if let Lost::Pruned(entry) = lost {
-            self.sight.publish_missing(*entry);
+        if let StateLoss::Pruned(entry) = loss {
+            self.metrics.publish_missing(*entry);
         }
-        let trouble = Trouble { code, reason: reason.to_string() };
-        let is_known = self.sight.trouble().as_ref() == Some(&trouble);
-        self.sight.publish_trouble(trouble, !self.can_restore());
+        let problem = InstanceProblem { code, reason: reason.to_string() };
+        let is_known = self.metrics.trouble().as_ref() == Some(&problem);
+        self.metrics.publish_problem(problem, !self.can_restore());
         if self.review.is_stopped() {
-            let reason = self.sight.trouble().map(|it| it.reason).unwrap_or_default();
+            let reason = self.metrics.trouble().map(|it| it.reason).unwrap_or_default();
             warn!(reason, code, "the instance of the service is stopped");
-        } else if lost.is_early() {
+        } else if loss.is_waiting_for_secret() {
             if !is_known {
                 info!(%reason, code, "the service's program is not started yet");
             }
@@ -336,47 +346,47 @@ impl<D: Disk> Restorer<D> {
     }
 
     /// An attempt to bring the instance to the log's end failed.
-    pub(super) fn fail(&mut self, lost: &Lost) {
-        if self.lost || self.leaves_in_doubt(lost) {
-            self.lose(lost);
+    pub(super) fn fail(&mut self, loss: &StateLoss) {
+        if self.is_lost || self.makes_state_unknown(loss) {
+            self.mark_lost(loss);
         } else {
-            let code = lost.code();
-            warn!(reason = %lost, code, "the instance of the service misses requests");
+            let code = loss.code();
+            warn!(reason = %loss, code, "the instance of the service misses requests");
         }
     }
 
     /// Whether the instance may have executed what is not known. One that was sent nothing yet and
     /// cannot be reached is still at its beginning.
-    fn leaves_in_doubt(&self, lost: &Lost) -> bool {
-        match lost {
-            Lost::Call { none, .. } => self.touched || none.may_have_arrived(),
+    fn makes_state_unknown(&self, loss: &StateLoss) -> bool {
+        match loss {
+            StateLoss::Call { error, .. } => self.has_executed || error.may_have_arrived(),
             _ => true,
         }
     }
 
     /// Brings the instance back to a known state if it is lost, and has it execute what it misses
     /// of the log, with each version of its program what that executed.
-    pub(super) async fn catch_up(&mut self) -> Result<(), Lost> {
+    pub(super) async fn catch_up(&mut self) -> Result<(), StateLoss> {
         // The log may have reached a checkpoint since the last answers were checked.
-        if self.is_recorded() {
+        if self.is_served_slot_logged() {
             self.check_served();
         }
         loop {
             self.catch_up_in_version().await?;
-            let Some(schedule) = self.schedule.as_mut().filter(|schedule| schedule.is_followed())
+            let Some(schedule) = self.schedule.as_mut().filter(|schedule| schedule.is_switch_due())
             else {
                 self.review.caught_up();
                 return Ok(());
             };
-            self.instance.hang_up();
+            self.instance.disconnect();
             if let Some(program) = &mut self.program {
-                program.end_after_saving().await;
+                program.stop_after_saving().await;
             }
             // From here on the folder is no longer the instance's, whatever comes of it.
-            self.lost = true;
-            self.sight.publish(InstanceState::Restoring { next: self.next });
+            self.is_lost = true;
+            self.metrics.publish_state(InstanceState::Restoring { next: self.next });
             let before = schedule.version();
-            schedule.follow(self.touched).await?;
+            schedule.switch(self.has_executed).await?;
             if schedule.version() == before {
                 info!(next = self.next.0, "a checkpoint: the service's program is started anew");
             } else {
@@ -387,28 +397,28 @@ impl<D: Disk> Restorer<D> {
 
     /// The same up to the log's end, or to where another version goes on. It succeeds only if
     /// every answer is the one in the log, or differs as a quorum of operators has accepted.
-    async fn catch_up_in_version(&mut self) -> Result<(), Lost> {
-        let was_lost = self.lost;
-        let start = match was_lost {
-            false => self.continues,
-            true if self.start_again().await? => Start::Snapshot,
-            true => Start::Reset,
+    async fn catch_up_in_version(&mut self) -> Result<(), StateLoss> {
+        let was_lost = self.is_lost;
+        let origin = match was_lost {
+            false => self.replay_origin,
+            true if self.restore_base().await? => ReplayOrigin::Snapshot,
+            true => ReplayOrigin::Reset,
         };
         self.served = None;
         let from = self.next.0;
-        if let Some((difference, logged)) = self.next_difference(start).await? {
-            return Err(self.reject(difference, &logged, start).await);
+        if let Some((difference, logged)) = self.next_difference(origin).await? {
+            return Err(self.reject(difference, &logged, origin).await);
         }
         if was_lost {
-            self.continues = if self.touched { Start::Lagging } else { start };
+            self.replay_origin = if self.has_executed { ReplayOrigin::Lagging } else { origin };
         }
         self.review.matched();
-        if let Some(saves) = &mut self.saves {
-            saves.forget_attempts();
+        if let Some(snapshots) = &mut self.snapshots {
+            snapshots.reset_attempts();
         }
         self.publish();
         let next = self.next.0;
-        if start == Start::Lagging {
+        if origin == ReplayOrigin::Lagging {
             debug!(from, next, "the instance of the service executed what it had missed");
         } else {
             info!(from, next, "the instance of the service was restored");
@@ -419,24 +429,24 @@ impl<D: Disk> Restorer<D> {
     /// Replays the log up to and including the next entry with a difference that is not accepted.
     async fn next_difference(
         &mut self,
-        start: Start,
-    ) -> Result<Option<(Difference, Exchange)>, Lost> {
-        self.sight.publish(InstanceState::Restoring { next: self.next });
-        while !self.look()? && self.next < self.past.end() {
-            let item = self.past.item(self.next)?;
+        origin: ReplayOrigin,
+    ) -> Result<Option<(Difference, Exchange)>, StateLoss> {
+        self.metrics.publish_state(InstanceState::Restoring { next: self.next });
+        while !self.scan()? && self.next < self.history.end() {
+            let item = self.history.item(self.next)?;
             let mut found = None;
-            if let Some((call, logged)) = self.past.call(self.next, &item)? {
-                self.review.wait_before(&logged, &self.past).await;
-                found = self.repeat(&call, &logged, start).await?.map(|it| (it, logged));
+            if let Some((call, logged)) = self.history.call_at(self.next, &item)? {
+                self.review.wait_before(&logged, &self.history).await;
+                found = self.replay(&call, &logged, origin).await?.map(|it| (it, logged));
             }
             self.next = self.next.next();
             if let Some(schedule) = &mut self.schedule {
-                schedule.look_at(self.past.rules.version, &item);
+                schedule.scan_entry(self.history.rules.version, &item);
             }
             if found.is_some() {
                 return Ok(found);
             }
-            self.sight.publish(InstanceState::Restoring { next: self.next });
+            self.metrics.publish_state(InstanceState::Restoring { next: self.next });
         }
         Ok(None)
     }
@@ -444,28 +454,28 @@ impl<D: Disk> Restorer<D> {
     /// Has the instance execute a request of the log. Returns the difference, unless there is none
     /// or it is accepted. A request that the instance does not survive is left out if it only
     /// reads, or if operators have accepted that.
-    async fn repeat(
+    async fn replay(
         &mut self,
         call: &Call,
         logged: &Exchange,
-        start: Start,
-    ) -> Result<Option<Difference>, Lost> {
-        let (index, reads) = (call.index, only_reads(&call.request));
-        if self.crashing.leaves_out(index) {
-            if reads {
-                return self.pass_over(index, start).map(|()| None);
+        origin: ReplayOrigin,
+    ) -> Result<Option<Difference>, StateLoss> {
+        let (index, is_read) = (call.index, is_read_only(&call.request));
+        if self.crashing.is_skipped(index) {
+            if is_read {
+                return self.check_may_skip(index, origin).map(|()| None);
             }
-            if self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.past).await {
+            if self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.history).await {
                 return Ok(None);
             }
         }
-        let mut difference = match self.execute(call, Times::Again).await {
-            Ok(answer) => match departure(&self.past.rules, answer, logged) {
+        let mut difference = match self.execute(call, Execution::Replay).await {
+            Ok(answer) => match departure(&self.history.rules, answer, logged) {
                 Some(answer) => Difference::between(index, logged, &answer),
                 None => return Ok(None),
             },
             // An instance that only lagged has kept its state, so it may be late like any other.
-            Err(late) if self.is_harmless(call, &late) && start == Start::Lagging => {
+            Err(late) if self.is_harmless(call, &late) && origin == ReplayOrigin::Lagging => {
                 return Ok(None);
             }
             // After a restore, this read may be the only request that shows a lost write.
@@ -473,27 +483,27 @@ impl<D: Disk> Restorer<D> {
                 Difference::unanswered(index, logged, &late.to_string())
             }
             // No batch can be left out: all later ones build on it.
-            Err(lost) if !lost.is_requests_doing() || self.layer2.is_some() => return Err(lost),
-            Err(lost) => return self.count_crash(call, logged, lost).await.map(Some),
+            Err(loss) if !loss.is_caused_by_request() || self.layer2.is_some() => return Err(loss),
+            Err(loss) => return self.count_crash(call, logged, loss).await.map(Some),
         };
         if self.layer2.is_some() {
-            difference.detail += &requests_in(logged);
+            difference.detail += &describe_batch(logged);
         }
-        if !self.review.is_accepted(index, logged, difference.parts, &self.past).await {
+        if !self.review.is_accepted(index, logged, difference.parts, &self.history).await {
             return Ok(Some(difference));
         }
         // A write that an unready program drops may differ in the accepted parts alone, and so may
         // the only read that shows the loss.
-        if !(reads && self.layer2.is_none() && self.review.is_named(index, logged)) {
-            self.pass_over(index, start)?;
+        if !(is_read && self.layer2.is_none() && self.review.is_named(index, logged)) {
+            self.check_may_skip(index, origin)?;
         }
         Ok(None)
     }
 
     /// Lets a restore pass over an entry only if the program had the longest time to get ready.
-    fn pass_over(&mut self, index: Index, start: Start) -> Result<(), Lost> {
-        let is_safe = start == Start::Lagging || self.review.require_longest_wait();
-        if is_safe { Ok(()) } else { Err(Lost::MaybeEarly(index)) }
+    fn check_may_skip(&mut self, index: Index, origin: ReplayOrigin) -> Result<(), StateLoss> {
+        let is_safe = origin == ReplayOrigin::Lagging || self.review.require_longest_wait();
+        if is_safe { Ok(()) } else { Err(StateLoss::MaybeUnready(index)) }
     }
 
     /// Counts a request that the instance did not survive. A write that keeps crashing it becomes a
@@ -502,91 +512,98 @@ impl<D: Disk> Restorer<D> {
         &mut self,
         call: &Call,
         logged: &Exchange,
-        lost: Lost,
-    ) -> Result<Difference, Lost> {
-        self.crashing.count(call.index);
-        if only_reads(&call.request) {
+        loss: StateLoss,
+    ) -> Result<Difference, StateLoss> {
+        self.crashing.count_failure(call.index);
+        if is_read_only(&call.request) {
             // A read may write all the same, so an unready program gets time before it is left out.
             self.review.wait_longer();
-            return Err(lost);
+            return Err(loss);
         }
-        if !self.crashing.leaves_out(call.index)
-            || self.review.is_accepted(call.index, logged, Parts::NO_ANSWER, &self.past).await
+        if !self.crashing.is_skipped(call.index)
+            || self.review.is_accepted(call.index, logged, Parts::NO_ANSWER, &self.history).await
         {
-            return Err(lost);
+            return Err(loss);
         }
-        Ok(Difference::unanswered(call.index, logged, &lost.to_string()))
+        Ok(Difference::unanswered(call.index, logged, &loss.to_string()))
     }
 
     /// Decides what follows from a difference that is not accepted.
-    async fn reject(&mut self, first: Difference, logged: &Exchange, start: Start) -> Lost {
-        match (start, &mut self.saves) {
-            (Start::Lagging, _) => return Lost::Lagged(Box::new(first)),
-            (Start::Snapshot, _) if self.reset.is_some() => return self.distrust(first.entry),
+    async fn reject(
+        &mut self,
+        first: Difference,
+        logged: &Exchange,
+        origin: ReplayOrigin,
+    ) -> StateLoss {
+        match (origin, &mut self.snapshots) {
+            (ReplayOrigin::Lagging, _) => return StateLoss::DiffersAfterLag(Box::new(first)),
+            (ReplayOrigin::Snapshot, _) if self.reset.is_some() => {
+                return self.discard_snapshot(first.entry);
+            }
             // The snapshot is the only way back, and operators may yet accept the difference.
-            (Start::Snapshot, Some(saves)) => saves.forget_attempts(),
+            (ReplayOrigin::Snapshot, Some(snapshots)) => snapshots.reset_attempts(),
             _ => {}
         }
-        let lost = Lost::Replay(Box::new(first.clone()));
-        let surveys = self.review.surveys() && first.parts != Parts::NO_ANSWER;
-        self.review.found(first, logged, surveys);
-        if surveys {
+        let loss = StateLoss::ReplayDiffers(Box::new(first.clone()));
+        let lists_all = self.review.lists_all() && first.parts != Parts::NO_ANSWER;
+        self.review.record_first(first, logged, lists_all);
+        if lists_all {
             // Operators learn of all differences at once. The state is thrown away afterwards.
-            while let Ok(Some((later, _))) = self.next_difference(start).await {
+            while let Ok(Some((later, _))) = self.next_difference(origin).await {
                 let is_over = later.parts == Parts::NO_ANSWER;
-                self.review.found_later(later);
+                self.review.record_later(later);
                 if is_over {
                     break;
                 }
             }
         }
-        self.review.attempt_failed(&self.past).await;
+        self.review.attempt_failed(&self.history).await;
         if self.review.is_stopped() {
-            self.end().await;
+            self.stop().await;
         }
-        lost
+        loss
     }
 
     /// What the snapshot holds is not what the log leads to.
-    fn distrust(&mut self, index: Index) -> Lost {
-        let lost = Lost::Departs(index);
-        if let Some(saves) = &mut self.saves {
-            saves.throw_away(&lost.to_string());
+    fn discard_snapshot(&mut self, index: Index) -> StateLoss {
+        let loss = StateLoss::SnapshotDiffers(index);
+        if let Some(snapshots) = &mut self.snapshots {
+            snapshots.discard(&loss.to_string());
         }
-        lost
+        loss
     }
 
     /// Puts the instance's snapshot back, or resets it; tells whether it was the snapshot.
-    async fn start_again(&mut self) -> Result<bool, Lost> {
-        self.instance.hang_up();
-        self.review.begin_attempt(&self.past).await;
+    async fn restore_base(&mut self) -> Result<bool, StateLoss> {
+        self.instance.disconnect();
+        self.review.begin_attempt(&self.history).await;
         // Another process that listens by the first call does not hold what this one is given.
         let listeners = if self.program.is_none() { self.instance.listeners() } else { None };
-        if let Some(saves) = &mut self.saves
-            && let Some(next) = saves.put_back(self.past.end()).await?
+        if let Some(snapshots) = &mut self.snapshots
+            && let Some(next) = snapshots.load_into_instance(self.history.end()).await?
         {
-            (self.lost, self.touched, self.next) = (false, true, next);
+            (self.is_lost, self.has_executed, self.next) = (false, true, next);
             self.listeners = listeners;
             return Ok(true);
         }
         let Some(reset) = &self.reset else {
-            return Err(Lost::Reset("the configuration says no way".to_owned()));
+            return Err(StateLoss::Reset("the configuration says no way".to_owned()));
         };
-        let mut next = BEGINNING;
+        let mut next = FIRST_INDEX;
         self.layer2.iter_mut().for_each(Unbatcher::reset);
         if let (Some(program), Some(schedule)) = (&mut self.program, &mut self.schedule) {
             program.end().await;
-            let version = schedule.start(&self.past).await;
-            self.sight.publish_version(schedule.version());
+            let version = schedule.start(&self.history).await;
+            self.metrics.publish_version(schedule.version());
             *program = version?;
-            let at = program.start_anew().await?;
-            self.sight.publish_address(&at);
-            self.instance.move_to(at);
-            next = schedule.looked();
+            let endpoint = program.start_anew().await?;
+            self.metrics.publish_address(&endpoint);
+            self.instance.set_endpoint(endpoint);
+            next = schedule.scanned();
         } else {
             reset.run().await?;
         }
-        (self.lost, self.touched, self.next) = (false, false, next);
+        (self.is_lost, self.has_executed, self.next) = (false, false, next);
         self.listeners = None;
         Ok(false)
     }
@@ -594,25 +611,25 @@ impl<D: Disk> Restorer<D> {
     /// Whether the instance is to be saved now: it is in step by what was agreed on, and that is in
     /// the log.
     pub(super) fn is_save_due(&self) -> bool {
-        let is_settled = !self.lost && self.served.is_none() && self.next <= self.past.end();
-        is_settled && self.saves.as_ref().is_some_and(|saves| saves.is_due(self.next))
+        let is_settled = !self.is_lost && self.served.is_none() && self.next <= self.history.end();
+        is_settled && self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(self.next))
     }
 
     /// Saves what the instance holds. It must be the process that executed what went before, at the
     /// beginning and at the end.
     pub(super) async fn save(&mut self) {
         // The next call then connects anew, so that the listening sockets are looked at.
-        self.instance.hang_up();
+        self.instance.disconnect();
         if self.is_replaced() {
-            return self.lose(&Lost::Replaced);
+            return self.mark_lost(&StateLoss::Replaced);
         }
-        let Some(saves) = &mut self.saves else { return };
-        let fetched = saves.fetch(self.next).await;
+        let Some(snapshots) = &mut self.snapshots else { return };
+        let fetched = snapshots.fetch(self.next).await;
         if self.is_replaced() {
-            return self.lose(&Lost::Replaced);
+            return self.mark_lost(&StateLoss::Replaced);
         }
-        if let (Some(saves), Some(stored)) = (&mut self.saves, fetched) {
-            saves.keep(&stored);
+        if let (Some(snapshots), Some(snapshot)) = (&mut self.snapshots, fetched) {
+            snapshots.keep(&snapshot);
         }
     }
 
@@ -620,7 +637,7 @@ impl<D: Disk> Restorer<D> {
     pub(super) async fn serve(&mut self, slot: Slot, calls: &[Call]) -> Vec<Option<Response>> {
         let mut answers = Vec::with_capacity(calls.len());
         let end = calls.last().map_or(self.next, |call| call.index.next());
-        let mut served = Served { slot, answers: Vec::new(), calls: calls.len(), end };
+        let mut served = ServedSlot { slot, answers: Vec::new(), calls: calls.len(), end };
         let mut bytes = 0_usize;
         for call in calls {
             // Behind: it executed the request already, from the log.
@@ -628,7 +645,7 @@ impl<D: Disk> Restorer<D> {
                 break;
             }
             if let Some(schedule) = &mut self.schedule {
-                schedule.pass(call.index);
+                schedule.skip(call.index);
             }
             if let Some(answer) = acceptance::recorded(&call.request) {
                 served.answers.push((call.index, answer.clone()));
@@ -636,32 +653,33 @@ impl<D: Disk> Restorer<D> {
                 self.next = call.index.next();
                 continue;
             }
-            match self.execute(call, Times::First).await {
+            match self.execute(call, Execution::Live).await {
                 // It only read, so the instance holds the same with and without it.
                 Err(late) if self.is_harmless(call, &late) => {
                     debug!(reason = %late, code = late.code(), "the instance may finish late");
-                    self.sight.publish_late(slot);
+                    self.metrics.publish_late(slot);
                     served.calls -= 1;
                     answers.push(None);
                     self.next = call.index.next();
                 }
                 Ok(mut answer) => {
                     bytes = bytes.saturating_add(answer.body.len());
-                    if bytes > slot_bytes_max(self.past.rules.version) && !answer.body.is_empty() {
-                        answer.body = self.instance.too_long();
+                    if bytes > slot_bytes_max(self.history.rules.version) && !answer.body.is_empty()
+                    {
+                        answer.body = self.instance.too_long_body();
                     }
                     served.answers.push((call.index, answer.clone()));
                     answers.push(Some(answer));
                     self.next = call.index.next();
                 }
-                Err(lost) => {
-                    self.fail(&lost);
+                Err(loss) => {
+                    self.fail(&loss);
                     break;
                 }
             }
         }
-        if !self.lost && !served.answers.is_empty() {
-            self.continues = Start::Lagging;
+        if !self.is_lost && !served.answers.is_empty() {
+            self.replay_origin = ReplayOrigin::Lagging;
             self.served = Some(served);
         }
         answers.resize(calls.len(), None);
@@ -677,65 +695,68 @@ impl<D: Disk> Restorer<D> {
         }
         let Some(listeners) = self.instance.listeners() else { return false };
         let known = self.listeners.replace(listeners.clone());
-        self.touched && known.is_some_and(|known| known != listeners)
+        self.has_executed && known.is_some_and(|known| known != listeners)
     }
 
-    async fn execute(&mut self, call: &Call, times: Times) -> Result<Response, Lost> {
-        if let Some(ended) = self.program.as_mut().and_then(Program::ended) {
-            return Err(Lost::Program(ended));
+    async fn execute(&mut self, call: &Call, execution: Execution) -> Result<Response, StateLoss> {
+        if let Some(exit) = self.program.as_mut().and_then(Program::try_wait) {
+            return Err(StateLoss::Program(exit));
         }
         if self.is_replaced() {
-            return Err(Lost::Replaced);
+            return Err(StateLoss::Replaced);
         }
-        self.sight.calls.inc();
+        self.metrics.calls.inc();
         if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
             program.begin(call.time);
         }
-        let answered = match (&mut self.layer2, times) {
-            (None, Times::First) => self.instance.call(call).await,
-            (None, Times::Again) => self.instance.repeat(call).await,
+        let result = match (&mut self.layer2, execution) {
+            (None, Execution::Live) => self.instance.call(call).await,
+            (None, Execution::Replay) => self.instance.replay(call).await,
             (Some(layer2), _) => {
-                self.touched = true;
-                for index in layer2.missed(call.index.min(self.past.end())) {
-                    self.past.item(index)?.exchange.iter().for_each(|it| layer2.pass(it));
+                self.has_executed = true;
+                for index in layer2.missed(call.index.min(self.history.end())) {
+                    self.history.item(index)?.exchange.iter().for_each(|it| layer2.pass(it));
                 }
-                let timeouts =
-                    if matches!(times, Times::First) { TIMEOUTS } else { REPEATED_TIMEOUTS };
-                layer2.call(call, (&mut self.instance, self.program.as_mut()), timeouts).await
+                let timeout_factor = if matches!(execution, Execution::Live) {
+                    LAYER2_TIMEOUT_FACTOR
+                } else {
+                    REPLAY_TIMEOUT_FACTOR
+                };
+                layer2.call(call, (&mut self.instance, self.program.as_mut()), timeout_factor).await
             }
         };
-        match answered {
+        match result {
             Ok(answer) => {
-                self.touched = true;
+                self.has_executed = true;
                 Ok(answer)
             }
-            Err(none) => {
-                self.sight.failures.inc();
+            Err(error) => {
+                self.metrics.failures.inc();
                 let index = call.index;
                 // Connections break a moment before the process is gone.
-                if matches!(none, NoAnswer::Broken(_))
+                if matches!(error, NoAnswer::Broken(_))
                     && let Some(program) = &mut self.program
-                    && let Ok(ended) = timeout(CRASH_MAX, program.wait_for_end()).await
+                    && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait_for_end()).await
                 {
-                    return Err(Lost::Crashed { index, ended });
+                    return Err(StateLoss::Crashed { index, error: exit });
                 }
-                Err(Lost::Call { index, none })
+                Err(StateLoss::Call { index, error })
             }
         }
     }
 
     /// Whether a call that has no answer leaves the instance as it was, and at work.
-    fn is_harmless(&self, call: &Call, lost: &Lost) -> bool {
-        let is_late = matches!(lost, Lost::Call { none: NoAnswer::TimedOut(_), .. });
-        is_late && self.layer2.is_none() && only_reads(&call.request) && !self.instance.is_stuck()
+    fn is_harmless(&self, call: &Call, loss: &StateLoss) -> bool {
+        let is_late = matches!(loss, StateLoss::Call { error: NoAnswer::TimedOut(_), .. });
+        is_late && self.layer2.is_none() && is_read_only(&call.request) && !self.instance.is_stuck()
     }
 
     fn publish(&self) -> bool {
         let next = self.next;
-        self.sight.publish(match (self.lost, self.can_restore()) {
+        self.metrics.publish_state(match (self.is_lost, self.can_restore()) {
             (false, _) => InstanceState::InStep { next },
             (true, true) if self.review.is_stopped() => InstanceState::Stopped,
-            (true, true) => InstanceState::Restoring { next: BEGINNING },
+            (true, true) => InstanceState::Restoring { next: FIRST_INDEX },
             (true, false) => InstanceState::Fenced,
         })
     }

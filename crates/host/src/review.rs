@@ -4,9 +4,9 @@
 //! the result. It reads acceptances only after a difference, and only from that entry on.
 
 use super::{
-    figures::InstanceFigures,
-    findings::{DETAILS_FILE, Findings, Later},
-    past::Past,
+    findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
+    history::Past,
+    metrics::InstanceFigures,
 };
 use quorate_ledger::Disk;
 use quorate_proof::Policy;
@@ -34,7 +34,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(100);
 const TICK_PERIOD: Duration = Duration::from_secs(2);
 
 /// After this many failed attempts, the next one replays to the end to list all differences.
-const SURVEY_AFTER: u32 = 2;
+const LIST_ALL_AFTER: u32 = 2;
 
 /// How many entries are read before waiting calls get a turn.
 const ENTRIES_PER_TURN: u64 = 256;
@@ -52,7 +52,7 @@ pub struct ReviewPlan {
 }
 
 /// The state of the attempts to replay the log.
-pub(super) struct Review {
+pub(super) struct ReplayReview {
     acceptances: Acceptances,
     /// The entries that were searched for acceptances.
     searched: Range<Index>,
@@ -63,20 +63,20 @@ pub(super) struct Review {
     /// Whether the current attempt has yet to wait.
     must_wait: bool,
     /// The difference that is not accepted, and the request of its entry.
-    open: Option<(Findings, Arc<Request>)>,
+    unaccepted: Option<(ReplayFindings, Arc<Request>)>,
     next_tick: Instant,
     /// The path of the last difference that operators named.
     named_path: Option<String>,
-    needed: usize,
-    details: PathBuf,
-    figures: Arc<InstanceFigures>,
+    quorum: usize,
+    details_path: PathBuf,
+    metrics: Arc<InstanceFigures>,
 }
 
-impl Review {
-    pub(super) fn new(plan: ReviewPlan, started: Index, figures: Arc<InstanceFigures>) -> Self {
-        let details = plan.data.join(DETAILS_FILE);
+impl ReplayReview {
+    pub(super) fn new(plan: ReviewPlan, started: Index, metrics: Arc<InstanceFigures>) -> Self {
+        let details_path = plan.data.join(DETAILS_FILE);
         // The file may be left from before the restart.
-        let _ = fs::remove_file(&details);
+        let _ = fs::remove_file(&details_path);
         Self {
             acceptances: Acceptances::new(plan.policy),
             searched: Index(u64::MAX)..Index(u64::MAX),
@@ -84,12 +84,12 @@ impl Review {
             others_answer: false,
             retries: Retries::new(plan.wait_max),
             must_wait: false,
-            open: None,
+            unaccepted: None,
             named_path: None,
             next_tick: Instant::now(),
-            needed: plan.needed,
-            details,
-            figures,
+            quorum: plan.needed,
+            details_path,
+            metrics,
         }
     }
 
@@ -98,8 +98,8 @@ impl Review {
     }
 
     /// Whether the current attempt goes on after a difference, to list the later ones.
-    pub(super) fn surveys(&self) -> bool {
-        self.retries.failed() == SURVEY_AFTER || self.retries.is_last()
+    pub(super) fn lists_all(&self) -> bool {
+        self.retries.failed() == LIST_ALL_AFTER || self.retries.is_last()
     }
 
     /// Gives the instance more time in the next attempt.
@@ -109,20 +109,20 @@ impl Review {
 
     /// Whether this attempt had the longest wait. If not, the next one has.
     pub(super) fn require_longest_wait(&mut self) -> bool {
-        let had_it = self.retries.is_last();
+        let was_last = self.retries.is_last();
         self.retries.skip_to_last();
-        had_it
+        was_last
     }
 
     /// The instance is about to be started or reset.
-    pub(super) async fn begin_attempt<D: Disk>(&mut self, past: &Past<D>) {
-        self.refresh(past).await;
+    pub(super) async fn begin_attempt<D: Disk>(&mut self, history: &Past<D>) {
+        self.refresh(history).await;
         self.must_wait = true;
     }
 
     /// Gives the instance time to get ready, once per attempt. A leading 503 in the log was
     /// answered by a program that was not ready either, so it is replayed at once.
-    pub(super) async fn wait_before<D: Disk>(&mut self, logged: &Exchange, past: &Past<D>) {
+    pub(super) async fn wait_before<D: Disk>(&mut self, logged: &Exchange, history: &Past<D>) {
         if logged.response.status == 503 || !std::mem::take(&mut self.must_wait) {
             return;
         }
@@ -130,7 +130,7 @@ impl Review {
         // An acceptance resets the attempts, which ends the wait.
         while began.elapsed() < self.retries.wait() {
             sleep(POLL_PERIOD.min(self.retries.wait())).await;
-            self.refresh(past).await;
+            self.refresh(history).await;
         }
     }
 
@@ -140,12 +140,12 @@ impl Review {
         entry: Index,
         logged: &Exchange,
         parts: Parts,
-        past: &Past<D>,
+        history: &Past<D>,
     ) -> bool {
         if entry < self.searched.start {
             self.searched = entry..entry;
         }
-        self.search(past).await;
+        self.search(history).await;
         self.acceptances.is_accepted(entry, &logged.request, parts)
     }
 
@@ -161,40 +161,44 @@ impl Review {
 
     /// Notes the first difference of an attempt. An earlier list of later differences stays,
     /// unless this attempt makes a new one.
-    pub(super) fn found(&mut self, first: Difference, logged: &Exchange, surveys: bool) {
-        let same = self.open.take().filter(|(it, _)| it.first.entry == first.entry && !surveys);
-        let later = same.map_or_else(Later::default, |(findings, _)| findings.later);
-        self.open = Some((Findings::new(first, later, self.needed), Arc::clone(&logged.request)));
+    pub(super) fn record_first(&mut self, first: Difference, logged: &Exchange, lists_all: bool) {
+        let same =
+            self.unaccepted.take().filter(|(it, _)| it.first.entry == first.entry && !lists_all);
+        let later = same.map_or_else(LaterDifferences::default, |(findings, _)| findings.later);
+        self.unaccepted =
+            Some((ReplayFindings::new(first, later, self.quorum), Arc::clone(&logged.request)));
     }
 
     /// Notes a further difference of the same attempt.
-    pub(super) fn found_later(&mut self, difference: Difference) {
-        if let Some((findings, _)) = &mut self.open {
+    pub(super) fn record_later(&mut self, difference: Difference) {
+        if let Some((findings, _)) = &mut self.unaccepted {
             findings.later.add(difference);
         }
     }
 
     /// The attempt ends with the differences that it found.
-    pub(super) async fn attempt_failed<D: Disk>(&mut self, past: &Past<D>) {
+    pub(super) async fn attempt_failed<D: Disk>(&mut self, history: &Past<D>) {
         self.retries.fail();
-        let details = self.open.as_ref().map(|(findings, _)| findings.details());
+        let details_path = self.unaccepted.as_ref().map(|(findings, _)| findings.details());
         // The file quotes requests and answers, so only the operator may read it.
         let mut options = fs::OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&self.details);
-        let written = file.and_then(|mut it| it.write_all(details.unwrap_or_default().as_bytes()));
+        let file =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&self.details_path);
+        let written =
+            file.and_then(|mut it| it.write_all(details_path.unwrap_or_default().as_bytes()));
         if let Err(error) = written {
-            warn!(%error, path = %self.details.display(), "the differences were not written");
+            warn!(%error, path = %self.details_path.display(), "the differences were not written");
         }
-        self.refresh(past).await;
+        self.refresh(history).await;
     }
 
     /// Reads new acceptances of the open difference, and publishes the result.
-    pub(super) async fn refresh<D: Disk>(&mut self, past: &Past<D>) {
-        if self.open.is_none() {
+    pub(super) async fn refresh<D: Disk>(&mut self, history: &Past<D>) {
+        if self.unaccepted.is_none() {
             return;
         }
-        self.search(past).await;
-        let Some((findings, request)) = &mut self.open else { return };
+        self.search(history).await;
+        let Some((findings, request)) = &mut self.unaccepted else { return };
         let Difference { entry, parts, .. } = findings.first;
         if self.acceptances.is_accepted(entry, request, parts) {
             info!(%entry, %parts, "a quorum of operators accepted the difference");
@@ -202,8 +206,8 @@ impl Review {
         }
         findings.accepted_by = self.acceptances.accepted_by(entry, request, parts);
         (findings.attempts, findings.is_stopped) = (self.retries.failed(), self.retries.is_over());
-        (findings.checked, findings.others_answer) = (self.searched.end, self.others_answer);
-        self.figures.publish_findings(Some(findings.clone()));
+        (findings.checked_before, findings.others_answer) = (self.searched.end, self.others_answer);
+        self.metrics.publish_findings(Some(findings.clone()));
     }
 
     /// The cause of the difference may be gone, so the attempts start over.
@@ -215,10 +219,10 @@ impl Review {
     /// The replay matched up to a checkpoint, a deployment or the log's end.
     pub(super) fn matched(&mut self) {
         self.must_wait = false;
-        if self.open.take().is_some() {
-            self.figures.publish_findings(None);
+        if self.unaccepted.take().is_some() {
+            self.metrics.publish_findings(None);
             // A leftover file is replaced by the next difference, or removed at the next start.
-            let _ = fs::remove_file(&self.details);
+            let _ = fs::remove_file(&self.details_path);
         }
     }
 
@@ -234,17 +238,17 @@ impl Review {
     }
 
     /// Reads the log up to its present end.
-    async fn search<D: Disk>(&mut self, past: &Past<D>) {
-        let end = past.end();
+    async fn search<D: Disk>(&mut self, history: &Past<D>) {
+        let end = history.end();
         // State transfer may have cut the log.
-        self.searched.end = self.searched.end.min(end).max(Index(past.reader.pruned()));
+        self.searched.end = self.searched.end.min(end).max(Index(history.reader.pruned()));
         while self.searched.end < end {
             let entry = self.searched.end;
-            match past.reader.exchange(entry) {
+            match history.reader.exchange(entry) {
                 Ok(Some(Some(exchange))) => {
                     self.acceptances.read(entry, &exchange);
                     self.others_answer |=
-                        entry >= self.started && was_called(past.rules.version, &exchange);
+                        entry >= self.started && was_called(history.rules.version, &exchange);
                 }
                 Ok(_) => {}
                 // The next search tries again. Until then nothing later counts as accepted.

@@ -3,8 +3,8 @@
 use crate::{
     InstanceFigures, Past, Reset, ReviewPlan, Saves, ServiceInstance, Unbatcher,
     call_queue::{CallQueue, Work},
-    lost::Lost,
     restore::Restorer,
+    state_loss::StateLoss,
 };
 use quorate_ledger::Disk;
 use quorate_replica::acceptance;
@@ -21,17 +21,17 @@ use tracing::warn;
 const WORK_MAX: usize = 64;
 
 /// How long after a failed restoration the next one begins: doubled from the first to the last.
-pub(crate) const PAUSE_LEAST: Duration = Duration::from_millis(250);
-pub(crate) const PAUSE_MOST: Duration = Duration::from_secs(30);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(250);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The same where a program waits for replicas that never ran.
-const PAUSE_EARLY: Duration = Duration::from_secs(1);
+const SECRET_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An instance that fails by itself so soon after it was restored is restored less often.
-const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
+const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
 /// Where the answers to a slot's calls go.
-pub type Answered = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
+pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
 
 /// What a host is made of.
 pub struct Parts<D> {
@@ -50,37 +50,51 @@ pub struct Parts<D> {
     /// Whether nothing was ever executed, so that an instance at its beginning is in step.
     pub fresh: bool,
     /// Where answers go.
-    pub answered: Answered,
+    pub answered: AnswerCallback,
 }
 
 /// The driver's handle to the host. The host ends when it is dropped.
 pub struct Host {
     work: Sender<Work>,
-    answered: Answered,
-    sight: Arc<InstanceFigures>,
+    on_answers: AnswerCallback,
+    metrics: Arc<InstanceFigures>,
 }
 
 impl Host {
     /// Starts the host's thread.
     pub fn start<D: Disk>(parts: Parts<D>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (work, waiting) = mpsc::channel(WORK_MAX);
-        let Parts { instance, layer2, past, reset, saves, review, fresh, answered } = parts;
-        let sight = Arc::new(InstanceFigures::default());
-        let queue = CallQueue::new(waiting, Arc::clone(&answered));
-        let mut restorer =
-            Restorer::new((instance, layer2), past, reset, saves, review, Arc::clone(&sight));
-        if fresh {
-            restorer.begin();
+        let (work, receiver) = mpsc::channel(WORK_MAX);
+        let Parts {
+            instance,
+            layer2,
+            past: history,
+            reset,
+            saves: snapshots,
+            review,
+            fresh: is_at_genesis,
+            answered: on_answers,
+        } = parts;
+        let metrics = Arc::new(InstanceFigures::default());
+        let queue = CallQueue::new(receiver, Arc::clone(&on_answers));
+        let mut restorer = Restorer::new(
+            instance,
+            layer2,
+            history,
+            reset,
+            snapshots,
+            review,
+            Arc::clone(&metrics),
+        );
+        if is_at_genesis {
+            restorer.begin_at_genesis();
         } else {
-            restorer.lose(&Lost::Restarted);
+            restorer.mark_lost(&StateLoss::ReplicaRestarted);
         }
-        let (relapses, figures) = (Relapses::default(), Arc::clone(&sight));
-        let hosting = Hosting { queue, restorer, relapses, figures };
-        thread::Builder::new()
-            .name("copy".into())
-            .spawn(move || runtime.block_on(hosting.run()))?;
-        Ok(Self { work, answered, sight })
+        let backoff = RestoreBackoff::default();
+        let worker = Worker { queue, restorer, backoff, metrics: Arc::clone(&metrics) };
+        thread::Builder::new().name("copy".into()).spawn(move || runtime.block_on(worker.run()))?;
+        Ok(Self { work, on_answers, metrics })
     }
 
     /// Has the instance execute a slot's calls.
@@ -88,13 +102,13 @@ impl Host {
         // Acceptances need no instance, so they do not wait for one.
         let recorded: Vec<_> = calls.iter().map(|it| acceptance::recorded(&it.request)).collect();
         if recorded.iter().all(Option::is_some) {
-            return (self.answered)(slot, recorded);
+            return (self.on_answers)(slot, recorded);
         }
         match self.work.try_send(Work::Call { slot, calls }) {
             Ok(()) => {}
             Err(TrySendError::Full(work) | TrySendError::Closed(work)) => {
                 if let Work::Call { slot, calls } = work {
-                    (self.answered)(slot, vec![None; calls.len()]);
+                    (self.on_answers)(slot, vec![None; calls.len()]);
                 }
             }
         }
@@ -110,7 +124,7 @@ impl Host {
 
     /// Tells that the replica lost its disk: the instance may have executed what nobody here knows.
     pub fn lose(&self) {
-        if self.work.try_send(Work::Lose).is_err() {
+        if self.work.try_send(Work::DiskLost).is_err() {
             warn!(code = "copy-busy", "the instance of the service lags far behind");
         }
     }
@@ -118,37 +132,37 @@ impl Host {
     /// Tells that the log has grown: by what the instance was called for, or by what it missed.
     pub fn grown(&self) {
         // Where the instance is busy, it looks before the next call.
-        let _ = self.work.try_send(Work::Grown);
+        let _ = self.work.try_send(Work::LogGrew);
     }
 
     /// How the instance stands.
     pub fn sight(&self) -> &Arc<InstanceFigures> {
-        &self.sight
+        &self.metrics
     }
 }
 
 /// What the host's thread runs.
-struct Hosting<D> {
+struct Worker<D> {
     queue: CallQueue,
     restorer: Restorer<D>,
-    relapses: Relapses,
-    figures: Arc<InstanceFigures>,
+    backoff: RestoreBackoff,
+    metrics: Arc<InstanceFigures>,
 }
 
 /// How often the instance failed by itself soon after it was restored.
 #[derive(Default)]
-struct Relapses {
+struct RestoreBackoff {
     restored: Option<Instant>,
     pause: Duration,
 }
 
-impl Relapses {
+impl RestoreBackoff {
     /// How long the next restoration has to wait: each costs as much as everything that was
     /// executed so far. One that a request made necessary never waits.
-    fn pause(&mut self, failed_by_itself: bool) -> Duration {
-        let soon = self.restored.is_some_and(|restored| restored.elapsed() < RELAPSE_WITHIN);
+    fn next_pause(&mut self, failed_by_itself: bool) -> Duration {
+        let soon = self.restored.is_some_and(|restored| restored.elapsed() < BACKOFF_WINDOW);
         self.pause = match soon && failed_by_itself {
-            true => (self.pause * 2).clamp(PAUSE_LEAST, PAUSE_MOST),
+            true => (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
             false => Duration::ZERO,
         };
         self.pause
@@ -156,17 +170,17 @@ impl Relapses {
 }
 
 /// The driver is gone.
-pub(crate) struct Ended;
+pub(crate) struct DriverGone;
 
-impl<D: Disk> Hosting<D> {
+impl<D: Disk> Worker<D> {
     async fn run(mut self) {
-        while self.settle().await.is_ok() && self.wait().await.is_ok() {}
-        self.restorer.end().await;
+        while self.process().await.is_ok() && self.wait().await.is_ok() {}
+        self.restorer.stop().await;
     }
 
     /// Waits for what comes next. An instance that dies meanwhile is restored at once, and not at
     /// the next call.
-    async fn wait(&mut self) -> Result<(), Ended> {
+    async fn wait(&mut self) -> Result<(), DriverGone> {
         tokio::select! {
             next = self.queue.next() => next,
             () = self.restorer.watch() => Ok(()),
@@ -174,16 +188,16 @@ impl<D: Disk> Hosting<D> {
     }
 
     /// Gets the instance in step, and the call that waits executed.
-    async fn settle(&mut self) -> Result<(), Ended> {
+    async fn process(&mut self) -> Result<(), DriverGone> {
         let (mut saved, mut has_restored) = (false, false);
         loop {
-            if self.queue.is_disk_lost() {
-                self.restorer.lose(&Lost::Restarted);
+            if self.queue.take_disk_lost() {
+                self.restorer.mark_lost(&StateLoss::ReplicaRestarted);
             }
-            if let Some((slot, kept_up)) = self.queue.agreed() {
-                self.restorer.agreed(slot, kept_up);
+            if let Some((slot, kept_up)) = self.queue.take_agreed() {
+                self.restorer.on_agreed(slot, kept_up);
             }
-            if self.queue.first().is_some() || self.restorer.is_recorded() {
+            if self.queue.first_index().is_some() || self.restorer.is_served_slot_logged() {
                 self.restorer.check_served();
             }
             if self.restorer.is_stopped() {
@@ -193,9 +207,9 @@ impl<D: Disk> Hosting<D> {
                 self.queue.give_up();
                 return Ok(());
             }
-            if self.restorer.is_followed()
+            if self.restorer.is_switch_due()
                 || self.restorer.is_lost()
-                || self.queue.first().is_some_and(|it| self.restorer.is_before(it))
+                || self.queue.first_index().is_some_and(|it| self.restorer.lags_behind(it))
                 // An instance that is not up yet is asked again when the log grows.
                 || !has_restored && self.queue.is_empty() && self.restorer.misses_request()
             {
@@ -222,72 +236,76 @@ impl<D: Disk> Hosting<D> {
 
     /// Brings the instance to the log's end, with as many attempts as that takes. An instance that
     /// cannot be brought back has one.
-    async fn restore(&mut self) -> Result<(), Ended> {
+    async fn restore(&mut self) -> Result<(), DriverGone> {
         let was_lost = self.restorer.is_lost();
-        let rest = self.relapses.pause(was_lost && self.restorer.failed_by_itself());
-        self.pause(rest).await?;
-        let mut pause = PAUSE_LEAST;
-        while let Err(lost) = self.attempt().await? {
-            self.restorer.fail(&lost);
+        let delay = self.backoff.next_pause(was_lost && self.restorer.failed_by_itself());
+        self.pause(delay).await?;
+        let mut pause = PAUSE_MIN;
+        while let Err(loss) = self.attempt().await? {
+            self.restorer.fail(&loss);
             // Nobody need wait for an attempt that may never succeed.
             self.queue.give_up();
             if !self.restorer.can_restore() || self.restorer.is_stopped() {
                 return Ok(());
             }
-            if matches!(lost, Lost::Replay(_)) {
+            if matches!(loss, StateLoss::ReplayDiffers(_)) {
                 // The next attempt backs off after it has started the instance.
-                pause = PAUSE_LEAST;
+                pause = PAUSE_MIN;
             }
             self.pause(pause).await?;
-            pause = (pause * 2).min(if lost.is_early() { PAUSE_EARLY } else { PAUSE_MOST });
+            pause = (pause * 2).min(if loss.is_waiting_for_secret() {
+                SECRET_PAUSE_MAX
+            } else {
+                PAUSE_MAX
+            });
         }
         if was_lost {
-            self.relapses.restored = Some(Instant::now());
+            self.backoff.restored = Some(Instant::now());
         }
         Ok(())
     }
 
     /// Lets time pass, while calls that come get no answers. A new version of the program may be
     /// what the instance needs.
-    async fn pause(&mut self, pause: Duration) -> Result<(), Ended> {
+    async fn pause(&mut self, pause: Duration) -> Result<(), DriverGone> {
         let next = Instant::now() + pause;
         while !pause.is_zero()
             && !self.restorer.has_new_version()
-            && let Ok(held) = timeout_at(next, self.queue.hold(true)).await
+            && let Ok(result) = timeout_at(next, self.queue.next_or_give_up(true)).await
         {
-            held?;
+            result?;
             self.queue.give_up();
         }
         Ok(())
     }
 
     /// Saves the instance's state, while calls that come wait, each for its time.
-    async fn save(&mut self) -> Result<(), Ended> {
+    async fn save(&mut self) -> Result<(), DriverGone> {
         let (restorer, queue) = (&mut self.restorer, &mut self.queue);
         let mut saving = std::pin::pin!(restorer.save());
         loop {
             tokio::select! {
                 biased;
                 () = &mut saving => return Ok(()),
-                held = queue.hold(true) => held?,
+                result = queue.next_or_give_up(true) => result?,
             }
         }
     }
 
     /// One attempt, while calls that come wait, each for its time.
-    async fn attempt(&mut self) -> Result<Result<(), Lost>, Ended> {
+    async fn attempt(&mut self) -> Result<Result<(), StateLoss>, DriverGone> {
         let (restorer, queue) = (&mut self.restorer, &mut self.queue);
         // All instances change their program at the same place, so nobody else answers meanwhile.
-        let waits_for_version = restorer.is_followed();
+        let waits_for_version = restorer.is_switch_due();
         let mut attempt = std::pin::pin!(restorer.catch_up());
         loop {
             tokio::select! {
                 biased;
                 caught_up = &mut attempt => return Ok(caught_up),
-                held = queue.hold(!waits_for_version) => held?,
+                result = queue.next_or_give_up(!waits_for_version) => result?,
             }
             // The attempt before this one differed, so this one is not worth waiting for.
-            if self.figures.has_findings() {
+            if self.metrics.has_findings() {
                 queue.give_up();
             }
         }

@@ -12,7 +12,7 @@ from program import answer, gathered
 name, port = sys.argv[1], int(sys.argv[2])
 
 
-async def content(path):
+async def render(path):
     return json.dumps(await gathered() if path == "/gather" else answer(path))
 
 
@@ -20,7 +20,7 @@ if name == "aiohttp":
     from aiohttp import web
 
     async def handle(request):
-        return web.Response(text=await content(request.path))
+        return web.Response(text=await render(request.path))
 
     app = web.Application()
     app.router.add_get("/{any}", handle)
@@ -31,7 +31,7 @@ elif name == "tornado":
 
     class Handler(web.RequestHandler):
         async def get(self):
-            self.write(await content(self.request.path))
+            self.write(await render(self.request.path))
 
     async def main():
         web.Application([("/.*", Handler)]).listen(port, "127.0.0.1")
@@ -46,7 +46,7 @@ elif name == "sanic":
 
     @app.get("/<path:path>")
     async def handle(request, path):
-        return text(await content(request.path))
+        return text(await render(request.path))
 
     app.run("127.0.0.1", port, single_process=True, access_log=False, motd=False)
 

@@ -34,21 +34,21 @@ def environment(folder, start="the first"):
 
 def free_ports(count):
     """Taken at the same time, so that none comes twice."""
-    with contextlib.ExitStack() as ends:
-        probes = [ends.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+    with contextlib.ExitStack() as stack:
+        probes = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
         return [probe.getsockname()[1] for probe in probes]
 
 
 @contextlib.contextmanager
 def running(command, count=3, start="the first"):
     """The ports of instances. `{port}` in a word of the command stands for that of each."""
-    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as ends:
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         ports = free_ports(count)
         for port in ports:
             words = [word.replace("{port}", str(port)) for word in command]
             process = subprocess.Popen(words, cwd=HERE, env=environment(folder, start))
-            ends.callback(process.wait)
-            ends.callback(process.terminate)
+            stack.callback(process.wait)
+            stack.callback(process.terminate)
         for port in ports:
             wait_for(port)
         yield ports
@@ -65,24 +65,24 @@ def wait_for(port):
             time.sleep(0.02)
 
 
-def ask(port, path, number=None):
+def fetch(port, path, number=None):
     """Sends one request, as a replica does; without a number, as anybody else does."""
-    fields = {}
+    headers = {}
     if number is not None:
         seed = hashlib.sha256(str(number).encode()).hexdigest()
         # Two requests may have the same time.
-        moment = START_MS + 3_600_000 + number // 2
-        fields = {"Quorate-Index": number, "Quorate-Time": moment, "Quorate-Seed": seed}
+        time_ms = START_MS + 3_600_000 + number // 2
+        headers = {"Quorate-Index": number, "Quorate-Time": time_ms, "Quorate-Seed": seed}
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     with contextlib.closing(connection):
-        connection.request("GET", path, headers=fields)
+        connection.request("GET", path, headers=headers)
         response = connection.getresponse()
-        content = response.read().decode()
-        assert response.status == 200, content
-        return content
+        body = response.read().decode()
+        assert response.status == 200, body
+        return body
 
 
-def ask_all(ports, path, numbers):
+def fetch_all(ports, path, numbers):
     """Each instance's answers to the same requests, which are sent eight at a time."""
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
-        return [list(pool.map(lambda n, at=port: ask(at, path, n), numbers)) for port in ports]
+        return [list(pool.map(lambda n, at=port: fetch(at, path, n), numbers)) for port in ports]

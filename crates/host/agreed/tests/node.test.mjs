@@ -44,7 +44,7 @@ async function instance(start) {
   processes.push(spawn(process.execPath, [join(here, "program.mjs"), String(port)], options));
   for (let left = 1000; ; left--) {
     try {
-      await ask(port, "/ready");
+      await send(port, "/ready");
       return port;
     } catch (error) {
       if (left === 0) throw error;
@@ -54,59 +54,59 @@ async function instance(start) {
 }
 
 /** Sends one request, as a replica does; without a number, as anybody else does. */
-function ask(port, path, number, content = "") {
+function send(port, path, number, body = "") {
   const headers = number === undefined ? {} : {
     "Quorate-Index": number,
     "Quorate-Time": START_MS + 3_600_000 + Math.trunc(number / 2),
     "Quorate-Seed": createHash("sha256").update(String(number)).digest("hex"),
   };
   return new Promise((done, fail) => {
-    const options = { port, path, headers, method: content ? "POST" : "GET", host: "127.0.0.1" };
+    const options = { port, path, headers, method: body ? "POST" : "GET", host: "127.0.0.1" };
     const sent = request(options, async (response) => {
       const chunks = [];
       for await (const chunk of response) chunks.push(chunk);
       done(Buffer.concat(chunks).toString());
     });
-    sent.on("error", fail).end(content);
+    sent.on("error", fail).end(body);
   });
 }
 
 /** What a program prints that serves nothing. */
-function run(code, more = {}) {
-  const options = { env: { ...environment(), ...more }, encoding: "utf8" };
+function run(code, extraEnv = {}) {
+  const options = { env: { ...environment(), ...extraEnv }, encoding: "utf8" };
   const { stdout, stderr } = spawnSync(process.execPath, ["-e", code], options);
   return (stdout || stderr).trim();
 }
 
-test("instances draw the same, also for requests at the same time", async () => {
+test("instances draw the same values, even for concurrent requests", async () => {
   const ports = await Promise.all([instance(), instance(), instance()]);
   const numbers = [...Array(40).keys()];
-  for (const path of ["/values", "/promises", "/callbacks", "/contents", "/start"]) {
-    const content = path === "/contents" ? "x".repeat(300_000) : "";
-    const all = (port) => Promise.all(numbers.map((number) => ask(port, path, number, content)));
+  for (const path of ["/values", "/promises", "/callbacks", "/body", "/start"]) {
+    const body = path === "/body" ? "x".repeat(300_000) : "";
+    const all = (port) => Promise.all(numbers.map((number) => send(port, path, number, body)));
     const [first, ...others] = await Promise.all(ports.map(all));
     for (const other of others) assert.deepEqual(other, first);
     assert.equal(new Set(first).size, path === "/start" ? 1 : numbers.length);
   }
 });
 
-test("a request sees its own time, and no other has it", async () => {
+test("only a request with the headers sees the agreed time", async () => {
   const port = await instance();
-  const seen = JSON.parse(await ask(port, "/values", 4));
+  const seen = JSON.parse(await send(port, "/values", 4));
   assert.equal(seen.time, START_MS + 3_600_002);
   assert.equal(seen.now, "2023-11-14T23:13:20.002Z");
-  const without = [JSON.parse(await ask(port, "/")), JSON.parse(await ask(port, "/"))];
+  const without = [JSON.parse(await send(port, "/")), JSON.parse(await send(port, "/"))];
   assert.ok(without[0].time > START_MS + 86_400_000);
   assert.notDeepEqual(without[0].ids, without[1].ids);
 });
 
 test("another start draws other values", async () => {
   const ports = [await instance("the first"), await instance("the second")];
-  const [one, other] = await Promise.all(ports.map((port) => ask(port, "/start", 1)));
+  const [one, other] = await Promise.all(ports.map((port) => send(port, "/start", 1)));
   assert.notEqual(JSON.parse(one)[0], JSON.parse(other)[0]);
 });
 
-test("a date stays the class that it is", () => {
+test("Date remains the same class", () => {
   const code = `
     class Own extends Date {}
     const date = new Date();
@@ -117,7 +117,7 @@ test("a date stays the class that it is", () => {
   assert.equal(run(code), "true 2023-11-14T22:13:20.000Z");
 });
 
-test("a test that sets the clock by itself still does", () => {
+test("a program can still mock the clock", () => {
   assert.equal(run("Date.now = () => 5; console.log(Date.now())"), "5");
 });
 
@@ -130,13 +130,13 @@ test("a loop that waits for a time ends", () => {
   assert.equal(run(code), "true");
 });
 
-test("bad arguments are refused as ever", () => {
+test("bad arguments are still refused", () => {
   const code = `for (const [name, ...bad] of [["randomBytes", -1], ["randomInt", 5, 1]])
     try { require("node:crypto")[name](...bad) } catch (error) { console.log(error.code) }`;
   assert.equal(run(code), "ERR_OUT_OF_RANGE\nERR_OUT_OF_RANGE");
 });
 
 test("a program without its secret does not start", () => {
-  const told = run("console.log('started')", { QUORATE_SECRET_FILE: "/there/is/none" });
-  assert.match(told, /^quorate: .* holds no secret of the instances/);
+  const output = run("console.log('started')", { QUORATE_SECRET_FILE: "/there/is/none" });
+  assert.match(output, /^quorate: .* holds no secret of the instances/);
 });

@@ -15,10 +15,10 @@ const here = new URL(import.meta.url).pathname;
 const drawnAtStart = [randomBytes(16).toString("hex"), randomUUID(), Math.random(), Date.now()];
 
 /** For another time in each instance: who goes on first is chance. */
-const chance = () => sleep(Math.trunc(performance.now() * 1000 * process.pid) % 7);
+const sleepUnevenly = () => sleep(Math.trunc(performance.now() * 1000 * process.pid) % 7);
 
 /** What a request took, as many a program says in its answers. */
-async function took() {
+async function elapsed() {
   const [began, beganNs, since] = [performance.now(), process.hrtime.bigint(), process.hrtime()];
   await read(here);
   const ns = Number(process.hrtime.bigint() - beganNs);
@@ -27,7 +27,7 @@ async function took() {
 
 const values = async () => ({
   time: Date.now(),
-  took: await took(),
+  took: await elapsed(),
   now: new Date().toISOString(),
   text: Date(),
   random: [Math.random(), Math.random(), randomInt(1000), randomInt(5, 9)],
@@ -38,7 +38,7 @@ const values = async () => ({
 const promises = () =>
   Promise.all(
     [...Array(9)].map(async () => {
-      await chance();
+      await sleepUnevenly();
       const first = randomUUID();
       await read(here);
       return [first, Math.random()];
@@ -58,7 +58,7 @@ const callbacks = () =>
   });
 
 /** In how many pieces the content comes is chance. */
-async function contents(request) {
+async function readBody(request) {
   let size = 0;
   for await (const chunk of request) {
     size += chunk.length;
@@ -67,7 +67,7 @@ async function contents(request) {
   return [size, randomUUID()];
 }
 
-const answers = { "/promises": promises, "/callbacks": callbacks, "/contents": contents };
+const answers = { "/promises": promises, "/callbacks": callbacks, "/body": readBody };
 
 createServer(async (request, response) => {
   const answer = request.url === "/start" ? () => drawnAtStart : (answers[request.url] ?? values);

@@ -22,17 +22,17 @@ POOL = ThreadPoolExecutor(3)
 DONE_LATER = []
 
 
-def wait_by_chance():
+def sleep_unevenly():
     """For another time in each instance: who goes on first is chance."""
     time.sleep(os.getpid() * time.perf_counter_ns() % 7 / 1000)
 
 
-def id_by_chance(_=None):
-    wait_by_chance()
+def delayed_id(_=None):
+    sleep_unevenly()
     return str(uuid.uuid4())
 
 
-def took():
+def elapsed():
     """What a request took, as many a program says in its answers."""
     began, began_ns = time.perf_counter(), time.perf_counter_ns()
     sorted(range(10_000))
@@ -47,7 +47,7 @@ def values():
     connection.execute("INSERT INTO t (i) VALUES (random())")
     drawn = {
         "time": time.time(),
-        "took": took(),
+        "took": elapsed(),
         "now": str(datetime.datetime.now()),
         "utc": datetime.datetime.now(datetime.timezone.utc).isoformat(),
         "today": str(datetime.date.today()),
@@ -66,14 +66,14 @@ def threads():
     found = {}
 
     def work(name):
-        found[name] = id_by_chance()
+        found[name] = delayed_id()
 
     started = [threading.Thread(target=work, args=(name,)) for name in range(5)]
     for thread in started:
         thread.start()
     for thread in started:
         thread.join()
-    return [sorted(found.items()), list(POOL.map(id_by_chance, range(9)))]
+    return [sorted(found.items()), list(POOL.map(delayed_id, range(9)))]
 
 
 def written():
@@ -87,7 +87,7 @@ def written():
 async def gathered():
     async def work():
         await asyncio.sleep(os.getpid() * time.perf_counter_ns() % 7 / 1000)
-        return str(uuid.uuid4()), await asyncio.get_running_loop().run_in_executor(None, id_by_chance)
+        return str(uuid.uuid4()), await asyncio.get_running_loop().run_in_executor(None, delayed_id)
 
     return await asyncio.gather(*(work() for _ in range(9)))
 
@@ -105,9 +105,9 @@ def answer(path):
 
 
 def wsgi(environ, start_response):
-    content = json.dumps(answer(environ["PATH_INFO"])).encode()
-    start_response("200 OK", [("Content-Length", str(len(content)))])
-    return [content]
+    body = json.dumps(answer(environ["PATH_INFO"])).encode()
+    start_response("200 OK", [("Content-Length", str(len(body)))])
+    return [body]
 
 
 async def asgi(scope, receive, send):
@@ -116,25 +116,25 @@ async def asgi(scope, receive, send):
             await send({"type": "lifespan.startup.complete"})
         return await send({"type": "lifespan.shutdown.complete"})
     path = scope["path"]
-    content = json.dumps(await gathered() if path == "/gather" else answer(path)).encode()
+    body = json.dumps(await gathered() if path == "/gather" else answer(path)).encode()
     if path == "/later":
-        content = json.dumps(DONE_LATER).encode()
-    length = (b"content-length", str(len(content)).encode())
+        body = json.dumps(DONE_LATER).encode()
+    length = (b"content-length", str(len(body)).encode())
     await send({"type": "http.response.start", "status": 200, "headers": [length]})
-    await send({"type": "http.response.body", "body": content})
+    await send({"type": "http.response.body", "body": body})
     if path == "/later":  # As background tasks do.
-        DONE_LATER.append(await asyncio.get_running_loop().run_in_executor(None, id_by_chance))
+        DONE_LATER.append(await asyncio.get_running_loop().run_in_executor(None, delayed_id))
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
-        content = json.dumps(answer(self.path)).encode()
+        body = json.dumps(answer(self.path)).encode()
         self.send_response(200)
-        self.send_header("Content-Length", str(len(content)))
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(content)
+        self.wfile.write(body)
 
     def log_message(self, *_):
         pass

@@ -7,7 +7,7 @@ import sys
 import tempfile
 import unittest
 
-from instances import HERE, START_MS, ask, ask_all, environment, running
+from instances import HERE, START_MS, environment, fetch, fetch_all, running
 
 PATHS = ("/values", "/threads", "/gather")
 PROGRAM = [sys.executable, "program.py", "{port}"]
@@ -34,32 +34,32 @@ SERVERS = {
 }
 
 
-def run(code, **more):
+def run(code, **extra_env):
     """What a program prints that serves nothing."""
     with tempfile.TemporaryDirectory() as folder:
-        variables = {**environment(folder), **more}
+        variables = {**environment(folder), **extra_env}
         command = [sys.executable, "-c", code]
-        done = subprocess.run(
+        result = subprocess.run(
             command, env=variables, cwd=HERE, capture_output=True, text=True, check=False
         )
-        return done.stdout or done.stderr
+        return result.stdout or result.stderr
 
 
 class Instances(unittest.TestCase):
-    def agree(self, ports):
+    def assert_agree(self, ports):
         for path in PATHS:
-            first, *others = ask_all(ports, path, range(24))
+            first, *others = fetch_all(ports, path, range(24))
             for other in others:
                 self.assertEqual(first, other)
             self.assertEqual(len(set(first)), len(first), "two requests drew the same")
-        at_start = {ask(port, "/start", 99) for port in ports}
+        at_start = {fetch(port, "/start", 99) for port in ports}
         self.assertEqual(len(at_start), 1)
 
-    def test_instances_draw_the_same_also_for_requests_at_the_same_time(self):
+    def test_instances_draw_the_same_values_even_for_concurrent_requests(self):
         with running(PROGRAM) as ports:
-            self.agree(ports)
+            self.assert_agree(ports)
 
-    def test_other_servers_are_followed_too(self):
+    def test_other_servers_are_supported(self):
         for name, commands in SERVERS.items():
             for command in commands:
                 with self.subTest(command):
@@ -68,28 +68,28 @@ class Instances(unittest.TestCase):
                     option, rest = command.split(" ", 1)
                     words = [option, rest] if option == "-c" else command.split()
                     with running([sys.executable, *words], count=2) as ports:
-                        self.agree(ports)
+                        self.assert_agree(ports)
 
     @unittest.skipUnless(importlib.util.find_spec("uvicorn"), "uvicorn is not installed")
-    def test_a_request_sees_all_that_the_one_before_did_after_its_answer(self):
+    def test_a_request_sees_the_background_work_of_the_previous_request(self):
         with running([sys.executable, *SERVERS["uvicorn"][0].split()], count=1) as [port]:
             for number in range(9):
-                self.assertEqual(len(json.loads(ask(port, "/later", number))), number)
+                self.assertEqual(len(json.loads(fetch(port, "/later", number))), number)
 
-    def test_a_request_sees_its_own_time_and_no_other_has_it(self):
+    def test_only_a_request_with_the_headers_sees_the_agreed_time(self):
         with running(PROGRAM, count=1) as [port]:
-            seen = json.loads(ask(port, "/values", 4))
+            seen = json.loads(fetch(port, "/values", 4))
             self.assertEqual(seen["time"], (START_MS + 3_600_002) / 1000)
             self.assertEqual(seen["now"], "2023-11-14 23:13:20.002000")
             self.assertEqual(seen["utc"], "2023-11-14T23:13:20.002000+00:00")
             self.assertEqual(seen["sqlite"][1], "2023-11-14 23:13:20")
-            without = [json.loads(ask(port, "/values")) for _ in range(2)]
+            without = [json.loads(fetch(port, "/values")) for _ in range(2)]
             self.assertGreater(without[0]["time"], START_MS / 1000 + 86_400)
             self.assertNotEqual(without[0]["uuid"], without[1]["uuid"])
 
     def test_another_start_draws_other_values(self):
         with running(PROGRAM, count=1) as first, running(PROGRAM, 1, "the second") as second:
-            drawn = [json.loads(ask(port, "/start", 1)) for port in (*first, *second)]
+            drawn = [json.loads(fetch(port, "/start", 1)) for port in (*first, *second)]
         for one, other in zip(drawn[0][:3], drawn[1][:3]):
             self.assertNotEqual(one, other)
 
@@ -97,11 +97,11 @@ class Instances(unittest.TestCase):
 class Functions(unittest.TestCase):
     """A program must notice nothing, whatever it does with the functions and classes."""
 
-    def prints(self, expected, code, **more):
-        self.assertEqual(run(code, **more).strip(), expected)
+    def assert_prints(self, expected, code, **extra_env):
+        self.assertEqual(run(code, **extra_env).strip(), expected)
 
     def test_functions_are_pickled_copied_and_kept_in_classes(self):
-        self.prints(
+        self.assert_prints(
             "True True 1970",
             "import copy, pickle, random, time\n"
             "class Keeps: at = time.gmtime; draw = random.random\n"
@@ -109,8 +109,8 @@ class Functions(unittest.TestCase):
             "print(same, copy.deepcopy(time.time) is time.time, Keeps().at(0).tm_year)",
         )
 
-    def test_datetime_stays_the_class_that_it_is(self):
-        self.prints(
+    def test_datetime_remains_the_same_class(self):
+        self.assert_prints(
             "True Own 2023-11-14 22:13:20 datetime",
             "import datetime, pickle\n"
             "class Own(datetime.datetime): pass\n"
@@ -119,8 +119,8 @@ class Functions(unittest.TestCase):
             "print(same, type(Own.now()).__name__, Own.utcnow(), datetime.datetime.__name__)",
         )
 
-    def test_a_test_that_sets_the_clock_by_itself_still_does(self):
-        self.prints(
+    def test_a_program_can_still_mock_the_clock(self):
+        self.assert_prints(
             "5 7 1700000000.0",
             "import time, datetime\nfrom unittest import mock\n"
             "with mock.patch('time.time', return_value=5): a = int(time.time())\n"
@@ -132,15 +132,15 @@ class Functions(unittest.TestCase):
         )
 
     def test_a_loop_that_waits_for_a_time_ends(self):
-        self.prints(
+        self.assert_prints(
             "True",
             "import time\nbegan = time.monotonic()\nend = time.time() + 0.2\n"
             "while time.time() < end: time.sleep(0.05)\n"
             "print(0.15 < time.monotonic() - began < 5)",
         )
 
-    def test_a_forked_process_draws_something_else(self):
-        self.prints(
+    def test_a_forked_process_draws_other_values(self):
+        self.assert_prints(
             "2",
             "import os, uuid\nread, write = os.pipe()\n"
             "if not os.fork(): os.write(write, uuid.uuid4().bytes); os._exit(0)\n"
@@ -152,12 +152,12 @@ class Functions(unittest.TestCase):
             with open(f"{folder}/sitecustomize.py", "w") as file:
                 file.write("import sys; sys.own = 'ran'")
             path = f"{environment(folder)['PYTHONPATH']}:{folder}"
-            self.prints("ran", "import sys; print(sys.own)", PYTHONPATH=path)
+            self.assert_prints("ran", "import sys; print(sys.own)", PYTHONPATH=path)
 
     def test_a_program_without_its_secret_does_not_start(self):
-        told = run("print('started')", QUORATE_SECRET_FILE="/there/is/none")
-        self.assertIn("quorate: cannot read the secret of the instances", told)
-        self.assertNotIn("started", told)
+        output = run("print('started')", QUORATE_SECRET_FILE="/there/is/none")
+        self.assertIn("quorate: cannot read the secret of the instances", output)
+        self.assertNotIn("started", output)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 use super::*;
-use crate::fake::{Deed, Fake, ok};
+use crate::fake::{Behaviour, FakeInstance, ok};
 use quorate_types::{Digest, Index, Salt, UnixMillis};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn rules() -> Rules {
     }
 }
 
-fn instance_of(fake: &Fake, rules: Rules) -> ServiceInstance {
+fn instance_of(fake: &FakeInstance, rules: Rules) -> ServiceInstance {
     ServiceInstance::new(Endpoint::parse(&fake.address).unwrap(), rules)
 }
 
@@ -38,41 +38,41 @@ fn call(method: &str, target: &str, body: &str) -> Call {
 
 async fn answer_to(bytes: impl Into<Vec<u8>>, rules: Rules) -> Result<Response, NoAnswer> {
     let bytes = bytes.into();
-    let fake = Fake::start(move |_, _| Deed::SayAndClose(bytes.clone())).await;
+    let fake = FakeInstance::start(move |_, _| Behaviour::ReplyAndClose(bytes.clone())).await;
     instance_of(&fake, rules).call(&call("GET", "/", "")).await
 }
 
 #[tokio::test]
-async fn a_copy_sees_what_is_covered_and_what_was_agreed_on_and_nothing_else() {
-    let fake = Fake::start(|_, _| Deed::Say(ok("1"))).await;
+async fn an_instance_sees_only_the_covered_parts_and_the_agreed_values() {
+    let fake = FakeInstance::start(|_, _| Behaviour::Reply(ok("1"))).await;
     let mut instance = instance_of(&fake, rules());
     instance.call(&call("POST", "/a%2f//b?x=%20&", "hello")).await.unwrap();
     instance.call(&call("GET", "/", "")).await.unwrap();
-    let heard = fake.heard.lock().unwrap();
+    let received = fake.received.lock().unwrap();
     let seed = "ab".repeat(32);
     assert_eq!(
-        heard.requests[0],
+        received.requests[0],
         format!(
             "POST /a%2f//b?x=%20& HTTP/1.1\r\nhost: shop.example\r\naccept-encoding: identity\r\n\
              quorate-index: 5\r\nquorate-time: 1763658123456\r\nquorate-seed: {seed}\r\n\
              accept: text/plain\r\ncontent-length: 5\r\n\r\nhello"
         )
     );
-    assert!(heard.requests[1].starts_with("GET / HTTP/1.1\r\n"));
-    assert!(!heard.requests[1].contains("content-length"));
-    assert_eq!(heard.connections, 1, "the connection is used again");
+    assert!(received.requests[1].starts_with("GET / HTTP/1.1\r\n"));
+    assert!(!received.requests[1].contains("content-length"));
+    assert_eq!(received.connections, 1, "the connection is used again");
 }
 
-fn second_rules() -> Rules {
+fn rules_v2() -> Rules {
     let urls = ["https://shop.example:8443", "http://127.0.0.1:7400"];
     let public_urls = urls.iter().filter_map(|url| PublicUrl::parse(url)).collect();
     Rules { chain: ChainRules::V2, public_urls, volatile: vec!["x-noise".to_owned()], ..rules() }
 }
 
 #[tokio::test]
-async fn an_instance_takes_the_url_that_the_client_used_for_its_own_if_it_is_one_of_the_services() {
-    let fake = Fake::start(|_, _| Deed::Say(ok("1"))).await;
-    let mut instance = instance_of(&fake, second_rules());
+async fn an_instance_sees_the_url_that_the_client_used_only_if_it_is_a_public_url() {
+    let fake = FakeInstance::start(|_, _| Behaviour::Reply(ok("1"))).await;
+    let mut instance = instance_of(&fake, rules_v2());
     for used in ["", "host=\"127.0.0.1:7400\";proto=http", "host=\"evil.example\";proto=https"] {
         let mut call = call("GET", "/", "");
         if !used.is_empty() {
@@ -81,34 +81,34 @@ async fn an_instance_takes_the_url_that_the_client_used_for_its_own_if_it_is_one
         }
         instance.call(&call).await.unwrap();
     }
-    let heard = fake.heard.lock().unwrap();
+    let received = fake.received.lock().unwrap();
     let usual = ["host: shop.example:8443\r\n", "x-forwarded-proto: https\r\n"];
     let other = ["host: 127.0.0.1:7400\r\n", "x-forwarded-port: 7400\r\n"];
-    for (request, lines) in heard.requests.iter().zip([usual, other, usual]) {
+    for (request, lines) in received.requests.iter().zip([usual, other, usual]) {
         assert!(lines.iter().all(|line| request.contains(line)), "{request}");
         assert_eq!(request.matches("\r\nforwarded: ").count(), 1, "{request}");
     }
 }
 
 #[tokio::test]
-async fn by_the_second_rules_all_fields_of_an_answer_are_kept_that_pass() {
+async fn rules_v2_keep_all_response_headers_that_may_pass() {
     let text = "HTTP/1.1 200 OK\r\nDate: now\r\nVary: a\r\nvary: b\r\nX-Noise: 7\r\n\
                 X-Hop: 1\r\nConnection: close, X-Hop\r\nContent-Length: 0\r\n\r\n";
-    let answer = answer_to(text, second_rules()).await.unwrap();
-    let fields: Vec<_> = answer.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
-    assert_eq!(fields, [("vary", "a"), ("vary", "b"), ("content-length", "0")]);
+    let answer = answer_to(text, rules_v2()).await.unwrap();
+    let headers: Vec<_> = answer.fields.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+    assert_eq!(headers, [("vary", "a"), ("vary", "b"), ("content-length", "0")]);
 }
 
 #[tokio::test]
-async fn of_an_answer_the_covered_fields_are_kept() {
+async fn the_covered_response_headers_are_kept() {
     let text = "HTTP/1.1 303 See Other\r\nDate: now\r\nServer: s\r\nSet-Cookie: a=1\r\n\
                 X-Total: 1\r\nx-total:  2\t\r\nLocation: /next\r\nSet-Cookie: b=2\r\n\
                 Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-Late: 1\r\n\r\n";
     let answer = answer_to(text, rules()).await.unwrap();
-    let fields = |list: &[(&str, &str)]| {
+    let headers = |list: &[(&str, &str)]| {
         list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     };
-    let expected: Vec<(String, String)> = fields(&[
+    let expected: Vec<(String, String)> = headers(&[
         ("location", "/next"),
         ("set-cookie", "a=1"),
         ("set-cookie", "b=2"),
@@ -118,11 +118,11 @@ async fn of_an_answer_the_covered_fields_are_kept() {
     assert_eq!(answer.fields, expected);
     let volatile = Rules { volatile: vec!["set-cookie".to_owned()], ..rules() };
     let answer = answer_to(text, volatile).await.unwrap();
-    assert_eq!(answer.fields, fields(&[("location", "/next"), ("x-total", "1, 2")]));
+    assert_eq!(answer.fields, headers(&[("location", "/next"), ("x-total", "1, 2")]));
 }
 
 #[tokio::test]
-async fn json_is_put_into_one_spelling_where_that_is_asked_for() {
+async fn json_is_canonicalized_if_configured() {
     let text = "HTTP/1.1 200 OK\r\nContent-Type: Application/JSON; charset=utf-8\r\n\
                 Content-Length: 16\r\n\r\n{\"b\": 1, \"a\":2}\n";
     let plain = answer_to(text, rules()).await.unwrap();
@@ -132,7 +132,7 @@ async fn json_is_put_into_one_spelling_where_that_is_asked_for() {
 }
 
 #[tokio::test]
-async fn an_answer_that_no_proof_can_cover_is_an_answer_all_the_same() {
+async fn a_response_that_no_proof_can_cover_still_counts_as_an_answer() {
     let long = format!("HTTP/1.1 200 OK\r\nContent-Length: 1001\r\n\r\n{}", "x".repeat(1001));
     let endless = format!("HTTP/1.1 200 OK\r\n\r\n{}", "y".repeat(5000));
     let (long, endless) =
@@ -152,12 +152,12 @@ async fn an_answer_that_no_proof_can_cover_is_an_answer_all_the_same() {
 }
 
 #[tokio::test]
-async fn interim_answers_are_passed_over_and_silent_ones_have_no_content() {
+async fn interim_responses_are_skipped_and_204_and_head_responses_have_no_body() {
     let text = "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n";
     let answer = answer_to(text, rules()).await.unwrap();
     assert_eq!((answer.status, answer.body.len()), (204, 0));
     let head = b"HTTP/1.1 200 OK\r\nContent-Length: 77\r\n\r\n".to_vec();
-    let fake = Fake::start(move |_, _| Deed::Say(head.clone())).await;
+    let fake = FakeInstance::start(move |_, _| Behaviour::Reply(head.clone())).await;
     let mut instance = instance_of(&fake, rules());
     let answer = instance.call(&call("HEAD", "/", "")).await.unwrap();
     assert_eq!((answer.status, answer.body.len()), (200, 0));
@@ -165,7 +165,7 @@ async fn interim_answers_are_passed_over_and_silent_ones_have_no_content() {
 
 #[tokio::test]
 async fn each_way_of_giving_no_answer_has_its_code() {
-    let code = |answer: Result<Response, NoAnswer>| answer.map_err(|none| none.code());
+    let code = |answer: Result<Response, NoAnswer>| answer.map_err(|error| error.code());
     let broken = [
         "",
         "HTTP/1.1 200 OK\r\nContent-Le",
@@ -182,58 +182,58 @@ async fn each_way_of_giving_no_answer_has_its_code() {
         let text_shown = &text[..text.len().min(40)];
         assert_eq!(code(answer_to(text, rules()).await), Err("copy-garbage"), "{text_shown:?}");
     }
-    let hanging = Fake::start(|_, _| Deed::Hang).await;
-    let none = instance_of(&hanging, rules()).call(&call("GET", "/", "")).await.unwrap_err();
-    assert_eq!((none.code(), none.may_have_arrived()), ("copy-timed-out", true));
+    let hanging = FakeInstance::start(|_, _| Behaviour::Hang).await;
+    let error = instance_of(&hanging, rules()).call(&call("GET", "/", "")).await.unwrap_err();
+    assert_eq!((error.code(), error.may_have_arrived()), ("copy-timed-out", true));
     let slow = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc".to_vec();
-    let slow = Fake::start(move |_, _| Deed::Say(slow.clone())).await;
+    let slow = FakeInstance::start(move |_, _| Behaviour::Reply(slow.clone())).await;
     assert_eq!(
         code(instance_of(&slow, rules()).call(&call("GET", "/", "")).await),
         Err("copy-timed-out")
     );
-    let nobody = ServiceInstance::new(Endpoint::parse("127.0.0.1:1").unwrap(), rules());
-    let none = { nobody }.call(&call("GET", "/", "")).await.unwrap_err();
-    assert_eq!((none.code(), none.may_have_arrived()), ("copy-unreachable", false));
+    let unreachable = ServiceInstance::new(Endpoint::parse("127.0.0.1:1").unwrap(), rules());
+    let error = { unreachable }.call(&call("GET", "/", "")).await.unwrap_err();
+    assert_eq!((error.code(), error.may_have_arrived()), ("copy-unreachable", false));
 }
 
 #[tokio::test]
 async fn a_request_that_may_have_been_read_is_never_sent_again() {
-    let fake = Fake::start(|_, before| match before {
-        0 => Deed::Say(ok("1")),
-        1 => Deed::SayAndClose(Vec::new()),
-        _ => Deed::SayAndClose(ok("3")),
+    let fake = FakeInstance::start(|_, before| match before {
+        0 => Behaviour::Reply(ok("1")),
+        1 => Behaviour::ReplyAndClose(Vec::new()),
+        _ => Behaviour::ReplyAndClose(ok("3")),
     })
     .await;
     let mut instance = instance_of(&fake, rules());
     assert_eq!(&instance.call(&call("GET", "/1", "")).await.unwrap().body[..], b"1");
     assert!(instance.call(&call("GET", "/2", "")).await.is_err());
-    for third in ["/3", "/4", "/5"] {
+    for path in ["/3", "/4", "/5"] {
         // The instance closes after each answer: a new connection, and no request lost for it.
-        assert_eq!(&instance.call(&call("GET", third, "")).await.unwrap().body[..], b"3");
+        assert_eq!(&instance.call(&call("GET", path, "")).await.unwrap().body[..], b"3");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let lines = ["/1", "/2", "/3", "/4", "/5"].map(|path| format!("GET {path} HTTP/1.1"));
-    assert_eq!(fake.lines(), lines);
-    assert_eq!(fake.heard.lock().unwrap().connections, 4);
+    assert_eq!(fake.request_lines(), lines);
+    assert_eq!(fake.received.lock().unwrap().connections, 4);
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_has_an_answer_that_is_the_same_everywhere() {
-    let fake = Fake::start(|_, _| Deed::Say(ok("1"))).await;
+async fn a_request_that_cannot_be_sent_gets_the_same_answer_at_all_replicas() {
+    let fake = FakeInstance::start(|_, _| Behaviour::Reply(ok("1"))).await;
     let mut instance = instance_of(&fake, rules());
-    for own in ["/reset", "/a/../RESET/", "//%72ese%74?x", "/./reset;a"] {
-        let answer = instance.call(&call("POST", own, "")).await.unwrap();
-        assert_eq!(answer.status, 403, "{own}");
+    for path in ["/reset", "/a/../RESET/", "//%72ese%74?x", "/./reset;a"] {
+        let answer = instance.call(&call("POST", path, "")).await.unwrap();
+        assert_eq!(answer.status, 403, "{path}");
     }
     for unwritable in [("CONNECT", "/"), ("GET", "/\u{7f}")] {
         let answer = instance.call(&call(unwritable.0, unwritable.1, "")).await.unwrap();
         assert_eq!(answer.status, 400, "{unwritable:?}");
     }
-    assert!(fake.lines().is_empty());
+    assert!(fake.request_lines().is_empty());
     // Every byte that a gateway lets through in a target reaches the instance as it is.
     let target: String =
         (b'!'..=b'~').filter(|byte| !b"#?<>`\"".contains(byte)).map(char::from).collect();
     let target = format!("/{target}\"?{target}`?");
     assert_eq!(instance.call(&call("GET", &target, "")).await.unwrap().status, 200);
-    assert_eq!(fake.lines(), [format!("GET {target} HTTP/1.1")]);
+    assert_eq!(fake.request_lines(), [format!("GET {target} HTTP/1.1")]);
 }

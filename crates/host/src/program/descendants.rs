@@ -17,10 +17,10 @@ use std::{
 };
 
 /// How long killed processes are waited for. One that hangs on a disk ends by itself later.
-const KILL_MAX: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes this process the parent of every descendant that loses its own.
-pub(super) fn adopt() -> io::Result<()> {
+pub(super) fn become_subreaper() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
@@ -36,15 +36,15 @@ pub(super) fn are_gone() -> bool {
     loop {
         match wait(WaitOptions::NOHANG) {
             Ok(Some(_)) => {}
-            left => return left.is_err_and(|error| error == Errno::CHILD),
+            result => return result.is_err_and(|error| error == Errno::CHILD),
         }
     }
 }
 
 /// Kills all descendants, and waits until they are gone.
 pub(super) fn kill_all() {
-    let until = Instant::now() + KILL_MAX;
-    while Instant::now() < until {
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    while Instant::now() < deadline {
         match wait(WaitOptions::NOHANG) {
             Err(Errno::CHILD) => return,
             Ok(Some(_)) => continue,
@@ -64,15 +64,15 @@ pub(super) fn kill_all() {
 
 /// The process that started another one.
 pub fn parent_of(process: i32) -> Option<i32> {
-    relative(process, 1)
+    stat_column(process, 1)
 }
 
 /// The process group of a process. `getpgid` of rustix does not expect the 0 of a kernel thread.
 pub(super) fn group_of(process: i32) -> Option<i32> {
-    relative(process, 2)
+    stat_column(process, 2)
 }
 
-fn relative(process: i32, column: usize) -> Option<i32> {
+fn stat_column(process: i32, column: usize) -> Option<i32> {
     let bytes = fs::read(format!("/proc/{process}/stat")).ok()?;
     // Its name is in parentheses, and may hold anything.
     let rest = bytes.rsplit(|byte| *byte == b')').next()?;

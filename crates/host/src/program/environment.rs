@@ -5,7 +5,7 @@ use super::files;
 use std::{ffi::OsString, path::Path};
 
 /// What every program gets.
-const SAME: &[(&str, &str)] = &[
+const FIXED: &[(&str, &str)] = &[
     ("TZ", "UTC"),
     ("LANG", "C.UTF-8"),
     ("LC_ALL", "C.UTF-8"),
@@ -32,23 +32,23 @@ const SAME: &[(&str, &str)] = &[
 ];
 
 /// What says where tools are installed; taken from the replica's own environment.
-const TOOLS: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
+const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
 /// Where programs are looked for if the replica itself has no list.
-const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// All of them, for a program with this private folder and port.
 pub(super) fn variables(home: &Path, port: u16) -> Vec<(OsString, OsString)> {
     let mut all: Vec<(OsString, OsString)> =
-        SAME.iter().map(|(name, value)| (name.into(), value.into())).collect();
-    for name in TOOLS {
+        FIXED.iter().map(|(name, value)| (name.into(), value.into())).collect();
+    for name in INHERITED {
         if let Some(value) = std::env::var_os(name) {
             all.push((name.into(), value));
         }
     }
     let user = std::env::var_os("HOME").unwrap_or_default();
     all.extend([
-        ("PATH".into(), std::env::var_os("PATH").unwrap_or_else(|| PATH.into())),
+        ("PATH".into(), std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into())),
         ("PORT".into(), port.to_string().into()),
         ("HOME".into(), files::user_home(home).into()),
         ("TMPDIR".into(), files::temporary(home).into()),
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_variable_stands_twice_and_folders_are_private() {
+    fn no_variable_is_set_twice_and_folders_are_private() {
         let all = variables(Path::new("/private"), 9000);
         let mut names: Vec<_> = all.iter().map(|(name, _)| name.clone()).collect();
         names.sort();

@@ -28,16 +28,16 @@ const FILES_MAX: usize = 20_000;
 const BYTES_MAX: u64 = 1 << 30;
 
 /// How long a program that was started before may take to end.
-const OLD_END_MAX: Duration = Duration::from_secs(5);
+const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Folders that programs only read, and that are large.
 const LINKED: [&str; 2] = ["node_modules", ".git"];
 
 /// What makes a folder a virtual environment of Python.
-const ENVIRONMENT: &str = "pyvenv.cfg";
+const VENV_MARKER: &str = "pyvenv.cfg";
 
 /// What makes a folder that of a replica, whose keys lie in it.
-const REPLICA: &str = "quorate.toml";
+const REPLICA_MARKER: &str = "quorate.toml";
 
 /// Why a program has no folder to work in.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
@@ -120,46 +120,46 @@ pub(super) fn lock(home: &Path) -> PathBuf {
 }
 
 /// The folders that the program may write to.
-pub(super) fn own(home: &Path) -> [PathBuf; 3] {
+pub(super) fn writable(home: &Path) -> [PathBuf; 3] {
     [work(home), user_home(home), temporary(home)]
 }
 
 /// Makes the folder anew, with a copy of these files. They are of this time, if one is given: at
 /// other replicas they may have been copied or unpacked at other times, which show in answers.
-pub(super) fn make(
+pub(super) fn recreate(
     home: &Path,
     files: Option<&Path>,
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
-    let made =
+    let create =
         |path: &Path| fs::create_dir_all(path).map_err(|error| FilesError::system(path, &error));
-    made(home)?;
-    wait_for_the_old(home)?;
-    for folder in own(home).into_iter().chain([private(home)]) {
+    create(home)?;
+    wait_for_previous(home)?;
+    for folder in writable(home).into_iter().chain([private(home)]) {
         let removed = fs::remove_dir_all(&folder).or_else(|_| {
-            reclaim_folders(&folder);
+            restore_folder_permissions(&folder);
             fs::remove_dir_all(&folder)
         });
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(FilesError::system(&folder, &error));
             }
-            _ => made(&folder)?,
+            _ => create(&folder)?,
         }
     }
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
 }
 
 /// A replica that was killed leaves the end of its program to the guard, which takes a moment.
-pub(super) fn wait_for_the_old(home: &Path) -> Result<(), FilesError> {
+pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
     let path = lock(home);
-    reclaim(home, 0o700);
-    reclaim(&path, 0o600);
-    reclaim(&log(home), 0o600);
+    restore_permissions(home, 0o700);
+    restore_permissions(&path, 0o600);
+    restore_permissions(&log(home), 0o600);
     let file = File::create(&path).map_err(|error| FilesError::system(&path, &error))?;
-    let until = Instant::now() + OLD_END_MAX;
+    let deadline = Instant::now() + PREVIOUS_EXIT_TIMEOUT;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(FilesError::Busy(home.to_owned()));
         }
         sleep(Duration::from_millis(20));
@@ -168,21 +168,21 @@ pub(super) fn wait_for_the_old(home: &Path) -> Result<(), FilesError> {
 }
 
 /// Gives the owner back the rights that a program took away, or it could never be started again.
-fn reclaim(path: &Path, rights: u32) {
+fn restore_permissions(path: &Path, required: u32) {
     let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
     if let Some(mode) =
-        metadata.map(|it| it.permissions().mode()).filter(|it| it & rights != rights)
+        metadata.map(|it| it.permissions().mode()).filter(|it| it & required != required)
     {
         // What follows fails with the reason.
-        let _ = fs::set_permissions(path, Permissions::from_mode(mode | rights));
+        let _ = fs::set_permissions(path, Permissions::from_mode(mode | required));
     }
 }
 
 /// The same for a folder and all folders in it.
-fn reclaim_folders(folder: &Path) {
+fn restore_folder_permissions(folder: &Path) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
-        reclaim(&folder, 0o700);
+        restore_permissions(&folder, 0o700);
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let inner = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         folders.extend(inner.map(|entry| entry.path()));
@@ -200,19 +200,19 @@ pub fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
 
 /// The same. Files are of this time, if one is given.
 pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(), FilesError> {
-    let wrong = |path: &Path| {
+    let error_at = |path: &Path| {
         let path = path.to_owned();
         move |error: io::Error| FilesError::system(&path, &error)
     };
-    let from = from.canonicalize().map_err(wrong(from))?;
+    let from = from.canonicalize().map_err(error_at(from))?;
     let (mut files, mut bytes) = (0_usize, 0_u64);
     let mut folders = vec![(from.clone(), to.to_owned())];
-    let mut made = vec![to.to_owned()];
+    let mut created = vec![to.to_owned()];
     while let Some((source, target)) = folders.pop() {
-        for entry in fs::read_dir(&source).map_err(wrong(&source))? {
-            let entry = entry.map_err(wrong(&source))?;
+        for entry in fs::read_dir(&source).map_err(error_at(&source))? {
+            let entry = entry.map_err(error_at(&source))?;
             let (path, copy) = (entry.path(), target.join(entry.file_name()));
-            let metadata = path.symlink_metadata().map_err(wrong(&path))?;
+            let metadata = path.symlink_metadata().map_err(error_at(&path))?;
             files += 1;
             if metadata.is_file() {
                 bytes = bytes.saturating_add(metadata.len());
@@ -221,39 +221,41 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
                 return Err(FilesError::TooLarge(from));
             }
             if metadata.is_symlink() {
-                link(&from, &path, &copy).map_err(wrong(&path))?;
-            } else if metadata.is_dir() && is_only_read(&path) {
-                symlink(&path, &copy).map_err(wrong(&copy))?;
-            } else if metadata.is_dir() && !path.join(REPLICA).exists() {
-                fs::create_dir_all(&copy).map_err(wrong(&copy))?;
-                made.push(copy.clone());
+                copy_link(&from, &path, &copy).map_err(error_at(&path))?;
+            } else if metadata.is_dir() && is_linked(&path) {
+                symlink(&path, &copy).map_err(error_at(&copy))?;
+            } else if metadata.is_dir() && !path.join(REPLICA_MARKER).exists() {
+                fs::create_dir_all(&copy).map_err(error_at(&copy))?;
+                created.push(copy.clone());
                 folders.push((path, copy));
             } else if metadata.is_file() {
-                fs::copy(&path, &copy).map_err(wrong(&path))?;
+                fs::copy(&path, &copy).map_err(error_at(&path))?;
                 let time = time.filter(|_| !is_python(&path));
                 let time = time.map_or_else(|| metadata.modified(), Ok);
-                time.and_then(|time| set_time(&copy, time)).map_err(wrong(&copy))?;
+                time.and_then(|time| set_time(&copy, time)).map_err(error_at(&copy))?;
             }
         }
     }
     // Last, since a folder gets another time with each file in it.
     if let Some(time) = time {
-        made.iter().try_for_each(|folder| set_time(folder, time).map_err(wrong(folder)))?;
+        created.iter().try_for_each(|folder| set_time(folder, time).map_err(error_at(folder)))?;
     }
     Ok(())
 }
 
 /// Whether a folder is linked instead of copied.
-pub(super) fn is_only_read(folder: &Path) -> bool {
+pub(super) fn is_linked(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| LINKED.iter().any(|linked| name == *linked))
-        || folder.join(ENVIRONMENT).exists()
+        || folder.join(VENV_MARKER).exists()
 }
 
 /// A link that leads out of the folder by a relative way would lead elsewhere from the copy.
-fn link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
+fn copy_link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
     let target = fs::read_link(path)?;
     match path.canonicalize() {
-        Ok(there) if target.is_relative() && !there.starts_with(from) => symlink(there, copy),
+        Ok(resolved) if target.is_relative() && !resolved.starts_with(from) => {
+            symlink(resolved, copy)
+        }
         _ => symlink(target, copy),
     }
 }
@@ -278,26 +280,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_finds_its_files_as_they_were_and_nothing_that_the_one_before_wrote() {
+    fn each_start_gets_a_fresh_copy_of_the_files() {
         let (files, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::create_dir(files.path().join("static")).unwrap();
         fs::write(files.path().join("static/logo"), "logo").unwrap();
         fs::write(files.path().join("app.db"), "empty").unwrap();
-        make(home.path(), Some(files.path()), None).unwrap();
+        recreate(home.path(), Some(files.path()), None).unwrap();
         let work = work(home.path());
         let time = |path: &Path| path.metadata().unwrap().modified().unwrap();
         assert_eq!(time(&work.join("static/logo")), time(&files.path().join("static/logo")));
         fs::write(work.join("app.db"), "full").unwrap();
         fs::write(work.join("new"), "").unwrap();
         let agreed = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
-        make(home.path(), Some(files.path()), Some(agreed)).unwrap();
+        recreate(home.path(), Some(files.path()), Some(agreed)).unwrap();
         assert_eq!(fs::read_to_string(work.join("app.db")).unwrap(), "empty");
         assert!(!work.join("new").exists());
         assert_eq!([time(&work.join("static/logo")), time(&work.join("static"))], [agreed; 2]);
     }
 
     #[test]
-    fn what_is_only_read_is_linked_and_keys_are_left_out() {
+    fn dependencies_are_linked_and_keys_are_not_copied() {
         let (files, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for folder in ["node_modules/a", "env/lib", "cluster/r0/keys", "src"] {
             fs::create_dir_all(files.path().join(folder)).unwrap();
@@ -319,12 +321,12 @@ mod tests {
     fn a_program_cannot_lock_its_replica_out_of_its_folder() {
         let home = tempfile::tempdir().unwrap();
         let home = home.path();
-        make(home, None, None).unwrap();
+        recreate(home, None, None).unwrap();
         fs::create_dir_all(private(home).join("a/b")).unwrap();
         for path in [private(home).join("a"), work(home), lock(home), home.to_owned()] {
             fs::set_permissions(path, Permissions::from_mode(0o000)).unwrap();
         }
-        make(home, None, None).unwrap();
+        recreate(home, None, None).unwrap();
         assert_eq!(home.metadata().unwrap().permissions().mode() & 0o700, 0o700);
         assert!(!private(home).join("a").exists());
     }
@@ -332,9 +334,12 @@ mod tests {
     #[test]
     fn a_folder_whose_program_still_runs_is_left_alone() {
         let home = tempfile::tempdir().unwrap();
-        make(home.path(), None, None).unwrap();
+        recreate(home.path(), None, None).unwrap();
         let held = File::open(lock(home.path())).unwrap();
         flock(&held, FlockOperation::LockExclusive).unwrap();
-        assert_eq!(make(home.path(), None, None), Err(FilesError::Busy(home.path().to_owned())));
+        assert_eq!(
+            recreate(home.path(), None, None),
+            Err(FilesError::Busy(home.path().to_owned()))
+        );
     }
 }

@@ -13,7 +13,7 @@
 
 use super::{
     GUARD_COMMAND, THIS_BINARY, descendants,
-    sandbox::{Sandbox, Trial},
+    sandbox::{Probe, Sandbox},
 };
 use rustix::{
     fs::{FlockOperation, flock},
@@ -42,32 +42,32 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// The same where its files are kept, and what is written to the pipe to ask for that.
 pub(super) const SAVE_GRACE: Duration = Duration::from_secs(5);
-pub(super) const LET_IT_SAVE: &[u8] = b"s";
+pub(super) const SAVE_REQUEST: &[u8] = b"s";
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
 
 /// What a process of this very binary is asked to be.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Order {
+pub(super) enum ProcessRole {
     /// The guard. There is no sandbox where the system cannot confine a program.
-    Guard(Job, Option<Sandbox>),
+    Guard(GuardedJob, Option<Sandbox>),
     /// The first process in a sandbox.
-    Init(Job, Sandbox),
+    Init(GuardedJob, Sandbox),
     /// A trial of what the system offers.
-    Try(Trial),
+    Try(Probe),
 }
 
 /// What is run.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Job {
+pub(super) struct GuardedJob {
     /// For `sh -c`.
     pub(super) line: String,
     /// The file that is locked as long as anything of it runs.
     pub(super) lock: PathBuf,
 }
 
-impl Order {
+impl ProcessRole {
     /// The command that carries it out. The process ends when its standard input is closed.
     pub(super) fn command(&self) -> io::Result<Command> {
         let mut command = Command::new(THIS_BINARY);
@@ -80,7 +80,7 @@ impl Order {
 /// A command of this very binary that runs `line` unconfined, and ends all that it started when the
 /// other end of the command's standard input is closed. `lock` is a file for it alone.
 pub fn guarded(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
-    let mut command = Order::Guard(Job { line, lock }, None).command()?;
+    let mut command = ProcessRole::Guard(GuardedJob { line, lock }, None).command()?;
     command.process_group(0);
     Ok(command.into())
 }
@@ -89,21 +89,21 @@ pub fn guarded(line: String, lock: PathBuf) -> io::Result<tokio::process::Comman
 ///
 /// # Errors
 /// Why the program was not started.
-pub fn run_program(order: &str) -> Result<Infallible, String> {
-    let done = match serde_json::from_str(order).map_err(|error| error.to_string())? {
-        Order::Guard(job, sandbox) => guard(job, sandbox),
-        Order::Init(job, sandbox) => init(&job, &sandbox),
-        Order::Try(trial) => {
-            let found = trial.run();
-            let code = i32::from(found.is_err());
-            say(&found.unwrap_or_else(|error| error.to_string()));
+pub fn run_program(role: &str) -> Result<Infallible, String> {
+    let result = match serde_json::from_str(role).map_err(|error| error.to_string())? {
+        ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
+        ProcessRole::Init(job, sandbox) => init(&job, &sandbox),
+        ProcessRole::Try(trial) => {
+            let outcome = trial.run();
+            let code = i32::from(outcome.is_err());
+            print(&outcome.unwrap_or_else(|error| error.to_string()));
             exit(code)
         }
     };
-    done.map_err(|error| error.to_string())
+    result.map_err(|error| error.to_string())
 }
 
-fn guard(job: Job, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
+fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     // Somebody who types this command may have it in another's group.
     let _ = setpgid(None, None);
     let lock = File::create(&job.lock)?;
@@ -113,28 +113,28 @@ fn guard(job: Job, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     flock(&lock, FlockOperation::LockShared)?;
     match sandbox {
         Some(sandbox) => {
-            sandbox.prepare().map_err(unconfined)?;
-            let ended = watch(Order::Init(job, sandbox).command()?, INIT_GRACE)?;
+            sandbox.prepare().map_err(sandbox_error)?;
+            let ended = supervise(ProcessRole::Init(job, sandbox).command()?, INIT_GRACE)?;
             // Otherwise init has said how the program ended.
-            say_end(ended.filter(|status| status.code().is_none()));
+            print_exit(ended.filter(|status| status.code().is_none()));
         }
-        None => say_end(watch(shell(&job.line), Duration::ZERO)?),
+        None => print_exit(supervise(shell(&job.line), Duration::ZERO)?),
     }
     kill_current_process_group(Signal::KILL)?;
     Err(io::Error::other("the program's processes cannot be killed"))
 }
 
-fn init(job: &Job, sandbox: &Sandbox) -> io::Result<Infallible> {
+fn init(job: &GuardedJob, sandbox: &Sandbox) -> io::Result<Infallible> {
     // The program gets neither the guard's process group nor the operator's terminal.
     setsid()?;
     let lock = File::open(&job.lock)?;
     flock(&lock, FlockOperation::LockShared)?;
-    sandbox.enter(&job.line).map_err(unconfined)?;
-    say_end(watch(shell(&job.line), Duration::ZERO)?);
+    sandbox.enter(&job.line).map_err(sandbox_error)?;
+    print_exit(supervise(shell(&job.line), Duration::ZERO)?);
     exit(0)
 }
 
-fn unconfined(error: io::Error) -> io::Error {
+fn sandbox_error(error: io::Error) -> io::Error {
     io::Error::other(format!("the program cannot be confined: {error}"))
 }
 
@@ -145,31 +145,34 @@ fn shell(line: &str) -> Command {
 }
 
 /// Writes into the program's own output, where a person looks.
-fn say(text: &str) {
+fn print(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
 }
 
-fn say_end(status: Option<ExitStatus>) {
-    status.into_iter().for_each(|status| say(&format!("(ended with {status})")));
+fn print_exit(status: Option<ExitStatus>) {
+    status.into_iter().for_each(|status| print(&format!("(ended with {status})")));
 }
 
 /// Runs a command, and leaves nothing of it behind. Tells how it ended, if it did so by itself.
 /// The command gets `extra` time beside the program's own.
 /// Starts no thread, which a process cannot do after it made a PID namespace.
-fn watch(command: Command, extra: Duration) -> io::Result<Option<ExitStatus>> {
-    descendants::adopt()?;
+fn supervise(command: Command, extra_grace: Duration) -> io::Result<Option<ExitStatus>> {
+    descendants::become_subreaper()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(until_the_end(command, extra));
+    let status = runtime.block_on(wait_for_exit(command, extra_grace));
     descendants::kill_all();
-    ended
+    status
 }
 
-async fn until_the_end(mut command: Command, extra: Duration) -> io::Result<Option<ExitStatus>> {
+async fn wait_for_exit(
+    mut command: Command,
+    extra_grace: Duration,
+) -> io::Result<Option<ExitStatus>> {
     // A signal for the whole group is the program's; this process stays to see it end.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut child_ended = signal(SignalKind::child())?;
+    let mut child_exited = signal(SignalKind::child())?;
     let mut parent = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let mut child = command.spawn().map_err(|error| {
         let name = command.get_program().display();
@@ -178,30 +181,30 @@ async fn until_the_end(mut command: Command, extra: Duration) -> io::Result<Opti
     let id = Pid::from_child(&child);
     let end = async {
         loop {
-            child_ended.recv().await;
+            child_exited.recv().await;
             if let Some(status) = descendants::reap(id) {
                 return status;
             }
         }
     };
-    let mut nowhere = sink();
+    let mut discard = sink();
     let may_save = tokio::select! {
         status = end => return Ok(Some(status)),
-        read = copy(&mut parent, &mut nowhere) => read.is_ok_and(|bytes| bytes > 0),
+        read = copy(&mut parent, &mut discard) => read.is_ok_and(|bytes| bytes > 0),
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,
         _ = hangup.recv() => false,
     };
     if let Some(mut pipe) = child.stdin.take().filter(|_| may_save) {
         // Init may have ended by now.
-        let _ = pipe.write_all(LET_IT_SAVE);
+        let _ = pipe.write_all(SAVE_REQUEST);
     }
     let _ = kill_current_process_group(Signal::TERM);
-    let all_ended = async {
+    let all_exited = async {
         while !descendants::are_gone() {
-            child_ended.recv().await;
+            child_exited.recv().await;
         }
     };
-    let _ = timeout(if may_save { SAVE_GRACE } else { GRACE } + extra, all_ended).await;
+    let _ = timeout(if may_save { SAVE_GRACE } else { GRACE } + extra_grace, all_exited).await;
     Ok(None)
 }

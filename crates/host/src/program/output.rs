@@ -1,6 +1,6 @@
 //! What a program writes to its output: the last of it, in a file and at hand.
 
-use super::readiness::Lookout;
+use super::readiness::TextSearch;
 use std::{
     collections::VecDeque,
     fs::{self, File},
@@ -19,52 +19,59 @@ const LAST_LINES_MAX: usize = 12;
 const LINE_BYTES_MAX: usize = 400;
 
 /// How long the rest may take to arrive from a program that ended.
-const REST_MAX: Duration = Duration::from_millis(300);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// See the module.
 #[derive(Debug)]
 pub struct Output {
-    last: Arc<Mutex<Last>>,
+    tail: Arc<Mutex<OutputTail>>,
     follower: JoinHandle<()>,
 }
 
 impl Output {
     /// Takes what comes out of a pipe until nobody can write to it any more.
     pub fn follow(pipe: PipeReader, path: PathBuf) -> io::Result<Self> {
-        Self::follow_for(pipe, path, "")
+        Self::follow_and_search(pipe, path, "")
     }
 
     /// The same, and looks out for a text.
-    pub(super) fn follow_for(mut pipe: PipeReader, path: PathBuf, text: &str) -> io::Result<Self> {
-        let last = Arc::new(Mutex::new(Last { lookout: Lookout::new(text), ..Last::default() }));
-        let kept = Arc::clone(&last);
+    pub(super) fn follow_and_search(
+        mut pipe: PipeReader,
+        path: PathBuf,
+        text: &str,
+    ) -> io::Result<Self> {
+        let tail = Arc::new(Mutex::new(OutputTail {
+            search: TextSearch::new(text),
+            ..OutputTail::default()
+        }));
+        let shared = Arc::clone(&tail);
         let mut file = LogFile::open(path);
         let follower = thread::Builder::new().name("output".into()).spawn(move || {
             let mut bytes = [0; 8192];
             // What cannot be kept is read all the same: a full pipe would stop the program.
             while let Ok(length @ 1..) = pipe.read(&mut bytes) {
                 let read = bytes.get(..length).unwrap_or_default();
-                kept.lock().unwrap_or_else(PoisonError::into_inner).take_in(read);
+                shared.lock().unwrap_or_else(PoisonError::into_inner).push(read);
                 file.write(read);
             }
         })?;
-        Ok(Self { last, follower })
+        Ok(Self { tail, follower })
     }
 
     /// Whether that text has come.
-    pub(super) fn has_text(&self) -> bool {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).lookout.has_seen()
+    pub(super) fn has_found_text(&self) -> bool {
+        self.tail.lock().unwrap_or_else(PoisonError::into_inner).search.has_found()
     }
 
     /// Its last lines.
     pub fn last_words(&self) -> String {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).text()
+        self.tail.lock().unwrap_or_else(PoisonError::into_inner).text()
     }
 
     /// The last lines of a program that ended: what it wrote may still be on its way.
     pub fn all_last_words(&self) -> String {
-        let until = Instant::now() + REST_MAX;
-        while !self.follower.is_finished() && Instant::now() < until {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while !self.follower.is_finished() && Instant::now() < deadline {
             sleep(Duration::from_millis(2));
         }
         self.last_words()
@@ -73,31 +80,31 @@ impl Output {
 
 /// The last lines, without those that are empty.
 #[derive(Debug, Default)]
-struct Last {
+struct OutputTail {
     lines: VecDeque<Vec<u8>>,
-    is_open: bool,
-    lookout: Lookout,
+    is_line_open: bool,
+    search: TextSearch,
 }
 
-impl Last {
-    fn take_in(&mut self, bytes: &[u8]) {
-        self.lookout.read(bytes);
+impl OutputTail {
+    fn push(&mut self, bytes: &[u8]) {
+        self.search.feed(bytes);
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            if !self.is_open {
+            if !self.is_line_open {
                 self.lines.push_back(Vec::new());
             }
-            let (text, ends) = match part.strip_suffix(b"\n") {
+            let (text, is_complete) = match part.strip_suffix(b"\n") {
                 Some(text) => (text, true),
                 None => (part, false),
             };
             if let Some(line) = self.lines.back_mut() {
-                let room = LINE_BYTES_MAX.saturating_sub(line.len()).min(text.len());
-                line.extend_from_slice(text.get(..room).unwrap_or_default());
-                if ends && line.trim_ascii().is_empty() {
+                let length = LINE_BYTES_MAX.saturating_sub(line.len()).min(text.len());
+                line.extend_from_slice(text.get(..length).unwrap_or_default());
+                if is_complete && line.trim_ascii().is_empty() {
                     self.lines.pop_back();
                 }
             }
-            self.is_open = !ends;
+            self.is_line_open = !is_complete;
             if self.lines.len() > LAST_LINES_MAX {
                 self.lines.pop_front();
             }
@@ -130,7 +137,7 @@ impl LogFile {
 
     fn write(&mut self, bytes: &[u8]) {
         if self.length >= FILE_BYTES_MAX {
-            let _ = fs::rename(&self.path, before(&self.path));
+            let _ = fs::rename(&self.path, rotated_path(&self.path));
             *self = Self::open(std::mem::take(&mut self.path));
         }
         // A full disk loses output of the program, and nothing else.
@@ -142,7 +149,7 @@ impl LogFile {
     }
 }
 
-fn before(path: &Path) -> PathBuf {
+fn rotated_path(path: &Path) -> PathBuf {
     path.with_extension("log.before")
 }
 
@@ -151,29 +158,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_at_hand_however_they_come() {
-        let mut last = Last::default();
-        last.take_in(b"first\n\n  \nsec");
-        last.take_in(b"ond\n\x1b[31mthird");
-        assert_eq!(last.text(), "first\nsecond\n[31mthird");
-        last.take_in(&[b'x'; 10_000]);
-        last.take_in(b"\n");
+    fn the_last_lines_are_kept_however_the_output_is_split() {
+        let mut tail = OutputTail::default();
+        tail.push(b"first\n\n  \nsec");
+        tail.push(b"ond\n\x1b[31mthird");
+        assert_eq!(tail.text(), "first\nsecond\n[31mthird");
+        tail.push(&[b'x'; 10_000]);
+        tail.push(b"\n");
         for number in 0..100 {
-            last.take_in(format!("{number}\n").as_bytes());
+            tail.push(format!("{number}\n").as_bytes());
         }
-        let text = last.text();
+        let text = tail.text();
         assert_eq!(text.lines().count(), LAST_LINES_MAX);
         assert!(text.ends_with("\n99"), "{text}");
     }
 
     #[test]
-    fn the_file_has_a_bound() {
+    fn the_log_file_is_rotated() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("output.log");
         let mut file = LogFile::open(path.clone());
         let megabyte = vec![b'x'; 1 << 20];
         (0..20).for_each(|_| file.write(&megabyte));
         let length = |path: &Path| path.metadata().unwrap().len();
-        assert_eq!((length(&path), length(&before(&path))), (4 << 20, FILE_BYTES_MAX));
+        assert_eq!((length(&path), length(&rotated_path(&path))), (4 << 20, FILE_BYTES_MAX));
     }
 }

@@ -10,7 +10,7 @@
 
 use super::{
     FilesError,
-    versions::{MADE_ANEW, Note, is_same},
+    versions::{Manifest, PYTHON_CACHE, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::Digest;
@@ -38,10 +38,10 @@ const PATH_BYTES_MAX: usize = 4096;
 const ROOTS: [&str; 2] = ["work", "home"];
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-enum Kind {
+enum EntryKind {
     Folder,
     File,
-    Program,
+    Executable,
     Link,
 }
 
@@ -49,39 +49,41 @@ enum Kind {
 /// files that came with the program.
 pub(super) fn pack(
     folder: &Path,
-    note: &Note,
-    laid: Option<&Path>,
+    manifest: &Manifest,
+    shipped: Option<&Path>,
     to: &Path,
 ) -> Result<Digest, FilesError> {
-    let wrong = FilesError::at(folder);
-    let mut out =
-        Hashing { to: BufWriter::new(File::create(to).map_err(&wrong)?), hash: Sha256::new() };
-    let packed = write_all(folder, note, laid, &mut out).and_then(|()| out.to.flush());
-    packed.and_then(|()| out.to.get_ref().sync_all()).map_err(&wrong)?;
+    let to_error = FilesError::at(folder);
+    let mut out = HashingWriter {
+        to: BufWriter::new(File::create(to).map_err(&to_error)?),
+        hash: Sha256::new(),
+    };
+    let packed = write_all(folder, manifest, shipped, &mut out).and_then(|()| out.to.flush());
+    packed.and_then(|()| out.to.get_ref().sync_all()).map_err(&to_error)?;
     Ok(Digest(out.hash.finalize().into()))
 }
 
 fn write_all(
     folder: &Path,
-    note: &Note,
-    laid: Option<&Path>,
-    out: &mut Hashing<impl Write>,
+    manifest: &Manifest,
+    shipped: Option<&Path>,
+    out: &mut HashingWriter<impl Write>,
 ) -> io::Result<()> {
     out.write_all(MAGIC)?;
-    note.serialize(out)?;
-    for (path, kind) in listed(folder, laid)? {
-        let at = folder.join(&path);
+    manifest.serialize(out)?;
+    for (path, kind) in list(folder, shipped)? {
+        let full_path = folder.join(&path);
         path.as_os_str().as_bytes().serialize(out)?;
         kind.serialize(out)?;
         match kind {
-            Kind::Folder => 0_u64.serialize(out)?,
-            Kind::Link => {
-                let target = fs::read_link(&at)?.into_os_string().into_vec();
+            EntryKind::Folder => 0_u64.serialize(out)?,
+            EntryKind::Link => {
+                let target = fs::read_link(&full_path)?.into_os_string().into_vec();
                 (target.len() as u64).serialize(out)?;
                 out.write_all(&target)?;
             }
-            Kind::File | Kind::Program => {
-                let (file, length) = (File::open(&at)?, at.metadata()?.len());
+            EntryKind::File | EntryKind::Executable => {
+                let (file, length) = (File::open(&full_path)?, full_path.metadata()?.len());
                 length.serialize(out)?;
                 let copied = io::copy(&mut file.take(length), out)?;
                 if copied != length {
@@ -94,25 +96,28 @@ fn write_all(
 }
 
 /// What is to be packed, by path.
-fn listed(folder: &Path, laid: Option<&Path>) -> io::Result<Vec<(PathBuf, Kind)>> {
+fn list(folder: &Path, shipped: Option<&Path>) -> io::Result<Vec<(PathBuf, EntryKind)>> {
     let (mut found, mut folders) = (Vec::new(), Vec::new());
     folders.extend(ROOTS.iter().map(PathBuf::from).filter(|root| folder.join(root).exists()));
-    while let Some(within) = folders.pop() {
-        for entry in fs::read_dir(folder.join(&within))? {
+    while let Some(parent) = folders.pop() {
+        for entry in fs::read_dir(folder.join(&parent))? {
             let entry = entry?;
-            let (path, kind) = (within.join(entry.file_name()), entry.file_type()?);
-            let is_own = is_own(&entry.file_name(), &path);
-            if is_own || laid.is_some_and(|laid| came_with_it(laid, folder, &path)) {
+            let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
+            let is_local = is_local(&entry.file_name(), &path);
+            if is_local || shipped.is_some_and(|shipped| is_unchanged(shipped, folder, &path)) {
                 continue;
             }
             if kind.is_dir() {
-                found.push((path.clone(), Kind::Folder));
+                found.push((path.clone(), EntryKind::Folder));
                 folders.push(path);
             } else if kind.is_symlink() {
-                found.push((path, Kind::Link));
+                found.push((path, EntryKind::Link));
             } else if kind.is_file() {
-                let is_program = entry.metadata()?.permissions().mode() & 0o100 != 0;
-                found.push((path, if is_program { Kind::Program } else { Kind::File }));
+                let is_executable = entry.metadata()?.permissions().mode() & 0o100 != 0;
+                found.push((
+                    path,
+                    if is_executable { EntryKind::Executable } else { EntryKind::File },
+                ));
             }
         }
     }
@@ -121,33 +126,33 @@ fn listed(folder: &Path, laid: Option<&Path>) -> io::Result<Vec<(PathBuf, Kind)>
 }
 
 /// Whether each replica has its own of this name, which says nothing about the service.
-fn is_own(name: &OsStr, path: &Path) -> bool {
+fn is_local(name: &OsStr, path: &Path) -> bool {
     let in_home = path.parent() == Some(Path::new(ROOTS[1]));
-    name == MADE_ANEW
+    name == PYTHON_CACHE
         || path.extension().is_some_and(|it| it == "pid")
         || in_home && CACHES.iter().any(|cache| name == *cache)
 }
 
-fn came_with_it(laid: &Path, folder: &Path, path: &Path) -> bool {
+fn is_unchanged(shipped: &Path, folder: &Path, path: &Path) -> bool {
     let in_work = path.strip_prefix(ROOTS[0]).ok();
-    in_work.is_some_and(|it| is_same(&laid.join(it), &folder.join(path)).unwrap_or(false))
+    in_work.is_some_and(|it| is_same(&shipped.join(it), &folder.join(path)).unwrap_or(false))
 }
 
 /// Makes a folder of what was packed; tells what it is about.
-pub(super) fn unpack(from: &Path, folder: &Path) -> Result<Note, FilesError> {
-    let wrong = FilesError::at(from);
-    let mut from = BufReader::new(File::open(from).map_err(&wrong)?);
-    read_all(&mut from, folder).map_err(wrong)
+pub(super) fn unpack(from: &Path, folder: &Path) -> Result<Manifest, FilesError> {
+    let to_error = FilesError::at(from);
+    let mut from = BufReader::new(File::open(from).map_err(&to_error)?);
+    read_all(&mut from, folder).map_err(to_error)
 }
 
-fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Note> {
+fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
     let malformed = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic)?;
     if magic != *MAGIC {
         return Err(malformed("this is no state of an instance"));
     }
-    let note = Note::deserialize_reader(from)?;
+    let manifest = Manifest::deserialize_reader(from)?;
     for root in ROOTS {
         fs::create_dir_all(folder.join(root))?;
     }
@@ -164,47 +169,51 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Note> {
         let mut path = vec![0; length];
         from.read_exact(&mut path)?;
         let path = PathBuf::from(OsString::from_vec(path));
-        if !is_within(&path) {
+        if !is_below_roots(&path) {
             return Err(malformed("a path leads out of the folder"));
         }
-        let (kind, length) = <(Kind, u64)>::deserialize_reader(from)?;
-        let at = folder.join(&path);
+        let (kind, length) = <(EntryKind, u64)>::deserialize_reader(from)?;
+        let full_path = folder.join(&path);
         match kind {
-            Kind::Folder => fs::create_dir(&at)?,
-            Kind::Link if length > PATH_BYTES_MAX as u64 => return Err(malformed("a long link")),
-            Kind::Link => {
+            EntryKind::Folder => fs::create_dir(&full_path)?,
+            EntryKind::Link if length > PATH_BYTES_MAX as u64 => {
+                return Err(malformed("a long link"));
+            }
+            EntryKind::Link => {
                 let mut target = Vec::new();
                 from.take(length).read_to_end(&mut target)?;
-                links.push((OsString::from_vec(target), at));
+                links.push((OsString::from_vec(target), full_path));
             }
-            Kind::File | Kind::Program => {
-                let mut file = File::create_new(&at)?;
+            EntryKind::File | EntryKind::Executable => {
+                let mut file = File::create_new(&full_path)?;
                 if io::copy(&mut from.take(length), &mut file)? != length {
                     return Err(malformed("it ends early"));
                 }
-                let mode = if kind == Kind::Program { 0o755 } else { 0o644 };
+                let mode = if kind == EntryKind::Executable { 0o755 } else { 0o644 };
                 file.set_permissions(fs::Permissions::from_mode(mode))?;
             }
         }
     }
-    links.into_iter().try_for_each(|(target, at)| symlink(target, at))?;
-    Ok(note)
+    links.into_iter().try_for_each(|(target, full_path)| symlink(target, full_path))?;
+    Ok(manifest)
 }
 
-fn is_within(path: &Path) -> bool {
+fn is_below_roots(path: &Path) -> bool {
     let mut parts = path.components();
-    let begins =
+    let starts_with_root =
         matches!(parts.next(), Some(Component::Normal(it)) if ROOTS.iter().any(|r| it == *r));
-    begins && parts.clone().next().is_some() && parts.all(|it| matches!(it, Component::Normal(_)))
+    starts_with_root
+        && parts.clone().next().is_some()
+        && parts.all(|it| matches!(it, Component::Normal(_)))
 }
 
 /// Hashes what it writes.
-struct Hashing<W> {
+struct HashingWriter<W> {
     to: W,
     hash: Sha256,
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.to.write(bytes)?;
         self.hash.update(bytes.get(..written).unwrap_or_default());
@@ -221,64 +230,64 @@ mod tests {
     use super::*;
     use quorate_types::{Index, UnixMillis};
 
-    fn note() -> Note {
+    fn manifest() -> Manifest {
         let version = Digest([7; 32]);
-        Note { next: Index(9), time: UnixMillis(1), version, laid: Some(version) }
+        Manifest { next: Index(9), time: UnixMillis(1), version, shipped: Some(version) }
     }
 
     /// A folder with an instance's files, in which `own` differs between replicas.
-    fn held(own: &str) -> tempfile::TempDir {
+    fn instance_folder(local: &str) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
-        let at = |path: &str| folder.path().join(path);
+        let full_path = |path: &str| folder.path().join(path);
         for path in ["work/refs/tags", "work/__pycache__", "home/.cache", "laid"] {
-            fs::create_dir_all(at(path)).unwrap();
+            fs::create_dir_all(full_path(path)).unwrap();
         }
         for (path, text) in [
             ("work/shop.db", "tea"),
             ("work/shop.py", "code"),
             ("laid/shop.py", "code"),
-            ("work/gunicorn.pid", own),
-            ("work/__pycache__/shop.pyc", own),
-            ("home/.cache/pip", own),
+            ("work/gunicorn.pid", local),
+            ("work/__pycache__/shop.pyc", local),
+            ("home/.cache/pip", local),
             ("home/.profile", "x"),
         ] {
-            fs::write(at(path), text).unwrap();
+            fs::write(full_path(path), text).unwrap();
         }
-        symlink("shop.db", at("work/current")).unwrap();
+        symlink("shop.db", full_path("work/current")).unwrap();
         folder
     }
 
-    fn packed(folder: &Path) -> (PathBuf, Digest) {
+    fn pack_folder(folder: &Path) -> (PathBuf, Digest) {
         let to = folder.join("packed");
-        let digest = pack(folder, &note(), Some(&folder.join("laid")), &to).unwrap();
+        let digest = pack(folder, &manifest(), Some(&folder.join("laid")), &to).unwrap();
         (to, digest)
     }
 
     #[test]
-    fn what_instances_have_alike_has_one_hash_and_comes_back_whole() {
-        let (one, other) = (held("1"), held("2"));
-        let (file, digest) = packed(one.path());
-        assert_eq!(digest, packed(other.path()).1);
+    fn equal_states_have_the_same_hash_and_unpack_completely() {
+        let (one, other) = (instance_folder("1"), instance_folder("2"));
+        let (file, digest) = pack_folder(one.path());
+        assert_eq!(digest, pack_folder(other.path()).1);
         assert_eq!(digest, quorate_proof::sha256(&fs::read(&file).unwrap()));
         let to = tempfile::tempdir().unwrap();
-        assert_eq!(unpack(&file, to.path()).unwrap(), note());
-        let found: Vec<_> = listed(to.path(), None).unwrap().into_iter().map(|it| it.0).collect();
+        assert_eq!(unpack(&file, to.path()).unwrap(), manifest());
+        let found: Vec<_> = list(to.path(), None).unwrap().into_iter().map(|it| it.0).collect();
         let expected =
             ["home/.profile", "work/current", "work/refs", "work/refs/tags", "work/shop.db"];
         assert_eq!(found, expected.map(PathBuf::from));
         assert_eq!(fs::read_to_string(to.path().join("work/current")).unwrap(), "tea");
         fs::write(other.path().join("work/shop.db"), "coffee").unwrap();
-        assert_ne!(digest, packed(other.path()).1);
+        assert_ne!(digest, pack_folder(other.path()).1);
     }
 
     #[test]
-    fn nothing_is_written_elsewhere_and_no_part_of_a_state_passes_for_one() {
+    fn escaping_paths_and_truncated_files_are_rejected() {
         for path in ["work/../../x", "/etc/x", "work", "elsewhere/x", "home/./../x"] {
-            assert!(!is_within(Path::new(path)), "{path}");
+            assert!(!is_below_roots(Path::new(path)), "{path}");
         }
-        assert!(is_within(Path::new("work/a..b/c")));
-        let folder = held("1");
-        let bytes = fs::read(packed(folder.path()).0).unwrap();
+        assert!(is_below_roots(Path::new("work/a..b/c")));
+        let folder = instance_folder("1");
+        let bytes = fs::read(pack_folder(folder.path()).0).unwrap();
         for length in 0..bytes.len() {
             let to = tempfile::tempdir().unwrap();
             assert!(read_all(&mut &bytes[..length], to.path()).is_err(), "{length}");

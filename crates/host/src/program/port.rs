@@ -56,7 +56,7 @@ mod tests {
 
     /// The system chooses among some 7,000 ports: of 400, about 11 would come twice.
     #[test]
-    fn no_port_is_given_twice_while_nobody_listens_at_it() {
+    fn no_port_is_claimed_twice_before_it_is_bound() {
         let ports: Vec<_> = (0..400).map(|_| Port::claim().unwrap()).collect();
         assert_eq!(ports.iter().map(Port::number).collect::<BTreeSet<_>>().len(), ports.len());
     }

@@ -17,24 +17,24 @@ pub struct Readiness {
 
 /// Looks for a text in output that arrives in pieces.
 #[derive(Debug, Default)]
-pub(super) struct Lookout {
+pub(super) struct TextSearch {
     /// Empty once it was seen.
     wanted: Vec<u8>,
     /// The last bytes, with which the text may have begun.
     tail: Vec<u8>,
 }
 
-impl Lookout {
+impl TextSearch {
     pub(super) fn new(wanted: &str) -> Self {
         Self { wanted: wanted.into(), tail: Vec::new() }
     }
 
-    pub(super) fn has_seen(&self) -> bool {
+    pub(super) fn has_found(&self) -> bool {
         self.wanted.is_empty()
     }
 
-    pub(super) fn read(&mut self, bytes: &[u8]) {
-        if self.has_seen() {
+    pub(super) fn feed(&mut self, bytes: &[u8]) {
+        if self.has_found() {
             return;
         }
         self.tail.extend_from_slice(bytes);
@@ -50,15 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_found_however_the_output_is_cut() {
+    fn the_text_is_found_however_the_output_is_split() {
         let output = "loading\nis rea\nis ready: 7 rows\n".as_bytes();
         for size in 1..=output.len() {
-            let (mut ready, mut other) = (Lookout::new("is ready"), Lookout::new("is Ready"));
+            let (mut ready, mut other) = (TextSearch::new("is ready"), TextSearch::new("is Ready"));
             for piece in output.chunks(size) {
-                ready.read(piece);
-                other.read(piece);
+                ready.feed(piece);
+                other.feed(piece);
             }
-            assert!(ready.has_seen() && !other.has_seen(), "pieces of {size}");
+            assert!(ready.has_found() && !other.has_found(), "pieces of {size}");
         }
     }
 }

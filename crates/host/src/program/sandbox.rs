@@ -24,11 +24,11 @@ mod rules;
 pub use access::POSTGRES_SOCKETS;
 pub use exceptions::{Allowance, Exceptions};
 pub use kernel::Kernel;
-pub(super) use kernel::Trial;
+pub(super) use kernel::Probe;
 pub use rules::port_range;
 
 use super::{ProgramPlan, files};
-use access::Access;
+use access::AccessList;
 use filter::Fallbacks;
 use rustix::{
     process::{DumpableBehavior, set_dumpable_behavior},
@@ -117,7 +117,7 @@ impl Sandbox {
     /// Confines this process, which has one thread, and everything that it starts. `line` is the
     /// program's command line.
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
-        let access = Access::of(self, line, |name| env::var_os(name))?;
+        let access = AccessList::of(self, line, |name| env::var_os(name))?;
         let filters = self.kernel.seccomp.then(|| filter::compile(self.fallbacks())).transpose()?;
         if self.kernel.has_mounts() {
             mounts::enter(&access, Some(&self.home), self.kernel.pids)?;
@@ -126,12 +126,12 @@ impl Sandbox {
         rules::apply(self, &access).map_err(io::Error::other)?;
         filters.iter().flatten().try_for_each(filter::apply)?;
         let held = capabilities(None)?;
-        let left = CapabilitySets {
+        let kept = CapabilitySets {
             effective: held.effective & CAPABILITIES,
             permitted: held.permitted & CAPABILITIES,
             inheritable: CapabilitySet::empty(),
         };
-        set_capabilities(None, left)?;
+        set_capabilities(None, kept)?;
         // This process holds files from outside, which the program must not reach through `/proc`.
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
     }

@@ -7,7 +7,7 @@
 use super::{
     FilesError,
     packed::{pack, unpack},
-    versions::{KEPT, UNFINISHED, Versions, remove, sync_all},
+    versions::{KEPT_PREFIX, UNFINISHED_PREFIX, Versions, remove, sync_all},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::files::sync_parent;
@@ -19,10 +19,10 @@ use std::{
 };
 
 /// What the files' names begin with: `state-ENTRY-HASH`.
-const STATE: &str = "state-";
+const STATE_PREFIX: &str = "state-";
 
 /// The file that is being fetched.
-const FETCHED: &str = "unfinished-state";
+const FETCH_FILE: &str = "unfinished-state";
 
 /// One of the files.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -39,8 +39,8 @@ impl Versions {
     /// The files that are here, the oldest first.
     pub fn states(&self) -> Vec<State> {
         let read = |name: &str| {
-            let (next, digest) = name.strip_prefix(STATE)?.split_once('-')?;
-            let (next, digest) = (Index(next.parse().ok()?), digest_of(digest)?);
+            let (next, digest) = name.strip_prefix(STATE_PREFIX)?.split_once('-')?;
+            let (next, digest) = (Index(next.parse().ok()?), parse_digest(digest)?);
             let bytes = fs::metadata(self.0.join(name)).ok()?.len();
             Some(State { next, digest, bytes })
         };
@@ -54,25 +54,25 @@ impl Versions {
     /// # Errors
     /// [`FilesError`]; also where another state is kept meanwhile.
     pub fn pack_newest(&self) -> Result<(), FilesError> {
-        let Some((note, folder)) = self.newest() else { return Ok(()) };
-        if self.states().iter().any(|state| state.next >= note.next) {
+        let Some((manifest, folder)) = self.newest() else { return Ok(()) };
+        if self.states().iter().any(|state| state.next >= manifest.next) {
             return Ok(());
         }
-        let unfinished = self.0.join(format!("{UNFINISHED}pack"));
-        let laid = note.laid.map(|version| self.folder(&version).join("files"));
-        let digest = pack(&folder, &note, laid.as_deref(), &unfinished)?;
-        self.name(&unfinished, note.next, &digest)
+        let unfinished = self.0.join(format!("{UNFINISHED_PREFIX}pack"));
+        let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
+        let digest = pack(&folder, &manifest, shipped.as_deref(), &unfinished)?;
+        self.commit_file(&unfinished, manifest.next, &digest)
     }
 
     /// Where the file of a state is.
-    fn path(&self, next: Index, digest: &Digest) -> PathBuf {
-        self.0.join(format!("{STATE}{next}-{digest}"))
+    fn state_path(&self, next: Index, digest: &Digest) -> PathBuf {
+        self.0.join(format!("{STATE_PREFIX}{next}-{digest}"))
     }
 
-    fn name(&self, file: &Path, next: Index, digest: &Digest) -> Result<(), FilesError> {
-        let path = self.path(next, digest);
-        let named = fs::rename(file, &path).and_then(|()| sync_parent(&path));
-        named.map_err(FilesError::at(&path))
+    fn commit_file(&self, file: &Path, next: Index, digest: &Digest) -> Result<(), FilesError> {
+        let state_path = self.state_path(next, digest);
+        let named = fs::rename(file, &state_path).and_then(|()| sync_parent(&state_path));
+        named.map_err(FilesError::at(&state_path))
     }
 
     /// Removes the files that nobody needs: all but the newest and those from this entry on.
@@ -80,18 +80,18 @@ impl Versions {
         let states = self.states();
         let newest = states.last().copied();
         for old in states.iter().filter(|it| it.next < from && Some(**it) != newest) {
-            let path = self.path(old.next, &old.digest);
-            fs::remove_file(&path).map_err(FilesError::at(&path))?;
+            let state_path = self.state_path(old.next, &old.digest);
+            fs::remove_file(&state_path).map_err(FilesError::at(&state_path))?;
         }
         Ok(())
     }
 
     /// A part of a file; empty at its end.
-    pub fn part(&self, state: &State, from: u64, most: u64) -> io::Result<Vec<u8>> {
-        let mut file = File::open(self.path(state.next, &state.digest))?;
+    pub fn part(&self, state: &State, from: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
+        let mut file = File::open(self.state_path(state.next, &state.digest))?;
         file.seek(SeekFrom::Start(from))?;
         let mut part = Vec::new();
-        file.take(most).read_to_end(&mut part)?;
+        file.take(bytes_max).read_to_end(&mut part)?;
         Ok(part)
     }
 
@@ -99,7 +99,7 @@ impl Versions {
     pub fn fetched(&self, from: u64, part: &[u8]) -> io::Result<()> {
         let mut open = fs::OpenOptions::new();
         let mut file =
-            open.create(true).write(true).truncate(from == 0).open(self.0.join(FETCHED))?;
+            open.create(true).write(true).truncate(from == 0).open(self.0.join(FETCH_FILE))?;
         file.seek(SeekFrom::Start(from))?;
         file.write_all(part)
     }
@@ -109,27 +109,28 @@ impl Versions {
     /// # Errors
     /// [`FilesError`].
     pub fn adopt(&self, state: &State) -> Result<bool, FilesError> {
-        let (file, folder) = (self.0.join(FETCHED), self.0.join(format!("{UNFINISHED}kept")));
-        let wrong = FilesError::at(&file);
-        if super::versions::content(&file).map_err(&wrong)? != state.digest {
+        let (file, folder) =
+            (self.0.join(FETCH_FILE), self.0.join(format!("{UNFINISHED_PREFIX}kept")));
+        let to_error = FilesError::at(&file);
+        if super::versions::hash_file(&file).map_err(&to_error)? != state.digest {
             return Ok(false);
         }
         remove(&folder)?;
-        fs::create_dir_all(&folder).map_err(&wrong)?;
-        let note = unpack(&file, &folder)?;
-        let to = self.0.join(format!("{KEPT}{}", note.next));
+        fs::create_dir_all(&folder).map_err(&to_error)?;
+        let manifest = unpack(&file, &folder)?;
+        let to = self.0.join(format!("{KEPT_PREFIX}{}", manifest.next));
         remove(&to)?;
-        File::open(&file).and_then(|file| file.sync_all()).map_err(&wrong)?;
-        self.name(&file, note.next, &state.digest)?;
-        super::versions::write_note(&folder, &note)?;
-        sync_all(&folder).and_then(|()| fs::rename(&folder, &to)).map_err(&wrong)?;
-        sync_parent(&to).map_err(&wrong)?;
+        File::open(&file).and_then(|file| file.sync_all()).map_err(&to_error)?;
+        self.commit_file(&file, manifest.next, &state.digest)?;
+        super::versions::write_manifest(&folder, &manifest)?;
+        sync_all(&folder).and_then(|()| fs::rename(&folder, &to)).map_err(&to_error)?;
+        sync_parent(&to).map_err(&to_error)?;
         Ok(true)
     }
 }
 
 /// Reads a hash as it stands in a name.
-fn digest_of(text: &str) -> Option<Digest> {
+fn parse_digest(text: &str) -> Option<Digest> {
     let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..32).map(byte).collect();
     let digest = Digest(bytes?.try_into().ok()?);
@@ -140,44 +141,44 @@ fn digest_of(text: &str) -> Option<Digest> {
 mod tests {
     use super::*;
 
-    fn kept(replica: &tempfile::TempDir, next: u64, text: &str) -> Versions {
+    fn with_checkpoint(replica: &tempfile::TempDir, next: u64, text: &str) -> Versions {
         Versions::kept_for_test(&replica.path().join("program"), next, text)
     }
 
     #[test]
     fn a_state_goes_from_one_replica_to_another_in_parts() {
         let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-        let has = kept(&folders[0], 9, "tea");
-        let state = has.states()[0];
-        assert_eq!(kept(&folders[1], 9, "tea").states(), [state]);
-        let lacks = Versions::beside(&folders[2].path().join("program"));
-        fs::create_dir_all(&lacks.0).unwrap();
+        let source = with_checkpoint(&folders[0], 9, "tea");
+        let state = source.states()[0];
+        assert_eq!(with_checkpoint(&folders[1], 9, "tea").states(), [state]);
+        let target = Versions::beside(&folders[2].path().join("program"));
+        fs::create_dir_all(&target.0).unwrap();
         let mut from = 0;
         while from < state.bytes {
-            let part = has.part(&state, from, 50).unwrap();
-            lacks.fetched(from, &part).unwrap();
+            let part = source.part(&state, from, 50).unwrap();
+            target.fetched(from, &part).unwrap();
             from += part.len() as u64;
         }
         let another = State { digest: Digest([0; 32]), ..state };
-        assert!(!lacks.adopt(&another).unwrap());
-        assert!(lacks.adopt(&state).unwrap());
-        assert_eq!(lacks.states(), [state], "which it can pass on");
-        let (note, kept) = lacks.newest().unwrap();
-        assert_eq!(note.next, Index(9));
+        assert!(!target.adopt(&another).unwrap());
+        assert!(target.adopt(&state).unwrap());
+        assert_eq!(target.states(), [state], "which it can pass on");
+        let (manifest, kept) = target.newest().unwrap();
+        assert_eq!(manifest.next, Index(9));
         assert_eq!(fs::read_to_string(kept.join("work/shop.db")).unwrap(), "tea");
     }
 
     #[test]
-    fn the_newest_file_stays_and_those_that_are_still_needed() {
+    fn pruning_keeps_the_newest_file_and_those_that_are_still_needed() {
         let folder = tempfile::tempdir().unwrap();
         for next in [5, 9, 12] {
-            kept(&folder, next, "tea");
+            with_checkpoint(&folder, next, "tea");
         }
-        let versions = kept(&folder, 15, "coffee");
-        let places = || versions.states().iter().map(|state| state.next.0).collect::<Vec<_>>();
+        let versions = with_checkpoint(&folder, 15, "coffee");
+        let positions = || versions.states().iter().map(|state| state.next.0).collect::<Vec<_>>();
         versions.keep_states(Index(9)).unwrap();
-        assert_eq!(places(), [9, 12, 15]);
+        assert_eq!(positions(), [9, 12, 15]);
         versions.keep_states(Index(100)).unwrap();
-        assert_eq!(places(), [15]);
+        assert_eq!(positions(), [15]);
     }
 }

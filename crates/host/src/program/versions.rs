@@ -26,7 +26,7 @@ use quorate_system::files::{make_folder, sync_parent, write};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
 use sha2::{Digest as _, Sha256};
 use std::{
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io::{self, Read as _},
     os::unix::{
         ffi::OsStrExt as _,
@@ -38,22 +38,22 @@ use std::{
 };
 
 /// Where the service's requests begin: entry 0 is genesis.
-const BEGINNING: Index = Index(1);
+const FIRST_INDEX: Index = Index(1);
 
 /// What Python makes beside a program's files, for each machine anew.
-pub(super) const MADE_ANEW: &str = "__pycache__";
+pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
 /// The file with a version's own `ready_output` and `start_wait_ms`.
-const READY: &str = "ready";
+const READY_FILE: &str = "ready";
 
 /// The file that names the version of the configuration.
-const FIRST: &str = "first";
+const FIRST_FILE: &str = "first";
 
 /// What the names of states begin with.
-pub(super) const KEPT: &str = "kept-";
+pub(super) const KEPT_PREFIX: &str = "kept-";
 
 /// What the names of unfinished versions begin with.
-pub(super) const UNFINISHED: &str = "unfinished-";
+pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
 
 /// The versions that a replica has.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct Versions(pub(super) PathBuf);
 
 /// What an instance can be started from.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Base {
+pub(crate) struct StartPoint {
     /// Everything before this entry was executed.
     pub(crate) next: Index,
     /// The version that goes on.
@@ -69,33 +69,33 @@ pub(crate) struct Base {
     /// The agreed time there; none at the beginning of the log.
     time: Option<UnixMillis>,
     /// What its predecessors left; none at the beginning of the log.
-    kept: Option<Kept>,
+    kept: Option<KeptState>,
 }
 
 /// What an instance held before an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct Kept {
+struct KeptState {
     folder: PathBuf,
-    laid: Option<Digest>,
+    shipped: Option<Digest>,
 }
 
-/// What makes a [`Kept`] count.
+/// What makes a [`KeptState`] count.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub(super) struct Note {
+pub(super) struct Manifest {
     pub(super) next: Index,
     pub(super) time: UnixMillis,
     pub(super) version: Digest,
     /// Whose files lie in the folder; none where there is no folder.
-    pub(super) laid: Option<Digest>,
+    pub(super) shipped: Option<Digest>,
 }
 
 /// What a program finds in its folder beside its files.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Inheritance {
+pub struct InheritedFiles {
     /// What was kept of its predecessors.
     kept: PathBuf,
     /// The files that the last of them brought; none where nothing was kept.
-    laid: Option<PathBuf>,
+    shipped: Option<PathBuf>,
 }
 
 impl Versions {
@@ -105,8 +105,8 @@ impl Versions {
     }
 
     /// Removes what a crash left of versions that were being taken in. For the replica's start.
-    pub(crate) fn tidy(&self) {
-        for name in self.names().filter(|name| name.starts_with(UNFINISHED)) {
+    pub(crate) fn remove_unfinished(&self) {
+        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
             // It only takes room.
             let _ = fs::remove_dir_all(self.0.join(name));
         }
@@ -116,19 +116,19 @@ impl Versions {
     ///
     /// # Errors
     /// [`FilesError`].
-    pub fn add(&self, line: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
+    pub fn add(&self, command: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let name = format!("{UNFINISHED}{}", NUMBER.fetch_add(1, Relaxed));
+        let name = format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed));
         let unfinished = self.0.join(name);
-        let added = self.add_by(&unfinished, line, files);
+        let added = self.add_via(&unfinished, command, files);
         remove(&unfinished)?;
         added
     }
 
-    fn add_by(
+    fn add_via(
         &self,
         unfinished: &Path,
-        line: &str,
+        command: &str,
         files: Option<&Path>,
     ) -> Result<(Digest, bool), FilesError> {
         let copy = unfinished.join("files");
@@ -137,15 +137,15 @@ impl Versions {
         if let Some(files) = files {
             copy_files(files, &copy)?;
         }
-        let (file, wrong) = (unfinished.join("line"), FilesError::at(unfinished));
-        fs::write(&file, line).map_err(&wrong)?;
-        let version = digest(line, &copy).map_err(&wrong)?;
+        let (file, to_error) = (unfinished.join("line"), FilesError::at(unfinished));
+        fs::write(&file, command).map_err(&to_error)?;
+        let version = version_digest(command, &copy).map_err(&to_error)?;
         let to = self.folder(&version);
         if to.exists() {
             return Ok((version, false));
         }
-        sync_all(unfinished).and_then(|()| fs::rename(unfinished, &to)).map_err(&wrong)?;
-        sync_parent(&to).map_err(&wrong)?;
+        sync_all(unfinished).and_then(|()| fs::rename(unfinished, &to)).map_err(&to_error)?;
+        sync_parent(&to).map_err(&to_error)?;
         Ok((version, true))
     }
 
@@ -163,14 +163,14 @@ impl Versions {
         if output.is_none() && wait_ms.is_none() {
             return Ok(());
         }
-        let path = self.folder(version).join(READY);
+        let path = self.folder(version).join(READY_FILE);
         let stored = self.stored_readiness(version);
         let bytes = serde_json::json!([output.or(stored.0), wait_ms.or(stored.1)]).to_string();
         write(&path, bytes).map_err(FilesError::at(&path))
     }
 
     fn stored_readiness(&self, version: &Digest) -> (Option<String>, Option<u64>) {
-        let bytes = fs::read(self.folder(version).join(READY)).unwrap_or_default();
+        let bytes = fs::read(self.folder(version).join(READY_FILE)).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
@@ -183,7 +183,7 @@ impl Versions {
     }
 
     /// Whether a version is here.
-    pub(crate) fn holds(&self, version: &Digest) -> bool {
+    pub(crate) fn contains(&self, version: &Digest) -> bool {
         self.folder(version).exists()
     }
 
@@ -192,45 +192,56 @@ impl Versions {
     ///
     /// # Errors
     /// [`FilesError`].
-    pub(crate) fn base(&self, plan: &ProgramPlan) -> Result<Base, FilesError> {
+    pub(crate) fn start_point(&self, plan: &ProgramPlan) -> Result<StartPoint, FilesError> {
         match self.newest() {
-            Some((note, folder)) => {
-                let Note { next, time, version, laid } = note;
-                if !self.holds(&version) {
+            Some((manifest, folder)) => {
+                let Manifest { next, time, version, shipped } = manifest;
+                if !self.contains(&version) {
                     // After a lost disk the configuration may name it.
-                    self.first(plan)?;
+                    self.first_version(plan)?;
                 }
-                Ok(Base { next, version, time: Some(time), kept: Some(Kept { folder, laid }) })
+                Ok(StartPoint {
+                    next,
+                    version,
+                    time: Some(time),
+                    kept: Some(KeptState { folder, shipped }),
+                })
             }
-            None => {
-                Ok(Base { next: BEGINNING, version: self.first(plan)?, time: None, kept: None })
-            }
+            None => Ok(StartPoint {
+                next: FIRST_INDEX,
+                version: self.first_version(plan)?,
+                time: None,
+                kept: None,
+            }),
         }
     }
 
     /// How to start a program from there; `None` if the version is not here.
-    pub(crate) fn plan(&self, base: &Base, plan: &ProgramPlan) -> Option<ProgramPlan> {
-        let line = fs::read_to_string(self.folder(&base.version).join("line")).ok()?;
+    pub(crate) fn plan(&self, start_point: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
+        let command = fs::read_to_string(self.folder(&start_point.version).join("line")).ok()?;
         let files = |version: &Digest| self.folder(version).join("files");
-        let inherits = base.kept.as_ref().map(|kept| Inheritance {
+        let inherits = start_point.kept.as_ref().map(|kept| InheritedFiles {
             kept: kept.folder.clone(),
-            laid: kept.laid.as_ref().map(files),
+            shipped: kept.shipped.as_ref().map(files),
         });
-        let agreed = plan.agreed.clone().map(|agreed| match base.time {
-            Some(time) => agreed.going_on(base.next, time),
+        let agreed = plan.agreed.clone().map(|agreed| match start_point.time {
+            Some(time) => agreed.resuming_at(start_point.next, time),
             None => agreed,
         });
-        let files = Some(files(&base.version));
-        let readiness = self.readiness(&base.version, &plan.readiness);
-        Some(ProgramPlan { line, files, inherits, agreed, readiness, ..plan.clone() })
+        let files = Some(files(&start_point.version));
+        let readiness = self.readiness(&start_point.version, &plan.readiness);
+        Some(ProgramPlan { line: command, files, inherits, agreed, readiness, ..plan.clone() })
     }
 
     /// How to start the program as the beginning of the log was executed, as far as that is known
     /// here. Writes nothing, since the replica may run.
     pub fn first_known(&self, plan: &ProgramPlan) -> ProgramPlan {
-        let others = self.noted_first().filter(|first| self.has_others(first));
-        let base = others.map(|version| Base { next: BEGINNING, version, time: None, kept: None });
-        base.and_then(|base| self.plan(&base, plan)).unwrap_or_else(|| plan.clone())
+        let others = self.stored_first().filter(|first| self.has_others(first));
+        let start_point =
+            others.map(|version| StartPoint { next: FIRST_INDEX, version, time: None, kept: None });
+        start_point
+            .and_then(|start_point| self.plan(&start_point, plan))
+            .unwrap_or_else(|| plan.clone())
     }
 
     /// Has a version follow before an entry. `asked` tells whether the instance that was started
@@ -239,35 +250,37 @@ impl Versions {
     ///
     /// # Errors
     /// [`FilesError`]. Then `base` is still there.
-    pub(crate) fn follow(
+    pub(crate) fn switch(
         &self,
         home: &Path,
-        base: &Base,
-        asked: bool,
-        (next, time, version): (Index, UnixMillis, Digest),
+        start_point: &StartPoint,
+        has_executed: bool,
+        next: Index,
+        time: UnixMillis,
+        version: Digest,
     ) -> Result<(), FilesError> {
-        let folder = match &base.kept {
-            Some(kept) if !asked => kept.folder.clone(),
-            _ => self.0.join(format!("{KEPT}{next}")),
+        let folder = match &start_point.kept {
+            Some(kept) if !has_executed => kept.folder.clone(),
+            _ => self.0.join(format!("{KEPT_PREFIX}{next}")),
         };
-        let wrong = FilesError::at(&folder);
-        let laid = match &base.kept {
-            _ if asked => {
-                files::wait_for_the_old(home)?;
+        let to_error = FilesError::at(&folder);
+        let shipped = match &start_point.kept {
+            _ if has_executed => {
+                files::wait_for_previous(home)?;
                 remove(&folder)?;
-                make_folder(&folder).map_err(&wrong)?;
+                make_folder(&folder).map_err(&to_error)?;
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
-                    fs::rename(from, folder.join(to)).map_err(&wrong)?;
+                    fs::rename(from, folder.join(to)).map_err(&to_error)?;
                 }
-                Some(base.version)
+                Some(start_point.version)
             }
-            Some(kept) => kept.laid,
+            Some(kept) => kept.shipped,
             None => {
-                make_folder(&folder).map_err(&wrong)?;
+                make_folder(&folder).map_err(&to_error)?;
                 None
             }
         };
-        write_note(&folder, &Note { next, time, version, laid })?;
+        write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         for other in self.all_kept().filter(|other| *other != folder) {
             remove(&other)?;
         }
@@ -276,12 +289,12 @@ impl Versions {
 
     /// The version that the configuration names. As soon as there is another one, it is the one
     /// that the instance was last started with: changes then go by deployments.
-    fn first(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
-        let known = self.noted_first();
-        if let Some(known) = known.filter(|known| self.holds(known) && self.has_others(known)) {
+    fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+        let known = self.stored_first();
+        if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
             return Ok(known);
         }
-        let path = self.0.join(FIRST);
+        let path = self.0.join(FIRST_FILE);
         let (version, _) = self.add(&plan.line, plan.files.as_deref())?;
         if known != Some(version) {
             fs::write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
@@ -301,33 +314,33 @@ impl Versions {
         }
         fs::write(files::work(home).join("shop.db"), text).unwrap();
         let (version, _) = versions.add("run", None).unwrap();
-        let base = Base { next: BEGINNING, version, time: None, kept: None };
-        let after = (Index(next), UnixMillis(next), version);
-        versions.follow(home, &base, true, after).unwrap();
+        let start_point = StartPoint { next: FIRST_INDEX, version, time: None, kept: None };
+
+        versions.switch(home, &start_point, true, Index(next), UnixMillis(next), version).unwrap();
         versions.pack_newest().unwrap();
         versions
     }
 
-    fn noted_first(&self) -> Option<Digest> {
-        Digest::from_wire(&fs::read(self.0.join(FIRST)).ok()?, 32).ok()
+    fn stored_first(&self) -> Option<Digest> {
+        Digest::from_wire(&fs::read(self.0.join(FIRST_FILE)).ok()?, 32).ok()
     }
 
-    fn has_others(&self, than: &Digest) -> bool {
-        let than = than.to_string();
-        self.names().any(|name| name.len() == than.len() && name != than)
+    fn has_others(&self, version: &Digest) -> bool {
+        let version = version.to_string();
+        self.names().any(|name| name.len() == version.len() && name != version)
     }
 
     /// The newest state that was kept.
-    pub(super) fn newest(&self) -> Option<(Note, PathBuf)> {
-        let noted = self.all_kept().filter_map(|folder| {
+    pub(super) fn newest(&self) -> Option<(Manifest, PathBuf)> {
+        let with_manifest = self.all_kept().filter_map(|folder| {
             let bytes = fs::read(folder.join("note")).ok()?;
-            Some((Note::from_wire(&bytes, 256).ok()?, folder))
+            Some((Manifest::from_wire(&bytes, 256).ok()?, folder))
         });
-        noted.max_by_key(|(note, _)| note.next)
+        with_manifest.max_by_key(|(manifest, _)| manifest.next)
     }
 
     fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
-        self.names().filter(|name| name.starts_with(KEPT)).map(|name| self.0.join(name))
+        self.names().filter(|name| name.starts_with(KEPT_PREFIX)).map(|name| self.0.join(name))
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = String> + use<> {
@@ -340,66 +353,67 @@ impl Versions {
     }
 }
 
-impl Inheritance {
+impl InheritedFiles {
     /// Fills a program's new folder with what was kept, and with its own files.
-    pub(super) fn lay(
+    pub(super) fn install(
         &self,
         home: &Path,
-        own: &Path,
+        new_files: &Path,
         time: Option<SystemTime>,
     ) -> Result<(), FilesError> {
-        let (work, wrong) = (files::work(home), FilesError::at(home));
-        let Some(laid) = &self.laid else { return files::copy(own, &work, time) };
-        copy_all(&self.kept.join("work"), &work).map_err(&wrong)?;
-        copy_all(&self.kept.join("home"), &files::user_home(home)).map_err(&wrong)?;
+        let (work, to_error) = (files::work(home), FilesError::at(home));
+        let Some(shipped) = &self.shipped else { return files::copy(new_files, &work, time) };
+        copy_all(&self.kept.join("work"), &work).map_err(&to_error)?;
+        copy_all(&self.kept.join("home"), &files::user_home(home)).map_err(&to_error)?;
         // A state that came from another replica has none of these, whose version may not be here.
-        let laid_paths = if laid.exists() { paths(laid).map_err(&wrong)? } else { Vec::new() };
-        for path in laid_paths {
-            if is_same(&laid.join(&path), &work.join(&path)).map_err(&wrong)? {
-                fs::remove_file(work.join(&path)).map_err(&wrong)?;
+        let shipped_paths =
+            if shipped.exists() { list_files(shipped).map_err(&to_error)? } else { Vec::new() };
+        for path in shipped_paths {
+            if is_same(&shipped.join(&path), &work.join(&path)).map_err(&to_error)? {
+                fs::remove_file(work.join(&path)).map_err(&to_error)?;
             }
         }
-        for path in paths(own).map_err(&wrong)? {
-            let (from, to) = (own.join(&path), work.join(&path));
+        for path in list_files(new_files).map_err(&to_error)? {
+            let (from, to) = (new_files.join(&path), work.join(&path));
             if to.symlink_metadata().is_err() {
-                to.parent().map_or(Ok(()), fs::create_dir_all).map_err(&wrong)?;
-                copy(&from, &to).map_err(&wrong)?;
+                to.parent().map_or(Ok(()), fs::create_dir_all).map_err(&to_error)?;
+                copy_entry(&from, &to).map_err(&to_error)?;
             }
         }
-        time.map_or(Ok(()), |time| date(&work, time).map_err(&wrong))
+        time.map_or(Ok(()), |time| set_all_times(&work, time).map_err(&to_error))
     }
 }
 
 /// The name of a version: a hash over its command line and files. Where links lead out of the
 /// folder, and what is in folders that are linked, is each operator's own and does not count.
-fn digest(line: &str, folder: &Path) -> io::Result<Digest> {
+fn version_digest(command: &str, folder: &Path) -> io::Result<Digest> {
     let mut listed = Vec::new();
-    for path in paths(folder)? {
+    for path in list_files(folder)? {
         let metadata = folder.join(&path).symlink_metadata()?;
-        let (kind, content) = if metadata.is_symlink() {
+        let (kind, hash) = if metadata.is_symlink() {
             let target = fs::read_link(folder.join(&path))?;
             let target = if target.is_absolute() { PathBuf::new() } else { target };
             ('l', sha256(target.as_os_str().as_bytes()))
         } else {
-            let is_program = metadata.permissions().mode() & 0o100 != 0;
-            (if is_program { 'x' } else { 'f' }, content(&folder.join(&path))?)
+            let is_executable = metadata.permissions().mode() & 0o100 != 0;
+            (if is_executable { 'x' } else { 'f' }, hash_file(&folder.join(&path))?)
         };
-        listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, content));
+        listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, hash));
     }
     listed.sort();
-    borsh::to_vec(&("quorate-program/1", line, listed)).map(|bytes| sha256(&bytes))
+    borsh::to_vec(&("quorate-program/1", command, listed)).map(|bytes| sha256(&bytes))
 }
 
 /// Makes a state count, once everything that it consists of is durable.
-pub(super) fn write_note(folder: &Path, note: &Note) -> Result<(), FilesError> {
-    let wrong = FilesError::at(folder);
+pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
+    let to_error = FilesError::at(folder);
     let (new, path) = (folder.join("note.new"), folder.join("note"));
-    fs::write(&new, note.to_wire()).and_then(|()| sync_all(folder)).map_err(&wrong)?;
-    fs::rename(new, &path).and_then(|()| sync_parent(&path)).map_err(wrong)
+    fs::write(&new, manifest.to_wire()).and_then(|()| sync_all(folder)).map_err(&to_error)?;
+    fs::rename(new, &path).and_then(|()| sync_parent(&path)).map_err(to_error)
 }
 
 /// The hash of a file, of which little is in memory at a time.
-pub(super) fn content(path: &Path) -> io::Result<Digest> {
+pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
     let (mut file, mut hash, mut part) = (File::open(path)?, Sha256::new(), vec![0; 64 << 10]);
     loop {
         match file.read(&mut part)? {
@@ -410,14 +424,14 @@ pub(super) fn content(path: &Path) -> io::Result<Digest> {
 }
 
 /// The files and links below a folder, relative to it.
-fn paths(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
-    while let Some(within) = folders.pop() {
-        for entry in fs::read_dir(folder.join(&within))? {
+    while let Some(parent) = folders.pop() {
+        for entry in fs::read_dir(folder.join(&parent))? {
             let entry = entry?;
-            let path = within.join(entry.file_name());
+            let path = parent.join(entry.file_name());
             match entry.file_type()?.is_dir() {
-                true if entry.file_name() == MADE_ANEW => {}
+                true if entry.file_name() == PYTHON_CACHE => {}
                 true => folders.push(path),
                 false => found.push(path),
             }
@@ -434,7 +448,7 @@ pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
     Ok(match (a.is_symlink(), b.is_symlink()) {
         (true, true) => fs::read_link(one)? == fs::read_link(other)?,
         (false, false) if a.is_file() && b.is_file() && a.len() == b.len() => {
-            content(one)? == content(other)?
+            hash_file(one)? == hash_file(other)?
         }
         _ => false,
     })
@@ -443,7 +457,7 @@ pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 /// Copies everything below a folder, however much it is: it is the service's state.
 fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     let mut folders = vec![(from.to_owned(), to.to_owned())];
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     while let Some((from, to)) = folders.pop() {
         fs::create_dir_all(&to)?;
         for entry in fs::read_dir(&from)? {
@@ -451,19 +465,17 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
             let (path, copied) = (entry.path(), to.join(entry.file_name()));
             match entry.file_type()?.is_dir() {
                 true => folders.push((path, copied)),
-                false => copy(&path, &copied)?,
+                false => copy_entry(&path, &copied)?,
             }
         }
-        made.push((to, from.metadata()?));
+        created.push((to, from.metadata()?.permissions()));
     }
     // Last of all, since a program may have closed a folder to itself.
-    let mode =
-        |(to, metadata): (PathBuf, Metadata)| fs::set_permissions(to, metadata.permissions());
-    made.into_iter().rev().try_for_each(mode)
+    created.into_iter().rev().try_for_each(|(to, permissions)| fs::set_permissions(to, permissions))
 }
 
 /// Copies a file or a link; what is neither, such as a socket, is left out.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = from.symlink_metadata()?;
     if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
@@ -476,9 +488,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Gives everything in a folder one time, as files that are copied for a start have it: what the
 /// program wrote is of other times at each replica, and these show in answers.
-fn date(folder: &Path, time: SystemTime) -> io::Result<()> {
+fn set_all_times(folder: &Path, time: SystemTime) -> io::Result<()> {
     let mut folders = vec![folder.to_owned()];
-    let mut dated = Vec::new();
+    let mut visited = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder)? {
             let entry = entry?;
@@ -490,9 +502,9 @@ fn date(folder: &Path, time: SystemTime) -> io::Result<()> {
                 let _ = files::set_time(&path, time);
             }
         }
-        dated.push(folder);
+        visited.push(folder);
     }
-    dated.iter().try_for_each(|folder| files::set_time(folder, time))
+    visited.iter().try_for_each(|folder| files::set_time(folder, time))
 }
 
 /// Makes everything on the folder's file system durable.

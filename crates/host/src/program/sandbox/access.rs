@@ -9,7 +9,7 @@ mod needs;
 mod tests;
 
 use super::{SHARED, Sandbox};
-use needs::Needs;
+use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ffi::OsString,
@@ -73,22 +73,22 @@ const LINKS_MAX: usize = 40;
 
 /// What a program may read.
 #[derive(Debug, Default)]
-pub(super) struct Access {
+pub(super) struct AccessList {
     /// Files and folders, by paths without links. None lies in another.
     pub(super) open: Vec<PathBuf>,
     /// The links outside them that lead to them, with their targets.
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
 }
 
-impl Access {
+impl AccessList {
     /// The list of a program with this command line and these variables.
     pub(super) fn of(
         sandbox: &Sandbox,
         line: &str,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> io::Result<Self> {
-        let needs = Needs::of(sandbox, line, variable);
-        let closed: Vec<_> = sandbox.closed.iter().chain([&sandbox.home]).map(real).collect();
+        let needs = NeededPaths::of(sandbox, line, variable);
+        let closed: Vec<_> = sandbox.closed.iter().chain([&sandbox.home]).map(resolve).collect();
         let mut access = Self::default();
         access.follow(&sandbox.home);
         let fixed =
@@ -99,12 +99,12 @@ impl Access {
         // Backups and archives lie wherever an operator put them, often in the replica's folder.
         let parents = closed.iter().filter_map(|path| path.parent());
         let mut found: BTreeSet<_> = parents.filter(|it| has_config(it)).map(Into::into).collect();
-        named.iter().for_each(|path| find_ours(path, &mut found));
+        named.iter().for_each(|path| find_quorate_files(path, &mut found));
         let roots = installed.union(&named);
         let roots = roots.filter(|root| !closed.iter().any(|path| root.starts_with(path)));
-        let roots: Vec<_> = roots.filter(|root| !is_ours(root)).cloned().collect();
+        let roots: Vec<_> = roots.filter(|root| !is_quorate_file(root)).cloned().collect();
         found.extend(closed);
-        access.open_around(roots, found)?;
+        access.open_except(roots, found)?;
         Ok(access)
     }
 
@@ -112,20 +112,21 @@ impl Access {
     pub(super) fn of_system() -> io::Result<Self> {
         let mut access = Self::default();
         let roots = access.follow_all(SYSTEM.iter().map(PathBuf::from));
-        access.open_around(roots.into_iter().collect(), BTreeSet::new())?;
+        access.open_except(roots.into_iter().collect(), BTreeSet::new())?;
         Ok(access)
     }
 
     /// Opens the roots, except for what is left out below them.
-    fn open_around(
+    fn open_except(
         &mut self,
         mut pending: Vec<PathBuf>,
-        mut left_out: BTreeSet<PathBuf>,
+        mut excluded: BTreeSet<PathBuf>,
     ) -> io::Result<()> {
-        let never: Vec<_> = SHARED.iter().chain(&["/dev"]).map(real).collect();
+        let never: Vec<_> = SHARED.iter().chain(&["/dev"]).map(resolve).collect();
         pending.retain(|root| !never.contains(root));
-        left_out.extend(never);
-        let ways: BTreeSet<_> = left_out.iter().flat_map(|it| it.ancestors().skip(1)).collect();
+        excluded.extend(never);
+        let ancestors: BTreeSet<_> =
+            excluded.iter().flat_map(|it| it.ancestors().skip(1)).collect();
         let mut open = BTreeSet::new();
         while let Some(path) = pending.pop() {
             if open.len() + pending.len() + self.links.len() > OPEN_MAX {
@@ -134,18 +135,19 @@ impl Access {
                     "more than {OPEN_MAX} files lie beside keys or data of a replica, as in {at}"
                 )));
             }
-            if !ways.contains(path.as_path()) {
+            if !ancestors.contains(path.as_path()) {
                 open.insert(path);
                 continue;
             }
-            for entry in entries(&path).filter(|entry| !left_out.contains(entry)) {
+            for entry in entries(&path).filter(|entry| !excluded.contains(entry)) {
                 match fs::read_link(&entry) {
                     Ok(target) => drop(self.links.insert(entry, target)),
                     Err(_) => pending.push(entry),
                 }
             }
         }
-        let is_inside = |path: &Path| path.ancestors().skip(1).any(|above| open.contains(above));
+        let is_inside =
+            |path: &Path| path.ancestors().skip(1).any(|ancestor| open.contains(ancestor));
         self.links.retain(|path, _| !is_inside(path));
         self.open = open.iter().filter(|path| !is_inside(path)).cloned().collect();
         Ok(())
@@ -157,18 +159,18 @@ impl Access {
 
     /// Where a path leads, if it exists. The links on the way are noted.
     fn follow(&mut self, path: &Path) -> Option<PathBuf> {
-        let there = path.canonicalize().ok()?;
+        let resolved = path.canonicalize().ok()?;
         let mut path = path.to_owned();
         for _ in 0..LINKS_MAX {
             let Some((link, target, rest)) = first_link(&path) else { break };
             path = link.with_file_name("").join(&target).join(&rest);
             match rest.iter().next().filter(|_| SHARED.iter().any(|it| link == Path::new(it))) {
                 // The program has its own folder in the place of this link.
-                Some(next) => self.links.insert(link.join(next), real(&link).join(next)),
+                Some(next) => self.links.insert(link.join(next), resolve(&link).join(next)),
                 None => self.links.insert(link, target),
             };
         }
-        Some(there)
+        Some(resolved)
     }
 }
 
@@ -188,7 +190,7 @@ fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
 }
 
 /// Finds replicas, keys, backups and archives below a folder, the nearest ones first.
-fn find_ours(folder: &Path, found: &mut BTreeSet<PathBuf>) {
+fn find_quorate_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
     let (mut folders, mut seen) = (VecDeque::from([folder.to_owned()]), 0);
     while let Some(folder) = folders.pop_front() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -197,7 +199,7 @@ fn find_ours(folder: &Path, found: &mut BTreeSet<PathBuf>) {
                 return;
             }
             let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|it| it.is_dir()));
-            if is_folder && has_config(&path) || is_ours(&path) {
+            if is_folder && has_config(&path) || is_quorate_file(&path) {
                 found.insert(path);
             } else if is_folder && !needs::is_packages(&path) && path != Path::new("/proc") {
                 folders.push_back(path);
@@ -211,15 +213,15 @@ fn has_config(folder: &Path) -> bool {
 }
 
 /// Whether this is one of Quorate's keys, or a file with requests or state.
-fn is_ours(path: &Path) -> bool {
+fn is_quorate_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let may_be = name.ends_with(".key")
+    let is_candidate = name.ends_with(".key")
         || ["log-", "snapshot", "wal"].iter().any(|start| name.starts_with(start));
-    may_be && MAGIC.iter().any(|magic| beginning(path, 16).starts_with(magic))
+    is_candidate && MAGIC.iter().any(|magic| read_prefix(path, 16).starts_with(magic))
 }
 
 /// The first bytes of a regular file; none of anything else.
-fn beginning(path: &Path, bytes_max: u64) -> Vec<u8> {
+fn read_prefix(path: &Path, bytes_max: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if path.is_file() {
         // What cannot be read here, the program cannot read either.
@@ -233,10 +235,10 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// A path without links. Its last parts need not exist yet.
-fn real(path: impl AsRef<Path>) -> PathBuf {
+fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
-    let resolved = path.ancestors().find_map(|above| {
-        let (there, rest) = (above.canonicalize().ok()?, path.strip_prefix(above).ok()?);
+    let resolved = path.ancestors().find_map(|ancestor| {
+        let (there, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);
         Some(there.iter().chain(rest).collect())
     });
     resolved.unwrap_or_else(|| path.to_owned())

@@ -44,8 +44,8 @@ impl Exceptions {
             all.open.push(path.into());
         }
         for word in allow.split(',').map(str::trim).filter(|word| !word.is_empty()) {
-            let wrong = |error: serde::de::value::Error| format!("{ALLOW}: {error}");
-            all.allow.push(Allowance::deserialize(word.into_deserializer()).map_err(wrong)?);
+            let to_error = |error: serde::de::value::Error| format!("{ALLOW}: {error}");
+            all.allow.push(Allowance::deserialize(word.into_deserializer()).map_err(to_error)?);
         }
         Ok(all)
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_environment_adds_exceptions_and_a_mistake_in_it_is_named() {
+    fn the_environment_adds_exceptions_and_invalid_values_are_named() {
         let configured = Exceptions { open: vec!["/a".into()], allow: Vec::new() };
         let all = configured.with("/b::/c d", "unix-sockets, file-modes").unwrap();
         assert_eq!(all.open, ["/a", "/b", "/c d"].map(PathBuf::from));

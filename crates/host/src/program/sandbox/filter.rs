@@ -59,10 +59,10 @@ pub(super) struct Fallbacks {
 
 impl Fallbacks {
     pub(super) fn of(kernel: &Kernel, exceptions: &Exceptions) -> Self {
-        let alone = kernel.seccomp && !kernel.has_mounts();
-        let denies = |what| alone && !exceptions.allow.contains(&what);
+        let seccomp_only = kernel.seccomp && !kernel.has_mounts();
+        let denies = |what| seccomp_only && !exceptions.allow.contains(&what);
         Self {
-            truncation: alone && kernel.landlock < ABI_TRUNCATION,
+            truncation: seccomp_only && kernel.landlock < ABI_TRUNCATION,
             file_modes: denies(Allowance::FileModes),
             sockets: denies(Allowance::UnixSockets) && kernel.landlock < ABI_SOCKETS,
             signals: kernel.seccomp && kernel.landlock < ABI_SCOPES && !kernel.pids,
@@ -71,31 +71,31 @@ impl Fallbacks {
 }
 
 /// A test of one argument of a call.
-type Test = (u8, Length, Operator, u64);
+type ArgumentTest = (u8, Length, Operator, u64);
 
 /// For each error and call, the cases in which the call gets that error. All tests of a case must
 /// hold, so a case without tests is every call.
 #[derive(Default)]
-struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<Test>>>>);
+struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<ArgumentTest>>>>);
 
 /// The filters for a process that is about to start a program.
 pub(super) fn compile(fallbacks: Fallbacks) -> io::Result<Vec<BpfProgram>> {
     let mut denials = Denials::default();
-    denials.ways_around_landlock();
+    denials.deny_landlock_bypasses();
     if fallbacks.truncation {
-        denials.truncation();
+        denials.deny_truncation();
     }
     if fallbacks.file_modes {
-        denials.file_modes();
+        denials.deny_file_modes();
     }
     if fallbacks.sockets {
-        denials.unix_sockets();
+        denials.deny_unix_sockets();
     }
     if fallbacks.signals {
-        denials.signals(&protected());
+        denials.deny_signals(&protected_targets());
     }
     let mut filters = denials.compile().map_err(io::Error::other)?;
-    filters.push(without_x32());
+    filters.push(deny_x32());
     Ok(filters)
 }
 
@@ -105,7 +105,7 @@ pub(super) fn apply(filter: &BpfProgram) -> io::Result<()> {
 }
 
 impl Denials {
-    fn ways_around_landlock(&mut self) {
+    fn deny_landlock_bypasses(&mut self) {
         // MPTCP, SMC and others fall back to TCP, but Landlock's rules for ports skip them.
         let families = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
         self.deny(EAFNOSUPPORT, libc::SYS_socket, families.map(|family| is_not(0, family)));
@@ -132,7 +132,7 @@ impl Denials {
         self.deny(EPERM, libc::SYS_prlimit64, [is_not(0, 0), (2, Length::Qword, Operator::Ne, 0)]);
     }
 
-    fn truncation(&mut self) {
+    fn deny_truncation(&mut self) {
         self.deny_all(EPERM, &[libc::SYS_truncate]);
         // `O_TRUNC` also empties a file that is opened for reading, or for neither.
         let opens = legacy::OPEN.map(|call| (call, 1)).into_iter().chain([(libc::SYS_openat, 2)]);
@@ -145,7 +145,7 @@ impl Denials {
         self.deny_all(ENOSYS, &[libc::SYS_openat2]);
     }
 
-    fn file_modes(&mut self) {
+    fn deny_file_modes(&mut self) {
         // An error would stop git and most functions that copy a file.
         let modes = [libc::SYS_fchmod, libc::SYS_fchmodat, SYS_FCHMODAT2];
         let owners = [libc::SYS_fchown, libc::SYS_fchownat];
@@ -160,7 +160,7 @@ impl Denials {
         }
     }
 
-    fn unix_sockets(&mut self) {
+    fn deny_unix_sockets(&mut self) {
         self.deny(EPERM, libc::SYS_socket, [is(0, libc::AF_UNIX)]);
         // One of a pair of datagram sockets can still send to any path.
         for kind in [libc::SOCK_DGRAM, libc::SOCK_RAW] {
@@ -170,7 +170,7 @@ impl Denials {
 
     /// A filter cannot tell the program's children from other new processes, and programs must be
     /// able to end their children. So it names the targets that are there already.
-    fn signals(&mut self, protected: &[i32]) {
+    fn deny_signals(&mut self, protected: &[i32]) {
         let by_id = [libc::SYS_kill, libc::SYS_tkill, libc::SYS_tgkill];
         let queued = [libc::SYS_rt_sigqueueinfo, libc::SYS_rt_tgsigqueueinfo];
         for id in protected {
@@ -190,7 +190,7 @@ impl Denials {
         }
     }
 
-    fn deny(&mut self, error: i32, call: c_long, case: impl IntoIterator<Item = Test>) {
+    fn deny(&mut self, error: i32, call: c_long, case: impl IntoIterator<Item = ArgumentTest>) {
         self.0.entry(error).or_default().entry(call).or_default().push(case.into_iter().collect());
     }
 
@@ -200,7 +200,7 @@ impl Denials {
 
     /// One filter for each error.
     fn compile(self) -> Result<Vec<BpfProgram>, BackendError> {
-        let rule = |case: Vec<Test>| {
+        let rule = |case: Vec<ArgumentTest>| {
             let condition = |(at, length, is, value)| SeccompCondition::new(at, length, is, value);
             SeccompRule::new(case.into_iter().map(condition).collect::<Result<_, _>>()?)
         };
@@ -222,21 +222,21 @@ impl Denials {
     }
 }
 
-fn is(argument: u8, value: i32) -> Test {
+fn is(argument: u8, value: i32) -> ArgumentTest {
     (argument, Length::Dword, Operator::Eq, value.cast_unsigned().into())
 }
 
-fn is_not(argument: u8, value: i32) -> Test {
+fn is_not(argument: u8, value: i32) -> ArgumentTest {
     (argument, Length::Dword, Operator::Ne, value.cast_unsigned().into())
 }
 
-fn masked(argument: u8, mask: i32, value: i32) -> Test {
+fn masked(argument: u8, mask: i32, value: i32) -> ArgumentTest {
     let operator = Operator::MaskedEq(mask.cast_unsigned().into());
     (argument, Length::Dword, operator, value.cast_unsigned().into())
 }
 
 /// The x32 ABI has the architecture of x86-64 and other numbers, which would pass every rule.
-fn without_x32() -> BpfProgram {
+fn deny_x32() -> BpfProgram {
     let step = |code: u32, jf, k| sock_filter { code: code as u16, jt: 0, jf, k };
     vec![
         step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
@@ -248,7 +248,7 @@ fn without_x32() -> BpfProgram {
 
 /// The targets that a program may not signal, as `kill` names them: all processes at once, the
 /// guard, the replica and its threads, then the user's newest other processes, each with its group.
-fn protected() -> Vec<i32> {
+fn protected_targets() -> Vec<i32> {
     let numbers = |folder: String| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let own = entries.filter(|it| it.metadata().is_ok_and(|it| it.uid() == getuid().as_raw()));
@@ -277,11 +277,11 @@ mod tests {
     #[test]
     fn the_longest_filter_fits_into_the_kernel() {
         let mut denials = Denials::default();
-        denials.ways_around_landlock();
-        denials.truncation();
-        denials.file_modes();
-        denials.unix_sockets();
-        denials.signals(&(1..).take(PROTECTED_MAX).collect::<Vec<_>>());
+        denials.deny_landlock_bypasses();
+        denials.deny_truncation();
+        denials.deny_file_modes();
+        denials.deny_unix_sockets();
+        denials.deny_signals(&(1..).take(PROTECTED_MAX).collect::<Vec<_>>());
         assert!(denials.compile().unwrap().iter().all(|filter| filter.len() < 4_096));
     }
 }

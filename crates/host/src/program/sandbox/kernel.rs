@@ -4,8 +4,8 @@
 //! kernel has, and some kill a process for asking. So a child process tries each mechanism once.
 
 use super::{
-    super::guard::Order,
-    access::Access,
+    super::guard::ProcessRole,
+    access::AccessList,
     filter::{self, Fallbacks},
     mounts,
 };
@@ -46,7 +46,7 @@ pub struct Kernel {
 
 /// What a child process tries.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(in crate::program) enum Trial {
+pub(in crate::program) enum Probe {
     Landlock,
     Seccomp,
     /// The guard's half of the namespaces, and then `Mounts` in a child.
@@ -72,25 +72,25 @@ impl Kernel {
     /// When a trial could not run. That is never taken for a missing mechanism.
     pub fn get() -> io::Result<&'static Self> {
         static FOUND: OnceLock<Kernel> = OnceLock::new();
-        static TRYING: Mutex<()> = Mutex::new(());
-        let _alone = TRYING.lock().unwrap_or_else(PoisonError::into_inner);
+        static PROBING: Mutex<()> = Mutex::new(());
+        let _guard = PROBING.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(kernel) = FOUND.get() {
             return Ok(kernel);
         }
         let limit = Limit::parse(&env::var(LIMIT).unwrap_or_default()).map_err(io::Error::other)?;
-        let kernel = Self::find(&limit)?;
+        let kernel = Self::detect(&limit)?;
         Ok(FOUND.get_or_init(|| kernel))
     }
 
-    fn find(limit: &Limit) -> io::Result<Self> {
-        let landlock = Trial::Landlock.in_child()?.ok().and_then(|abi| abi.parse().ok());
+    fn detect(limit: &Limit) -> io::Result<Self> {
+        let landlock = Probe::Landlock.run_in_child()?.ok().and_then(|abi| abi.parse().ok());
         let landlock = landlock.unwrap_or(0).min(limit.landlock);
         if landlock == 0 {
             return Ok(Self { no_mounts: Some("no Landlock".to_owned()), ..Self::default() });
         }
-        let seccomp = Trial::Seccomp.in_child()?.is_ok();
+        let seccomp = Probe::Seccomp.run_in_child()?.is_ok();
         let namespaces = |pids| match limit.namespaces {
-            true => Trial::Namespaces { pids }.in_child(),
+            true => Probe::Namespaces { pids }.run_in_child(),
             false => Ok(Err(format!("{LIMIT} forbids them"))),
         };
         let pids = landlock < ABI_SCOPES && namespaces(true)?.is_ok();
@@ -108,14 +108,14 @@ impl Kernel {
     }
 }
 
-impl Trial {
+impl Probe {
     /// What the child found, or why the system refused.
-    fn in_child(self) -> io::Result<Result<String, String>> {
-        let output = Order::Try(self).command()?.stdin(Stdio::null()).output()?;
-        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    fn run_in_child(self) -> io::Result<Result<String, String>> {
+        let output = ProcessRole::Try(self).command()?.stdin(Stdio::null()).output()?;
+        let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         match output.status.signal() {
-            None if output.status.success() => Ok(Ok(said)),
-            None => Ok(Err(said)),
+            None if output.status.success() => Ok(Ok(text)),
+            None => Ok(Err(text)),
             Some(signal) if signal == Signal::SYS.as_raw() => {
                 Ok(Err("a system call filter forbids them".to_owned()))
             }
@@ -133,10 +133,10 @@ impl Trial {
             }
             Self::Namespaces { pids } => {
                 mounts::prepare(pids)?;
-                Self::Mounts { pids }.in_child()?.map_err(io::Error::other)
+                Self::Mounts { pids }.run_in_child()?.map_err(io::Error::other)
             }
             Self::Mounts { pids } => {
-                mounts::enter(&Access::of_system()?, None, pids).map(|()| String::new())
+                mounts::enter(&AccessList::of_system()?, None, pids).map(|()| String::new())
             }
         }
     }
@@ -176,12 +176,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_is_read_and_a_mistake_in_it_is_named() {
+    fn a_limit_is_parsed_and_invalid_values_are_named() {
         assert_eq!(Limit::parse(""), Ok(Limit { landlock: u8::MAX, namespaces: true }));
         let both = Limit::parse("landlock=2, no-namespaces");
         assert_eq!(both, Ok(Limit { landlock: 2, namespaces: false }));
-        for wrong in ["landlock=", "landlock=-1", "landlock=256", "namespaces"] {
-            assert!(Limit::parse(wrong).unwrap_err().contains(wrong));
+        for invalid in ["landlock=", "landlock=-1", "landlock=256", "namespaces"] {
+            assert!(Limit::parse(invalid).unwrap_err().contains(invalid));
         }
     }
 }

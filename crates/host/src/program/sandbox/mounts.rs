@@ -6,7 +6,7 @@
 //! that is mounted below it, so nothing is mounted there: what the program needs from the shared
 //! `/tmp/x` lies in `/.host/tmp/x`, and `/tmp/x` is a link to it.
 
-use super::{super::files, Access, SHARED};
+use super::{super::files, AccessList, SHARED};
 use rustix::{
     fs::Mode,
     io::Errno,
@@ -55,14 +55,14 @@ const HOST: &str = "/.host";
 pub(super) fn prepare(pids: bool) -> io::Result<()> {
     if !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
         let (user, group) = (geteuid().as_raw(), getegid().as_raw());
-        unshare(UnshareFlags::NEWUSER).map_err(about("a user namespace"))?;
+        unshare(UnshareFlags::NEWUSER).map_err(context("a user namespace"))?;
         let settings = [
             ("setgroups", "deny".to_owned()),
             ("uid_map", format!("{user} {user} 1")),
             ("gid_map", format!("{group} {group} 1")),
         ];
         for (name, text) in settings {
-            fs::write(format!("/proc/self/{name}"), text).map_err(about("a user namespace"))?;
+            fs::write(format!("/proc/self/{name}"), text).map_err(context("a user namespace"))?;
         }
         // Only an ambient capability survives `exec` for a user who is not root.
         let inheritable = CapabilitySet::SYS_ADMIN;
@@ -70,34 +70,34 @@ pub(super) fn prepare(pids: bool) -> io::Result<()> {
         configure_capability_in_ambient_set(inheritable, true)?;
     }
     if pids {
-        unshare(UnshareFlags::NEWPID).map_err(about("a PID namespace"))?;
+        unshare(UnshareFlags::NEWPID).map_err(context("a PID namespace"))?;
     }
     Ok(())
 }
 
 /// Moves this process into a new root. `home` is the program's folder; a trial has none.
-pub(super) fn enter(access: &Access, home: Option<&Path>, pids: bool) -> io::Result<()> {
+pub(super) fn enter(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()> {
     let home = home.map(Path::canonicalize).transpose()?;
-    unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).map_err(about("a mount namespace"))?;
+    unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).map_err(context("a mount namespace"))?;
     // Mounts of the system still come and go here, and none of ours goes there.
     let propagation = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
-    mount_change("/", propagation).map_err(about("a mount namespace"))?;
+    mount_change("/", propagation).map_err(context("a mount namespace"))?;
     // Any folder that surely exists will do: it is uncovered again when it becomes the root.
-    memory(Path::new("/dev"), c"mode=755")?;
+    mount_tmpfs(Path::new("/dev"), c"mode=755")?;
     env::set_current_dir("/dev")?;
     fs::create_dir("old")?;
-    pivot_root(".", "old").map_err(about("a new root"))?;
+    pivot_root(".", "old").map_err(context("a new root"))?;
     let mask = umask(Mode::from_raw_mode(0o022));
     build(access, home.as_deref(), pids)?;
     umask(mask);
     env::set_current_dir(NEW)?;
-    pivot_root(".", ".").map_err(about("a new root"))?;
+    pivot_root(".", ".").map_err(context("a new root"))?;
     unmount(".", UnmountFlags::DETACH)?;
     env::set_current_dir("/")
 }
 
-fn build(access: &Access, home: Option<&Path>, pids: bool) -> io::Result<()> {
-    memory(Path::new(NEW), c"mode=755")?;
+fn build(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()> {
+    mount_tmpfs(Path::new(NEW), c"mode=755")?;
     let mut writable = vec![below(NEW, Path::new("/dev/pts"))];
     for name in SHARED {
         let target = below(NEW, Path::new(name));
@@ -109,35 +109,35 @@ fn build(access: &Access, home: Option<&Path>, pids: bool) -> io::Result<()> {
                 fs::set_permissions(&source, Permissions::from_mode(0o1777))?;
                 bind(&source, &target)?;
             }
-            None => memory(&target, c"mode=1777")?,
+            None => mount_tmpfs(&target, c"mode=1777")?,
         }
         writable.push(target);
     }
-    devices()?;
+    mount_devices()?;
     // Links come first: later their folders may be the system's.
     for (path, target) in &access.links {
-        link(target, &place(path)?)?;
+        link(target, &path_in_new_root(path)?)?;
     }
     let agreed = home.map(files::agreed);
     let open = access.open.iter().filter(|path| !pids || *path != Path::new("/proc"));
     for path in open.map(PathBuf::as_path).chain(home).chain(agreed.as_deref()) {
-        match bind(&below(OLD, path), &place(path)?) {
+        match bind(&below(OLD, path), &path_in_new_root(path)?) {
             // It was removed a moment ago.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             bound => bound?,
         }
     }
     // One mount holds all of the program's folders, so that it can rename files between them.
-    writable.extend(home.map(place).transpose()?);
+    writable.extend(home.map(path_in_new_root).transpose()?);
     if pids {
-        let (target, flags) = (below(NEW, Path::new("/proc")), safe() | MountFlags::NOEXEC);
+        let (target, flags) = (below(NEW, Path::new("/proc")), safe_flags() | MountFlags::NOEXEC);
         fs::create_dir_all(&target)?;
-        mount("proc", &target, "proc", flags, None).map_err(about("/proc"))?;
+        mount("proc", &target, "proc", flags, None).map_err(context("/proc"))?;
     }
     make_read_only(&writable)
 }
 
-fn devices() -> io::Result<()> {
+fn mount_devices() -> io::Result<()> {
     for device in DEVICES.map(Path::new).into_iter().filter(|path| below(OLD, path).exists()) {
         bind(&below(OLD, device), &below(NEW, device))?;
     }
@@ -152,7 +152,7 @@ fn devices() -> io::Result<()> {
 }
 
 /// Where a path of the system lies in the new root. It links a shared folder's entry to there.
-fn place(path: &Path) -> io::Result<PathBuf> {
+fn path_in_new_root(path: &Path) -> io::Result<PathBuf> {
     for shared in SHARED.map(Path::new) {
         if let Some(first) = path.strip_prefix(shared).ok().and_then(|rest| rest.iter().next()) {
             let entry = shared.join(first);
@@ -165,21 +165,21 @@ fn place(path: &Path) -> io::Result<PathBuf> {
 
 fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
     let table = fs::read(below(OLD, Path::new("/proc/self/mountinfo")))?;
-    for (path, flags) in table.split(|byte| *byte == b'\n').filter_map(mount_of) {
+    for (path, flags) in table.split(|byte| *byte == b'\n').filter_map(parse_mount) {
         if !path.starts_with(NEW) || writable.contains(&path) {
             continue;
         }
         match mount_remount(&path, flags | MountFlags::BIND | MountFlags::RDONLY, "") {
             // The program cannot reach a mount that is covered by another, or closed to its user.
             Ok(()) | Err(Errno::NOENT | Errno::ACCESS | Errno::INVAL) => {}
-            Err(error) => return Err(about(&path.to_string_lossy())(error)),
+            Err(error) => return Err(context(&path.to_string_lossy())(error)),
         }
     }
     Ok(())
 }
 
 /// The mount point on a line of `mountinfo`, and the flags that a remount must repeat.
-fn mount_of(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
+fn parse_mount(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
     let mut columns = line.split(|byte| *byte == b' ').skip(4);
     let (mut escaped, options) = (columns.next()?, columns.next()?);
     let mut path = Vec::new();
@@ -206,23 +206,23 @@ fn bind(source: &Path, target: &Path) -> io::Result<()> {
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
         File::create(target)?;
     }
-    mount_bind_recursive(source, target).map_err(about(&target.to_string_lossy()))
+    mount_bind_recursive(source, target).map_err(context(&target.to_string_lossy()))
 }
 
 fn link(target: &Path, path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     match symlink(target, path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        made => made,
+        result => result,
     }
 }
 
-fn memory(target: &Path, options: &CStr) -> io::Result<()> {
+fn mount_tmpfs(target: &Path, options: &CStr) -> io::Result<()> {
     fs::create_dir_all(target)?;
-    mount("tmpfs", target, "tmpfs", safe(), options).map_err(about("a tmpfs"))
+    mount("tmpfs", target, "tmpfs", safe_flags(), options).map_err(context("a tmpfs"))
 }
 
-fn safe() -> MountFlags {
+fn safe_flags() -> MountFlags {
     MountFlags::NOSUID | MountFlags::NODEV
 }
 
@@ -230,7 +230,7 @@ fn below(root: impl AsRef<Path>, path: &Path) -> PathBuf {
     root.as_ref().join(path.strip_prefix("/").unwrap_or(path))
 }
 
-fn about<E: Into<io::Error>>(what: &str) -> impl Fn(E) -> io::Error {
+fn context<E: Into<io::Error>>(what: &str) -> impl Fn(E) -> io::Error {
     move |error| {
         let error = error.into();
         io::Error::new(error.kind(), format!("{what}: {error}"))
@@ -261,10 +261,10 @@ mod tests {
             };
             let escaped: Vec<u8> = path.iter().flat_map(escape).collect();
             let line = [b"30 28 0:27 / ", &escaped[..], b" rw,nosuid,nodev - tmpfs t rw"].concat();
-            let (found, flags) = mount_of(&line).unwrap();
-            assert_eq!((found.into_os_string().into_vec(), flags), (path.clone(), safe()));
+            let (found, flags) = parse_mount(&line).unwrap();
+            assert_eq!((found.into_os_string().into_vec(), flags), (path.clone(), safe_flags()));
             assert_eq!(
-                mount_of(&path.split(|byte| *byte == b' ').collect::<Vec<_>>().concat()),
+                parse_mount(&path.split(|byte| *byte == b' ').collect::<Vec<_>>().concat()),
                 None
             );
         }

@@ -14,8 +14,8 @@ impl Kernel {
     pub fn status(&self, exceptions: &Exceptions) -> SandboxStatus {
         let fallbacks = Fallbacks::of(self, exceptions);
         let (mut enforced, mut not_enforced) = (Vec::new(), Vec::new());
-        for (name, holds, reason) in self.protections(fallbacks) {
-            if holds {
+        for (name, is_enforced, reason) in self.protections(fallbacks) {
+            if is_enforced {
                 enforced.push(name.to_owned());
             } else {
                 let reason = if self.has_landlock() { reason } else { NO_LANDLOCK };

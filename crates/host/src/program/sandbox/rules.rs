@@ -1,7 +1,7 @@
 //! The Landlock rules of a program: it reads its list, writes to its own folders, connects to no
 //! port of a replica, and signals only its own processes.
 
-use super::{super::files, Access, SHARED, Sandbox, kernel::ABI_SOCKETS, mounts::DEVICES};
+use super::{super::files, AccessList, SHARED, Sandbox, kernel::ABI_SOCKETS, mounts::DEVICES};
 use landlock::{
     ABI, Access as _, AccessFs, AccessNet, NetPort, Ruleset, RulesetAttr as _,
     RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
@@ -19,10 +19,10 @@ const SHARED_MEMORY: [&str; 2] = ["/dev/shm", "/dev/mqueue"];
 
 /// The ports that the system picks from. Instances listen there.
 const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
-const PORT_RANGE_USUAL: RangeInclusive<u16> = 32_768..=60_999;
+const PORT_RANGE_DEFAULT: RangeInclusive<u16> = 32_768..=60_999;
 
 /// Confines this thread, and every process that it starts.
-pub(super) fn apply(sandbox: &Sandbox, access: &Access) -> Result<(), RulesetError> {
+pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), RulesetError> {
     let abi = ABI::from(i32::from(sandbox.kernel.landlock.min(ABI_KNOWN)));
     let all = AccessFs::from_all(abi);
     let read = AccessFs::from_read(abi) | all & AccessFs::ResolveUnix;
@@ -50,15 +50,16 @@ pub(super) fn apply(sandbox: &Sandbox, access: &Access) -> Result<(), RulesetErr
 
 fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
     let mut paths: Vec<_> = DEVICES.iter().chain(&TERMINALS).map(PathBuf::from).collect();
-    paths.extend(files::own(&sandbox.home));
+    paths.extend(files::writable(&sandbox.home));
     if sandbox.kernel.has_mounts() {
         // These are the program's own by now.
         paths.extend(SHARED.map(PathBuf::from));
     } else {
         let closed = sandbox.closed.iter().chain([&sandbox.home]);
         let closed: Vec<_> = closed.filter_map(|path| path.canonicalize().ok()).collect();
-        let holds_nothing = |folder: &PathBuf| !closed.iter().any(|path| path.starts_with(folder));
-        paths.extend(SHARED_MEMORY.map(PathBuf::from).into_iter().filter(holds_nothing));
+        let has_no_closed_path =
+            |folder: &PathBuf| !closed.iter().any(|path| path.starts_with(folder));
+        paths.extend(SHARED_MEMORY.map(PathBuf::from).into_iter().filter(has_no_closed_path));
     }
     paths
 }
@@ -77,7 +78,7 @@ pub fn port_range() -> RangeInclusive<u16> {
     let mut numbers = text.split_whitespace().map_while(|number| number.parse().ok());
     match (numbers.next(), numbers.next()) {
         (Some(first), Some(last)) => first..=last,
-        _ => PORT_RANGE_USUAL,
+        _ => PORT_RANGE_DEFAULT,
     }
 }
 

@@ -3,13 +3,13 @@ use super::*;
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
 /// A replica's data folder, and a program whose files a person changes.
-struct Scene {
+struct Fixture {
     folder: tempfile::TempDir,
     plan: ProgramPlan,
     versions: Versions,
 }
 
-impl Scene {
+impl Fixture {
     fn new(files: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let source = folder.path().join("shop");
@@ -30,9 +30,9 @@ impl Scene {
             checkpoint_entries: None,
         };
         let versions = Versions::beside(&plan.home);
-        let scene = Self { folder, plan, versions };
-        scene.write(files);
-        scene
+        let fixture = Self { folder, plan, versions };
+        fixture.write(files);
+        fixture
     }
 
     fn write(&self, files: &[(&str, &str)]) {
@@ -47,17 +47,17 @@ impl Scene {
     }
 
     /// Makes the program's folder as it is at a start; tells from where, and the command line.
-    fn start(&self) -> (Base, String) {
-        let base = self.versions.base(&self.plan).unwrap();
+    fn start(&self) -> (StartPoint, String) {
+        let base = self.versions.start_point(&self.plan).unwrap();
         let plan = self.versions.plan(&base, &self.plan).unwrap();
-        plan.make_folder(None).unwrap();
+        plan.create_folder(None).unwrap();
         (base, plan.line)
     }
 
     /// What the program's folder holds, name by name.
     fn work(&self) -> Vec<(String, String)> {
         let work = files::work(&self.plan.home);
-        let mut all: Vec<_> = paths(&work)
+        let mut all: Vec<_> = list_files(&work)
             .unwrap()
             .into_iter()
             .map(|path| {
@@ -74,24 +74,24 @@ impl Scene {
     }
 }
 
-fn held(files: &[(&str, &str)]) -> Vec<(String, String)> {
+fn owned(files: &[(&str, &str)]) -> Vec<(String, String)> {
     files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
 }
 
 #[test]
-fn a_version_is_named_by_its_line_and_files_wherever_they_lie() {
+fn a_version_is_identified_by_its_command_and_files_but_not_their_location() {
     let (one, other) =
-        (Scene::new(&[("a", "1"), ("b", "2")]), Scene::new(&[("b", "2"), ("a", "1")]));
+        (Fixture::new(&[("a", "1"), ("b", "2")]), Fixture::new(&[("b", "2"), ("a", "1")]));
     let version = one.add("run");
     assert_eq!(version, other.add("run"));
     assert_ne!(version, other.add("run it"));
     // What Python makes anew, and where links lead that leave the folder, is each machine's own.
     let shop = other.folder.path().join("shop");
-    fs::create_dir(shop.join(MADE_ANEW)).unwrap();
+    fs::create_dir(shop.join(PYTHON_CACHE)).unwrap();
     other.write(&[("__pycache__/a.pyc", "x")]);
     assert_eq!(version, other.add("run"));
-    for (scene, elsewhere) in [(&one, "/usr"), (&other, "/etc")] {
-        symlink(elsewhere, scene.folder.path().join("shop/tools")).unwrap();
+    for (fixture, elsewhere) in [(&one, "/usr"), (&other, "/etc")] {
+        symlink(elsewhere, fixture.folder.path().join("shop/tools")).unwrap();
     }
     let linked = one.add("run");
     assert_ne!(version, linked);
@@ -105,78 +105,78 @@ fn a_version_is_named_by_its_line_and_files_wherever_they_lie() {
 #[test]
 fn a_new_version_begins_with_what_the_old_one_wrote() {
     let old = [("app", "one"), ("data", "seed"), ("help", "old"), ("theme", "plain")];
-    let scene = Scene::new(&old);
-    let (base, _) = scene.start();
-    assert_eq!((base.next, scene.work()), (Index(1), held(&old)));
-    scene.program_writes("data", "full");
-    scene.program_writes("log", "lines");
-    scene.write(&[("app", "two"), ("data", "new seed"), ("log", "empty"), ("theme", "dark")]);
-    fs::remove_file(scene.folder.path().join("shop/help")).unwrap();
-    let new = scene.add("run two");
-    scene.versions.follow(&scene.plan.home, &base, true, (Index(9), TIME, new)).unwrap();
+    let fixture = Fixture::new(&old);
+    let (base, _) = fixture.start();
+    assert_eq!((base.next, fixture.work()), (Index(1), owned(&old)));
+    fixture.program_writes("data", "full");
+    fixture.program_writes("log", "lines");
+    fixture.write(&[("app", "two"), ("data", "new seed"), ("log", "empty"), ("theme", "dark")]);
+    fs::remove_file(fixture.folder.path().join("shop/help")).unwrap();
+    let new = fixture.add("run two");
+    fixture.versions.switch(&fixture.plan.home, &base, true, Index(9), TIME, new).unwrap();
     let both = [("app", "two"), ("data", "full"), ("log", "lines"), ("theme", "dark")];
     for _ in 0..2 {
-        let (base, line) = scene.start();
+        let (base, line) = fixture.start();
         assert_eq!((base.next, base.version, &line[..]), (Index(9), new, "run two"));
-        assert_eq!(scene.work(), held(&both));
-        scene.program_writes("data", "lost with the next start");
+        assert_eq!(fixture.work(), owned(&both));
+        fixture.program_writes("data", "lost with the next start");
     }
 }
 
 #[test]
-fn a_version_that_was_asked_nothing_leaves_nothing() {
-    let scene = Scene::new(&[("app", "one")]);
-    let (first, home) = (scene.start().0, &scene.plan.home);
-    scene.program_writes("data", "1");
-    let broken = scene.add("broken");
-    scene.versions.follow(home, &first, true, (Index(5), TIME, broken)).unwrap();
-    let (base, _) = scene.start();
-    scene.program_writes("data", "spoilt at the start");
+fn a_version_that_executed_no_request_leaves_no_state() {
+    let fixture = Fixture::new(&[("app", "one")]);
+    let (first, home) = (fixture.start().0, &fixture.plan.home);
+    fixture.program_writes("data", "1");
+    let broken = fixture.add("broken");
+    fixture.versions.switch(home, &first, true, Index(5), TIME, broken).unwrap();
+    let (base, _) = fixture.start();
+    fixture.program_writes("data", "spoilt at the start");
     // The way back: the first version once more.
-    scene.versions.follow(home, &base, false, (Index(7), TIME, first.version)).unwrap();
-    let (base, line) = scene.start();
+    fixture.versions.switch(home, &base, false, Index(7), TIME, first.version).unwrap();
+    let (base, line) = fixture.start();
     assert_eq!((base.next, &line[..]), (Index(7), "run"));
-    assert_eq!(scene.work(), held(&[("app", "one"), ("data", "1")]));
+    assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
     // Where nothing was ever asked, there is nothing to keep either.
-    let scene = Scene::new(&[("app", "one")]);
-    let first = scene.start().0;
-    scene.program_writes("data", "1");
-    scene.write(&[("app", "two")]);
-    let new = scene.add("run");
-    scene.versions.follow(&scene.plan.home, &first, false, (Index(3), TIME, new)).unwrap();
-    assert_eq!((scene.start().0.next, scene.work()), (Index(3), held(&[("app", "two")])));
+    let fixture = Fixture::new(&[("app", "one")]);
+    let first = fixture.start().0;
+    fixture.program_writes("data", "1");
+    fixture.write(&[("app", "two")]);
+    let new = fixture.add("run");
+    fixture.versions.switch(&fixture.plan.home, &first, false, Index(3), TIME, new).unwrap();
+    assert_eq!((fixture.start().0.next, fixture.work()), (Index(3), owned(&[("app", "two")])));
 }
 
 #[test]
-fn what_the_configuration_names_counts_until_there_is_another_version() {
-    let scene = Scene::new(&[("app", "one")]);
-    let first = scene.start().0;
-    scene.write(&[("app", "one and a half")]);
-    let second = scene.start().0;
+fn the_configured_version_applies_until_another_version_exists() {
+    let fixture = Fixture::new(&[("app", "one")]);
+    let first = fixture.start().0;
+    fixture.write(&[("app", "one and a half")]);
+    let second = fixture.start().0;
     assert_ne!(first.version, second.version);
-    assert!(!scene.versions.holds(&first.version), "nobody can ask for it any more");
-    scene.write(&[("app", "two")]);
-    scene.add("run");
-    assert_eq!(scene.start().0, second, "old requests are for old code");
-    assert_eq!(scene.work(), held(&[("app", "one and a half")]));
+    assert!(!fixture.versions.contains(&first.version), "nobody can ask for it any more");
+    fixture.write(&[("app", "two")]);
+    fixture.add("run");
+    assert_eq!(fixture.start().0, second, "old requests are for old code");
+    assert_eq!(fixture.work(), owned(&[("app", "one and a half")]));
 }
 
 #[test]
 fn a_crash_between_two_versions_leaves_one_of_them() {
-    let scene = Scene::new(&[("app", "one")]);
-    let base = scene.start().0;
-    scene.program_writes("data", "1");
-    let new = scene.add("two");
+    let fixture = Fixture::new(&[("app", "one")]);
+    let base = fixture.start().0;
+    fixture.program_writes("data", "1");
+    let new = fixture.add("two");
     // The folder was moved, and the note was not written.
-    let unfinished = scene.versions.0.join("kept-4");
+    let unfinished = fixture.versions.0.join("kept-4");
     fs::create_dir(&unfinished).unwrap();
-    fs::rename(files::work(&scene.plan.home), unfinished.join("work")).unwrap();
-    fs::create_dir(scene.versions.0.join("unfinished-3")).unwrap();
-    scene.versions.tidy();
-    assert!(!scene.versions.0.join("unfinished-3").exists());
-    assert_eq!(scene.start().0, base);
-    scene.program_writes("data", "1");
-    scene.versions.follow(&scene.plan.home, &base, true, (Index(4), TIME, new)).unwrap();
-    assert_eq!(scene.start().0.next, Index(4));
-    assert_eq!(scene.work(), held(&[("app", "one"), ("data", "1")]));
+    fs::rename(files::work(&fixture.plan.home), unfinished.join("work")).unwrap();
+    fs::create_dir(fixture.versions.0.join("unfinished-3")).unwrap();
+    fixture.versions.remove_unfinished();
+    assert!(!fixture.versions.0.join("unfinished-3").exists());
+    assert_eq!(fixture.start().0, base);
+    fixture.program_writes("data", "1");
+    fixture.versions.switch(&fixture.plan.home, &base, true, Index(4), TIME, new).unwrap();
+    assert_eq!(fixture.start().0.next, Index(4));
+    assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
 }

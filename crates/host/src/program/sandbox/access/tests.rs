@@ -25,7 +25,7 @@ impl Home {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        real(self.folder.path().join(name))
+        resolve(self.folder.path().join(name))
     }
 
     /// Writes an executable file. `~` in it is this folder.
@@ -46,9 +46,9 @@ impl Home {
     }
 
     #[track_caller]
-    fn check(&self, (line, path): (&str, &str), open: &[&str], closed: &[&str]) -> Access {
+    fn check(&self, line: &str, path: &str, open: &[&str], closed: &[&str]) -> AccessList {
         let variable = |name: &str| (name == "PATH").then(|| self.expand(path).into());
-        let access = Access::of(&self.sandbox, &self.expand(line), variable).unwrap();
+        let access = AccessList::of(&self.sandbox, &self.expand(line), variable).unwrap();
         let is_open = |name: &str| access.open.iter().any(|it| self.path(name).starts_with(it));
         for name in open {
             assert!(is_open(name), "{name} is closed: {access:?}");
@@ -61,9 +61,9 @@ impl Home {
 }
 
 #[test]
-fn the_system_is_open_and_no_folder_that_many_share() {
+fn system_folders_are_open_and_shared_folders_are_closed() {
     let line = "cd / && ls /tmp /var/tmp /var /home ~ /dev /dev/zero";
-    let open = Home::new().check((line, "/usr/bin:/tmp:~"), &["/usr/lib", "/etc"], &[]).open;
+    let open = Home::new().check(line, "/usr/bin:/tmp:~", &["/usr/lib", "/etc"], &[]).open;
     for path in ["/tmp/x", "/var/tmp/x", "/var/lib/x", "/var/backups/x", "/home/x", "/dev/zero"] {
         assert!(!open.iter().any(|it| Path::new(path).starts_with(it)), "{path}");
     }
@@ -78,7 +78,7 @@ fn tools_in_a_home_folder_are_open_and_credentials_beside_them_are_not() {
     home.write(".nvm/v20/bin/node", "");
     home.write("pipx/flask/bin/flask", "");
     home.link(".local/bin/flask", "~/pipx/flask/bin/flask");
-    home.check(("true", "~/.nvm/v20/bin:~/.cargo/bin:~/.local/bin"), &open, &closed);
+    home.check("true", "~/.nvm/v20/bin:~/.cargo/bin:~/.local/bin", &open, &closed);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_virtual_environment_brings_its_interpreter_and_its_editable_packages() {
     home.write("files/env/lib/python3.12/site-packages/shop.pth", "~/source/shop\n");
     let open = ["my python/bin/python", "my python/lib/os.py", "source/shop/x.py"];
     open.iter().chain(&["source/other"]).for_each(|name| home.write(name, ""));
-    home.check(("env/bin/flask run", ""), &open, &["source/other"]);
+    home.check("env/bin/flask run", "", &open, &["source/other"]);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_virtual_environment_that_is_named_by_its_python_is_open() {
     let open = ["env/pyvenv.cfg", "env/lib/python3.12/site-packages/x.py", "python/bin/python"];
     open.iter().for_each(|name| home.write(name, ""));
     home.link("env/bin/python", "~/python/bin/python");
-    home.check(("~/env/bin/python -m uvicorn", ""), &open, &[]);
+    home.check("~/env/bin/python -m uvicorn", "", &open, &[]);
 }
 
 #[test]
@@ -110,11 +110,11 @@ fn linked_packages_and_what_a_start_script_names_are_open() {
     home.write("java/bin/java", "");
     home.link("files/node_modules/@our/c", "../../../packages/c");
     home.write("files/start", "#!/bin/sh\nexec ~/java/bin/java --config=~/settings/shop.toml");
-    home.check(("./start", ""), &open, &["settings/other"]);
+    home.check("./start", "", &open, &["settings/other"]);
 }
 
 #[test]
-fn a_program_that_is_installed_elsewhere_finds_what_lies_beside_it() {
+fn a_program_that_is_installed_elsewhere_can_read_the_files_next_to_it() {
     let home = Home::new();
     let open = ["a/static/x", "b/views/x", "python/lib/x", "d/lib/x.jar", "e/X.pm"];
     let closed = ["d/other", ".cloud/token"];
@@ -124,15 +124,15 @@ fn a_program_that_is_installed_elsewhere_finds_what_lies_beside_it() {
     home.write("c/.venv/bin/python", "");
     home.write("bin/shop", "#!/bin/bash -e\nexec ~/a/shop");
     let line = "shop; node ~/b/dist/shop.js; cd ~/c; java -cp ~/d/lib/*.jar; perl -I~/e";
-    home.check((line, "~/bin:~/.cloud/bin"), &open, &closed);
+    home.check(line, "~/bin:~/.cloud/bin", &open, &closed);
 }
 
 #[test]
-fn a_link_that_the_program_made_opens_nothing() {
+fn a_link_that_the_program_created_opens_nothing() {
     let home = Home::new();
     home.link("shop/r0/data/program/work/mine", "~/.ssh");
     home.link("files/keys", "~/shop/r0/keys");
-    home.check(("mine/id", ""), &[], &[]);
+    home.check("mine/id", "", &[], &[]);
 }
 
 #[test]
@@ -149,22 +149,22 @@ fn keys_backups_and_archives_stay_closed_inside_a_folder_that_is_open() {
     let open = ["shop/app.py", "shop/models/order.py", "shop/server.key"];
     open.iter().for_each(|name| home.write(name, ""));
     let closed = [&closed.map(|it| it.0)[..], &["shop/backups/tuesday"]].concat();
-    home.check(("python3 ~/shop/app.py ~/shop/client.key", ""), &open, &closed);
+    home.check("python3 ~/shop/app.py ~/shop/client.key", "", &open, &closed);
     home.write("shop/bin/tool", "");
     home.write("shop/lib/tool.so", "");
-    home.check(("tool", "~/shop/bin"), &["shop/lib/tool.so"], &closed);
+    home.check("tool", "~/shop/bin", &["shop/lib/tool.so"], &closed);
     home.sandbox.exceptions.open =
         vec![home.path("shop"), home.path("shop/r0/keys"), "/tmp".into()];
-    home.check(("true", ""), &open, &closed);
+    home.check("true", "", &open, &closed);
 }
 
 #[test]
-fn every_link_on_the_way_to_something_open_is_noted() {
+fn every_link_that_leads_to_an_open_path_is_recorded() {
     let home = Home::new();
     home.write("releases/7/shop/app.py", "");
     home.link("releases/current", "../releases/7");
     home.link("app", "~/releases/current");
-    let access = home.check(("python3 ~/app/shop/app.py", ""), &["releases/7/shop/app.py"], &[]);
+    let access = home.check("python3 ~/app/shop/app.py", "", &["releases/7/shop/app.py"], &[]);
     let root = home.path("");
     assert_eq!(access.links[&root.join("app")], root.join("releases/current"));
     assert_eq!(access.links[&root.join("releases/current")], Path::new("../releases/7"));

@@ -7,8 +7,8 @@
 use super::{
     connection::{fetch, put},
     instance::NoAnswer,
-    lost::Lost,
-    stored::{Store, Stored},
+    snapshot_store::{Snapshot, SnapshotStore},
+    state_loss::StateLoss,
 };
 use http::StatusCode;
 use quorate_client::Url;
@@ -19,10 +19,10 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 /// How long saving may take. No call is executed meanwhile.
-const SAVE_LIMIT: Duration = Duration::from_secs(10);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long putting a state back may take.
-const LOAD_LIMIT: Duration = Duration::from_secs(30);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many attempts a snapshot has to bring the instance in step.
 const ATTEMPTS_MAX: u32 = 3;
@@ -44,7 +44,7 @@ pub struct SavePlan {
 #[derive(Debug)]
 pub struct Saves<D> {
     plan: SavePlan,
-    store: Store<D>,
+    store: SnapshotStore<D>,
     /// What is added to places, so that no two replicas' instances pause at once to be saved.
     offset: u64,
     /// The place before which the snapshot stands.
@@ -58,82 +58,87 @@ pub struct Saves<D> {
 impl<D: Disk> Saves<D> {
     /// The snapshots of one of `n` replicas, in a folder of their own.
     pub fn new(plan: SavePlan, disk: D, owner: Owner, n: usize) -> Self {
-        let place = u64::from(owner.replica.0);
-        let offset = place.saturating_mul(plan.entries) / u64::try_from(n).unwrap_or(1).max(1);
-        let store = Store::new(disk, owner);
-        let mut saves = Self { plan, store, offset, newest: None, tried: None, attempts: 0 };
-        saves.newest = saves.read().map(|stored| stored.next);
-        saves
+        let replica = u64::from(owner.replica.0);
+        let offset = replica.saturating_mul(plan.entries) / u64::try_from(n).unwrap_or(1).max(1);
+        let store = SnapshotStore::new(disk, owner);
+        let mut snapshots = Self { plan, store, offset, newest: None, tried: None, attempts: 0 };
+        snapshots.newest = snapshots.read().map(|snapshot| snapshot.next);
+        snapshots
     }
 
     /// Whether there is a state to put back.
-    pub(super) fn holds_one(&self) -> bool {
+    pub(super) fn has_snapshot(&self) -> bool {
         self.newest.is_some()
     }
 
     /// Whether an instance that executed everything before a place should be saved.
     pub(super) fn is_due(&self, next: Index) -> bool {
-        let round = |at: Index| at.0.saturating_add(self.offset) / self.plan.entries.max(1);
-        self.newest.max(self.tried).is_none_or(|before| round(next) > round(before))
+        let period = |at: Index| at.0.saturating_add(self.offset) / self.plan.entries.max(1);
+        self.newest.max(self.tried).is_none_or(|before| period(next) > period(before))
     }
 
     /// Fetches the instance's state, which stands before a place.
-    pub(super) async fn fetch(&mut self, next: Index) -> Option<Stored> {
+    pub(super) async fn fetch(&mut self, next: Index) -> Option<Snapshot> {
         let bytes_max = self.plan.bytes_max;
-        let told = timeout(SAVE_LIMIT, fetch(&self.plan.save, bytes_max))
+        let fetched = timeout(SAVE_TIMEOUT, fetch(&self.plan.save, bytes_max))
             .await
-            .unwrap_or(Err(NoAnswer::TimedOut(SAVE_LIMIT)));
+            .unwrap_or(Err(NoAnswer::TimedOut(SAVE_TIMEOUT)));
         // An instance that is not up yet is asked again soon.
-        let is_up = !matches!(told, Err(NoAnswer::Unreachable(_)));
+        let is_up = !matches!(fetched, Err(NoAnswer::Unreachable(_)));
         self.tried = if is_up { Some(next) } else { self.tried };
-        let reason = match told {
-            Ok(told) if told.status != StatusCode::OK => format!("it answered {}", told.status),
-            Ok(told) => match told.content {
+        let reason = match fetched {
+            Ok(fetched) if fetched.status != StatusCode::OK => {
+                format!("it answered {}", fetched.status)
+            }
+            Ok(fetched) => match fetched.body {
                 Some(state) => {
-                    let content_type = told.content_type;
-                    return Some(Stored { next, content_type, state });
+                    let content_type = fetched.content_type;
+                    return Some(Snapshot { next, content_type, state });
                 }
                 None => format!("the state has more than {bytes_max} bytes"),
             },
-            Err(none) => none.to_string(),
+            Err(error) => error.to_string(),
         };
         warn!(reason, code = "copy-snapshot-failed", "the instance's state was not saved");
         None
     }
 
     /// Keeps a state that was fetched, in the place of the one before.
-    pub(super) fn keep(&mut self, stored: &Stored) {
-        if let Err(error) = self.store.save(stored) {
+    pub(super) fn keep(&mut self, snapshot: &Snapshot) {
+        if let Err(error) = self.store.save(snapshot) {
             // The one before is still there, or found damaged when it is needed.
             warn!(reason = %error, code = "copy-snapshot-failed", "the instance's state was not \
                                                                    saved");
             return;
         }
-        (self.newest, self.attempts) = (Some(stored.next), 0);
-        let bytes = stored.state.len();
-        debug!(next = stored.next.0, bytes, "the instance's state was saved");
+        (self.newest, self.attempts) = (Some(snapshot.next), 0);
+        let bytes = snapshot.state.len();
+        debug!(next = snapshot.next.0, bytes, "the instance's state was saved");
     }
 
     /// Puts the snapshot back into the instance, where there is one that can be. The instance then
     /// executed everything before the place that is given.
     ///
     /// # Errors
-    /// [`Lost`] when it is to be tried again.
-    pub(super) async fn put_back(&mut self, log_end: Index) -> Result<Option<Index>, Lost> {
+    /// [`StateLoss`] when it is to be tried again.
+    pub(super) async fn load_into_instance(
+        &mut self,
+        log_end: Index,
+    ) -> Result<Option<Index>, StateLoss> {
         if self.attempts >= ATTEMPTS_MAX {
-            self.throw_away("it did not bring the instance in step");
+            self.discard("it did not bring the instance in step");
         }
-        let Some(Stored { next, content_type, state }) = self.read() else { return Ok(None) };
+        let Some(Snapshot { next, content_type, state }) = self.read() else { return Ok(None) };
         if next > log_end {
             // What a crash took from the log is on its way: from the others, or from the vote log.
             let reason = format!("the snapshot stands before entry {}, which it lacks", next.0);
-            return Err(Lost::Log(reason));
+            return Err(StateLoss::Log(reason));
         }
-        let answered = timeout(LOAD_LIMIT, put(&self.plan.load, &content_type, state))
+        let result = timeout(LOAD_TIMEOUT, put(&self.plan.load, &content_type, state))
             .await
-            .unwrap_or(Err(NoAnswer::TimedOut(LOAD_LIMIT)));
-        let failed = |reason: String| Err(Lost::Load(reason));
-        match answered {
+            .unwrap_or(Err(NoAnswer::TimedOut(LOAD_TIMEOUT)));
+        let failed = |reason: String| Err(StateLoss::Load(reason));
+        match result {
             Ok(status) if status.is_success() => {
                 self.attempts += 1;
                 info!(next = next.0, "the instance's saved state was put back");
@@ -141,23 +146,23 @@ impl<D: Disk> Saves<D> {
             }
             Ok(StatusCode::SERVICE_UNAVAILABLE) => failed("it is not available yet".to_owned()),
             Ok(status) => {
-                self.throw_away(&format!("the instance refused it with {status}"));
+                self.discard(&format!("the instance refused it with {status}"));
                 Ok(None)
             }
-            Err(none) => {
-                self.attempts += u32::from(none.may_have_arrived());
-                failed(none.to_string())
+            Err(error) => {
+                self.attempts += u32::from(error.may_have_arrived());
+                failed(error.to_string())
             }
         }
     }
 
     /// The attempts so far do not count against the snapshot.
-    pub(super) fn forget_attempts(&mut self) {
+    pub(super) fn reset_attempts(&mut self) {
         self.attempts = 0;
     }
 
     /// Removes the snapshot, which is good for nothing.
-    pub(super) fn throw_away(&mut self, reason: &str) {
+    pub(super) fn discard(&mut self, reason: &str) {
         warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is thrown away");
         (self.newest, self.tried, self.attempts) = (None, None, 0);
         if let Err(error) = self.store.remove() {
@@ -166,11 +171,11 @@ impl<D: Disk> Saves<D> {
         }
     }
 
-    fn read(&mut self) -> Option<Stored> {
+    fn read(&mut self) -> Option<Snapshot> {
         match self.store.load() {
-            Ok(stored) => stored,
-            Err(unusable) => {
-                self.throw_away(&unusable.to_string());
+            Ok(snapshot) => snapshot,
+            Err(error) => {
+                self.discard(&error.to_string());
                 None
             }
         }

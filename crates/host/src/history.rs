@@ -1,6 +1,6 @@
 //! The log, read as requests for an instance.
 
-use super::lost::Lost;
+use super::state_loss::StateLoss;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::Entry;
 use quorate_replica::{Rules, departure, entries::lacks_exchange, execute, was_called};
@@ -22,23 +22,23 @@ impl<D: Disk> Past<D> {
     }
 
     /// What the log holds at a place before its end.
-    pub(super) fn item(&self, index: Index) -> Result<LogItem, Lost> {
-        let item = self.reader.item(index).map_err(|error| Lost::Log(error.to_string()))?;
-        let item = item.ok_or_else(|| Lost::Log("the entry is not there".to_owned()))?;
-        if lacks_exchange(&item) { Err(Lost::Pruned(index)) } else { Ok(item) }
+    pub(super) fn item(&self, index: Index) -> Result<LogItem, StateLoss> {
+        let item = self.reader.item(index).map_err(|error| StateLoss::Log(error.to_string()))?;
+        let item = item.ok_or_else(|| StateLoss::Log("the entry is not there".to_owned()))?;
+        if lacks_exchange(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
     }
 
     /// What the instances executed at a place of the log, if anything, and what came of it.
-    pub(super) fn call(
+    pub(super) fn call_at(
         &self,
         index: Index,
         item: &LogItem,
-    ) -> Result<Option<(Call, Exchange)>, Lost> {
+    ) -> Result<Option<(Call, Exchange)>, StateLoss> {
         let was_called = |it: &&Exchange| was_called(self.rules.version, it);
         let Some(exchange) = item.exchange.as_ref().filter(was_called).cloned() else {
             return Ok(None);
         };
-        let entry = Entry::parse(&item.entry).map_err(|error| Lost::Log(error.to_string()))?;
+        let entry = Entry::parse(&item.entry).map_err(|error| StateLoss::Log(error.to_string()))?;
         let time = entry.time;
         let seed = execute::seed(&self.rules.chain, index, &exchange.request);
         let request = Arc::clone(&exchange.request);
@@ -46,27 +46,27 @@ impl<D: Disk> Past<D> {
     }
 
     /// Whether an instance that gave this answer holds what the log leads to at a place.
-    pub(super) fn judge(
+    pub(super) fn check_answer(
         &self,
         index: Index,
         answer: &Response,
-        has_reads: bool,
-    ) -> Result<(), Lost> {
+        reads_are_harmless: bool,
+    ) -> Result<(), StateLoss> {
         let recorded = self.reader.exchange(index).ok().flatten().flatten();
-        let recorded = recorded.ok_or(Lost::Differs)?;
+        let recorded = recorded.ok_or(StateLoss::Differs)?;
         if departure(&self.rules, answer.clone(), &recorded).is_none() {
             Ok(())
         } else if was_called(self.rules.version, &recorded) {
-            Err(Lost::Differs)
-        } else if has_reads && only_reads(&recorded.request) {
+            Err(StateLoss::Differs)
+        } else if reads_are_harmless && is_read_only(&recorded.request) {
             Ok(())
         } else {
-            Err(Lost::Alone)
+            Err(StateLoss::ExecutedAlone)
         }
     }
 
     /// Whether the last request was executed by enough instances.
-    pub(super) fn is_answered(&self) -> bool {
+    pub(super) fn is_last_answered(&self) -> bool {
         let last = self.end().0.checked_sub(1).map(Index);
         let recorded = last.and_then(|last| self.reader.exchange(last).ok().flatten().flatten());
         recorded.is_some_and(|it| was_called(self.rules.version, &it))
@@ -74,6 +74,6 @@ impl<D: Disk> Past<D> {
 }
 
 /// Whether a request changes nothing, by what its method means (RFC 9110, 9.2.1).
-pub(super) fn only_reads(request: &Request) -> bool {
+pub(super) fn is_read_only(request: &Request) -> bool {
     matches!(request.method.as_str(), "GET" | "HEAD")
 }

@@ -1,6 +1,6 @@
 //! How the instance stands, for those who ask.
 
-use super::{findings::Findings, lost::REPLAY_DIFFERS};
+use super::{findings::ReplayFindings, state_loss::REPLAY_DIFFERS};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_gateway::{DifferenceStatus, codes};
@@ -42,7 +42,7 @@ impl InstanceState {
 
 /// Why an instance is out of step.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Trouble {
+pub struct InstanceProblem {
     /// A stable code that `quorate explain` knows.
     pub code: &'static str,
     /// What happened, for people.
@@ -52,18 +52,18 @@ pub struct Trouble {
 /// What the host publishes.
 #[derive(Debug)]
 pub struct InstanceFigures {
-    standing: Mutex<InstanceState>,
-    trouble: Mutex<Option<Trouble>>,
+    state: Mutex<InstanceState>,
+    problem: Mutex<Option<InstanceProblem>>,
     /// How its replay differs from the log.
-    findings: Mutex<Option<Findings>>,
+    findings: Mutex<Option<ReplayFindings>>,
     /// The entry whose request the replay needs and the log lacks.
-    missing: Mutex<Option<Index>>,
+    missing_entry: Mutex<Option<Index>>,
     /// Where the program listens that this replica runs.
     address: Mutex<Option<String>>,
     /// The version of that program.
     version: Mutex<Option<Digest>>,
     /// The last slot with a request that took too long and left the instance at work.
-    late: Mutex<Option<Slot>>,
+    late_slot: Mutex<Option<Slot>>,
     /// Requests that the instance was to execute.
     pub calls: Counter,
     /// Those that it gave no answer to.
@@ -72,15 +72,15 @@ pub struct InstanceFigures {
 
 impl Default for InstanceFigures {
     fn default() -> Self {
-        let standing = Mutex::new(InstanceState::InStep { next: Index(1) });
+        let state = Mutex::new(InstanceState::InStep { next: Index(1) });
         Self {
-            standing,
-            trouble: Mutex::default(),
+            state,
+            problem: Mutex::default(),
             findings: Mutex::default(),
-            missing: Mutex::default(),
+            missing_entry: Mutex::default(),
             address: Mutex::default(),
             version: Mutex::default(),
-            late: Mutex::default(),
+            late_slot: Mutex::default(),
             calls: Counter::default(),
             failures: Counter::default(),
         }
@@ -90,31 +90,32 @@ impl Default for InstanceFigures {
 impl InstanceFigures {
     /// How it stands.
     pub fn standing(&self) -> InstanceState {
-        *self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why it is out of step, if it is.
-    pub fn trouble(&self) -> Option<Trouble> {
-        let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    pub fn trouble(&self) -> Option<InstanceProblem> {
+        let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // Findings say more than the failed attempt did, and they end with an acceptance.
-        trouble.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
-            self.findings().map(|it| Trouble { code: REPLAY_DIFFERS, reason: it.to_string() })
+        problem.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
+            self.findings()
+                .map(|it| InstanceProblem { code: REPLAY_DIFFERS, reason: it.to_string() })
         })
     }
 
     /// How its replay differs from the log, until that is accepted or a replay matches.
-    pub(super) fn findings(&self) -> Option<Findings> {
+    pub(super) fn findings(&self) -> Option<ReplayFindings> {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The entry that the replay cannot get past. A later checkpoint would replace it.
     pub fn blocked_at(&self) -> Option<Index> {
         let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
-        stopped.max(*self.missing.lock().unwrap_or_else(PoisonError::into_inner))
+        stopped.max(*self.missing_entry.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(super) fn publish_missing(&self, entry: Index) {
-        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
+        *self.missing_entry.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
     }
 
     pub(super) fn has_findings(&self) -> bool {
@@ -122,9 +123,9 @@ impl InstanceFigures {
     }
 
     /// Publishes findings. They replace the reason for which the replay began.
-    pub(super) fn publish_findings(&self, findings: Option<Findings>) {
+    pub(super) fn publish_findings(&self, findings: Option<ReplayFindings>) {
         if findings.is_some() {
-            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
         *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
     }
@@ -132,11 +133,11 @@ impl InstanceFigures {
     /// The last slot in which the instance gave no answer in time and went on all the same: the
     /// request was at fault, and no instance.
     pub fn late(&self) -> Option<Slot> {
-        *self.late.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.late_slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn publish_late(&self, slot: Slot) {
-        *self.late.lock().unwrap_or_else(PoisonError::into_inner) = Some(slot);
+        *self.late_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(slot);
     }
 
     /// Where the program listens that this replica runs, once it does.
@@ -144,8 +145,8 @@ impl InstanceFigures {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn publish_address(&self, at: &Endpoint) {
-        let address = Some(format!("http://{}", at.authority()));
+    pub(super) fn publish_address(&self, endpoint: &Endpoint) {
+        let address = Some(format!("http://{}", endpoint.authority()));
         *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
     }
 
@@ -158,27 +159,27 @@ impl InstanceFigures {
     pub(super) fn publish_version(&self, version: Option<Digest>) {
         let mut published = self.version.lock().unwrap_or_else(PoisonError::into_inner);
         if *published != version {
-            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
         *published = version;
     }
 
     /// Publishes why it is out of step. Of one that is out for good the first reason counts: what
     /// comes after it only follows from it.
-    pub(super) fn publish_trouble(&self, trouble: Trouble, is_final: bool) {
-        let mut published = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
+        let mut published = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_final || published.is_none() {
-            *published = Some(trouble);
+            *published = Some(problem);
         }
     }
 
     /// Publishes how it stands; tells whether the word for it is another one now.
-    pub(super) fn publish(&self, standing: InstanceState) -> bool {
-        let mut published = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = published.word() != standing.word();
-        *published = standing;
-        if matches!(standing, InstanceState::InStep { .. }) {
-            *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    pub(super) fn publish_state(&self, state: InstanceState) -> bool {
+        let mut published = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = published.word() != state.word();
+        *published = state;
+        if matches!(state, InstanceState::InStep { .. }) {
+            *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
         changed
     }

@@ -27,25 +27,25 @@ const EVENTS_BYTES: usize = 16 << 10;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct FileTimes {
     events: OwnedFd,
     folders: HashMap<i32, PathBuf>,
     /// The time of what is written now.
     time: Option<SystemTime>,
 }
 
-impl Written {
+impl FileTimes {
     /// Watches the program's folder. What it writes before the first request is of this time.
     pub(super) fn watch(home: &Path, time: Option<SystemTime>) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let mut written = Self { events, folders: HashMap::new(), time };
-        written.add(files::work(home), &mut BTreeSet::new());
-        Ok(written)
+        let mut file_times = Self { events, folders: HashMap::new(), time };
+        file_times.add(files::work(home), &mut BTreeSet::new());
+        Ok(file_times)
     }
 
     /// A request of this time begins.
-    pub(super) fn begin(&mut self, time: Duration) {
-        let paths = self.changed();
+    pub(super) fn begin_request(&mut self, time: Duration) {
+        let paths = self.take_changed();
         if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
             // What is gone again has no time.
             paths.iter().filter(|path| !files::is_python(path)).for_each(|path| {
@@ -55,7 +55,7 @@ impl Written {
     }
 
     /// What was written since it was last asked.
-    fn changed(&mut self) -> BTreeSet<PathBuf> {
+    fn take_changed(&mut self) -> BTreeSet<PathBuf> {
         let (mut paths, mut new) = (BTreeSet::new(), Vec::new());
         let mut buffer = [MaybeUninit::uninit(); EVENTS_BYTES];
         let mut reader = Reader::new(&self.events, &mut buffer);
@@ -73,8 +73,8 @@ impl Written {
             let Some(folder) = self.folders.get(&event.wd()) else { continue };
             let Some(name) = event.file_name() else { continue };
             let path = folder.join(OsStr::from_bytes(name.to_bytes()));
-            let makes = ReadFlags::CREATE | ReadFlags::MOVED_TO;
-            if event.events().contains(ReadFlags::ISDIR) && event.events().intersects(makes) {
+            let creates = ReadFlags::CREATE | ReadFlags::MOVED_TO;
+            if event.events().contains(ReadFlags::ISDIR) && event.events().intersects(creates) {
                 new.push(path.clone());
             }
             if !event.events().difference(ReadFlags::MODIFY | ReadFlags::ISDIR).is_empty() {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_request_wrote_is_of_its_time() {
+    fn files_get_the_time_of_the_request_that_wrote_them() {
         let home = tempfile::tempdir().unwrap();
         let work = files::work(home.path());
         fs::create_dir_all(work.join("old")).unwrap();
@@ -127,13 +127,13 @@ mod tests {
         let time = |name: &str| work.join(name).metadata().unwrap().modified().unwrap();
         let of = |at: u64| UNIX_EPOCH + seconds(at);
 
-        let mut written = Written::watch(home.path(), Some(of(1_000))).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), Some(of(1_000))).unwrap();
         fs::write(work.join("at-start"), "").unwrap();
-        written.begin(seconds(2_000));
+        file_times.begin_request(seconds(2_000));
         fs::write(work.join("old/first"), "").unwrap();
         fs::create_dir_all(work.join("new/deep")).unwrap();
         fs::write(work.join("new/deep/first"), "").unwrap();
-        written.begin(seconds(3_000));
+        file_times.begin_request(seconds(3_000));
         assert_eq!(time("at-start"), of(1_000));
         for name in ["old/first", "old", "new", "new/deep", "new/deep/first"] {
             assert_eq!(time(name), of(2_000), "{name}");
@@ -142,25 +142,25 @@ mod tests {
         fs::rename(work.join("at-start"), work.join("new/moved")).unwrap();
         fs::remove_file(work.join("old/first")).unwrap();
         fs::write(work.join("app.py"), "").unwrap();
-        written.begin(seconds(4_000));
+        file_times.begin_request(seconds(4_000));
         assert_eq!((time("new/deep"), time("new/deep/first")), (of(2_000), of(3_000)));
         assert_eq!([time("old"), time("new"), time(".")], [of(3_000); 3]);
         assert!(time("app.py") > of(4_000), "Python compares it");
     }
 
     #[test]
-    fn folders_that_are_gone_make_room_for_others() {
+    fn removed_folders_no_longer_count_against_the_limit() {
         let home = tempfile::tempdir().unwrap();
         let short = files::work(home.path()).join("short");
         fs::create_dir_all(files::work(home.path())).unwrap();
-        let mut written = Written::watch(home.path(), None).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), None).unwrap();
         for second in 1..4 {
             fs::create_dir(&short).unwrap();
-            written.begin(Duration::from_secs(second));
-            assert_eq!(written.folders.len(), 2);
+            file_times.begin_request(Duration::from_secs(second));
+            assert_eq!(file_times.folders.len(), 2);
             fs::remove_dir(&short).unwrap();
-            written.begin(Duration::from_secs(second));
-            assert_eq!(written.folders.len(), 1);
+            file_times.begin_request(Duration::from_secs(second));
+            assert_eq!(file_times.folders.len(), 1);
         }
     }
 }

@@ -18,7 +18,7 @@ const MAGIC: &[u8; 24] = b"quorate-copy-snapshot/1\n";
 
 /// The state of an instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Stored {
+pub(super) struct Snapshot {
     /// The instance had executed everything before this place.
     pub(super) next: Index,
     /// What the instance said that the state is.
@@ -29,7 +29,7 @@ pub(super) struct Stored {
 
 /// Why there is no snapshot to be had from the disk.
 #[derive(Debug, Error)]
-pub(super) enum Unusable {
+pub(super) enum SnapshotError {
     /// The file holds something else than was written.
     #[error("its bytes are not those that were written")]
     Damaged,
@@ -43,20 +43,20 @@ pub(super) enum Unusable {
 
 /// The disk. See the module.
 #[derive(Debug)]
-pub(super) struct Store<D> {
+pub(super) struct SnapshotStore<D> {
     disk: D,
     owner: Owner,
 }
 
-impl<D: Disk> Store<D> {
+impl<D: Disk> SnapshotStore<D> {
     pub(super) fn new(disk: D, owner: Owner) -> Self {
         Self { disk, owner }
     }
 
     /// Puts a snapshot in the place of the one before; a crash leaves one of the two.
-    pub(super) fn save(&self, stored: &Stored) -> Result<(), DiskError> {
+    pub(super) fn save(&self, snapshot: &Snapshot) -> Result<(), DiskError> {
         self.remove_file(UNFINISHED)?;
-        let body = self.body(stored);
+        let body = self.encode(snapshot);
         let digest = sha256(&body);
         for part in [&MAGIC[..], &digest.0, &body] {
             self.disk.append(UNFINISHED, part)?;
@@ -67,20 +67,20 @@ impl<D: Disk> Store<D> {
     }
 
     /// The snapshot, if there is one.
-    pub(super) fn load(&self) -> Result<Option<Stored>, Unusable> {
+    pub(super) fn load(&self) -> Result<Option<Snapshot>, SnapshotError> {
         let files = self.disk.list()?;
         let Some((_, length)) = files.into_iter().find(|(name, _)| name == FILE) else {
             return Ok(None);
         };
-        let mut bytes = vec![0; usize::try_from(length).map_err(|_| Unusable::Damaged)?];
+        let mut bytes = vec![0; usize::try_from(length).map_err(|_| SnapshotError::Damaged)?];
         let read = self.disk.read(FILE, 0, &mut bytes)?;
         bytes.truncate(read);
-        let rest = bytes.strip_prefix(MAGIC).ok_or(Unusable::Damaged)?;
-        let (digest, body) = rest.split_at_checked(32).ok_or(Unusable::Damaged)?;
+        let rest = bytes.strip_prefix(MAGIC).ok_or(SnapshotError::Damaged)?;
+        let (digest, body) = rest.split_at_checked(32).ok_or(SnapshotError::Damaged)?;
         if sha256(body).0 != digest {
-            return Err(Unusable::Damaged);
+            return Err(SnapshotError::Damaged);
         }
-        self.read(Bytes::copy_from_slice(body)).map(Some)
+        self.decode(Bytes::copy_from_slice(body)).map(Some)
     }
 
     /// Removes the snapshot.
@@ -96,14 +96,14 @@ impl<D: Disk> Store<D> {
     }
 
     /// Whose it is, in as many bytes as any owner takes.
-    fn owner(&self) -> Vec<u8> {
+    fn owner_bytes(&self) -> Vec<u8> {
         let mut owner = self.owner.chain.to_string().into_bytes();
         owner.extend_from_slice(&self.owner.replica.0.to_le_bytes());
         owner
     }
 
-    fn body(&self, Stored { next, content_type, state }: &Stored) -> Vec<u8> {
-        let mut body = self.owner();
+    fn encode(&self, Snapshot { next, content_type, state }: &Snapshot) -> Vec<u8> {
+        let mut body = self.owner_bytes();
         body.extend_from_slice(&next.0.to_le_bytes());
         // Longer than any head that is read, so it never is.
         let length = u32::try_from(content_type.len()).unwrap_or(u32::MAX);
@@ -113,20 +113,20 @@ impl<D: Disk> Store<D> {
         body
     }
 
-    fn read(&self, body: Bytes) -> Result<Stored, Unusable> {
-        let owner = self.owner();
-        let rest = body.get(owner.len()..).ok_or(Unusable::Damaged)?;
+    fn decode(&self, body: Bytes) -> Result<Snapshot, SnapshotError> {
+        let owner = self.owner_bytes();
+        let rest = body.get(owner.len()..).ok_or(SnapshotError::Damaged)?;
         if !body.starts_with(&owner) {
-            return Err(Unusable::Foreign);
+            return Err(SnapshotError::Foreign);
         }
-        let (next, rest) = rest.split_first_chunk::<8>().ok_or(Unusable::Damaged)?;
-        let (length, rest) = rest.split_first_chunk::<4>().ok_or(Unusable::Damaged)?;
+        let (next, rest) = rest.split_first_chunk::<8>().ok_or(SnapshotError::Damaged)?;
+        let (length, rest) = rest.split_first_chunk::<4>().ok_or(SnapshotError::Damaged)?;
         let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
-        let (content_type, state) = rest.split_at_checked(length).ok_or(Unusable::Damaged)?;
+        let (content_type, state) = rest.split_at_checked(length).ok_or(SnapshotError::Damaged)?;
         let content_type = String::from_utf8(content_type.to_vec());
-        Ok(Stored {
+        Ok(Snapshot {
             next: Index(u64::from_le_bytes(*next)),
-            content_type: content_type.map_err(|_| Unusable::Damaged)?,
+            content_type: content_type.map_err(|_| SnapshotError::Damaged)?,
             state: body.slice_ref(state),
         })
     }
@@ -138,56 +138,56 @@ mod tests {
     use quorate_ledger::MemoryDisk;
     use quorate_types::{Chain, ReplicaId};
 
-    fn store(disk: &MemoryDisk, replica: u16) -> Store<MemoryDisk> {
+    fn store(disk: &MemoryDisk, replica: u16) -> SnapshotStore<MemoryDisk> {
         let chain = Chain::parse("5f2c9a17d0e84b63").unwrap();
-        Store::new(disk.clone(), Owner { chain, replica: ReplicaId(replica) })
+        SnapshotStore::new(disk.clone(), Owner { chain, replica: ReplicaId(replica) })
     }
 
-    fn stored(next: u64, state: &'static str) -> Stored {
-        Stored { next: Index(next), content_type: "text/plain".to_owned(), state: state.into() }
+    fn snapshot(next: u64, state: &'static str) -> Snapshot {
+        Snapshot { next: Index(next), content_type: "text/plain".to_owned(), state: state.into() }
     }
 
     #[test]
-    fn the_newest_is_kept_and_survives_a_loss_of_power() {
+    fn the_newest_snapshot_survives_a_power_loss() {
         let disk = MemoryDisk::new();
         let store_2 = store(&disk, 2);
         assert_eq!(store_2.load().unwrap(), None);
-        store_2.save(&stored(7, "seven")).unwrap();
-        store_2.save(&stored(9, "")).unwrap();
+        store_2.save(&snapshot(7, "seven")).unwrap();
+        store_2.save(&snapshot(9, "")).unwrap();
         let after = disk.crash(1);
-        assert_eq!(store(&after, 2).load().unwrap(), Some(stored(9, "")));
-        assert!(matches!(store(&after, 3).load(), Err(Unusable::Foreign)));
+        assert_eq!(store(&after, 2).load().unwrap(), Some(snapshot(9, "")));
+        assert!(matches!(store(&after, 3).load(), Err(SnapshotError::Foreign)));
         store_2.remove().unwrap();
         store_2.remove().unwrap();
         assert_eq!(store_2.load().unwrap(), None);
     }
 
     #[test]
-    fn each_crash_leaves_the_old_or_the_new_one() {
+    fn each_crash_leaves_the_old_or_the_new_snapshot() {
         let whole = MemoryDisk::new();
-        store(&whole, 2).save(&stored(7, "seven")).unwrap();
+        store(&whole, 2).save(&snapshot(7, "seven")).unwrap();
         for operations in 0..8 {
             let disk = whole.fork();
             disk.stop_after(operations);
-            let _ = store(&disk, 2).save(&stored(9, "nine"));
+            let _ = store(&disk, 2).save(&snapshot(9, "nine"));
             for seed in 0..4 {
                 let found = store(&disk.crash(seed), 2).load().unwrap().unwrap();
-                assert!(found == stored(7, "seven") || found == stored(9, "nine"), "{found:?}");
+                assert!(found == snapshot(7, "seven") || found == snapshot(9, "nine"), "{found:?}");
             }
         }
     }
 
     #[test]
-    fn a_changed_byte_is_found() {
+    fn truncation_and_corruption_are_detected() {
         let disk = MemoryDisk::new();
-        store(&disk, 2).save(&stored(7, "seven")).unwrap();
+        store(&disk, 2).save(&snapshot(7, "seven")).unwrap();
         let length = disk.list().unwrap()[0].1;
         for at in 0..length {
-            let (cut, rotten) = (disk.fork(), disk.fork());
+            let (cut, corrupt) = (disk.fork(), disk.fork());
             cut.truncate(FILE, at).unwrap();
-            assert!(matches!(store(&cut, 2).load(), Err(Unusable::Damaged)), "cut at {at}");
-            rotten.flip(FILE, at, 0);
-            assert!(matches!(store(&rotten, 2).load(), Err(Unusable::Damaged)), "byte {at}");
+            assert!(matches!(store(&cut, 2).load(), Err(SnapshotError::Damaged)), "cut at {at}");
+            corrupt.flip(FILE, at, 0);
+            assert!(matches!(store(&corrupt, 2).load(), Err(SnapshotError::Damaged)), "byte {at}");
         }
     }
 }
