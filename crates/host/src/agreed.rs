@@ -1,10 +1,9 @@
-//! Agreed time and randomness for programs that know nothing of a quorum.
+//! Gives unmodified programs the agreed time and randomness.
 //!
-//! Python and Node load a small module before the program, because the environment says so. While
-//! a request is handled, the ordinary functions for time and randomness then give what is agreed
-//! on. It is made of `Quorate-Time` and `Quorate-Seed`, and of a secret that the instances share,
-//! so that no client can tell a token beforehand. The modules lie in `crates/host/agreed`, and say
-//! there how they work.
+//! Environment variables make Python and Node load a small module before the program. While the
+//! program handles a request, the standard functions for time and randomness then return agreed
+//! values. These derive from `Quorate-Time`, `Quorate-Seed` and a secret that the instances share,
+//! so no client can predict a token. The modules are in `crates/host/agreed`.
 
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_types::{Index, UnixMillis};
@@ -18,11 +17,11 @@ use std::{
 };
 use thiserror::Error;
 
-/// The folders of the modules, and the file that Node loads.
+/// The folder of the Python modules, and the file that Node loads.
 const PYTHON: &str = "python";
 const NODE: &str = "node/agreed.cjs";
 
-/// What the secret's file is called.
+/// The name of the file that holds the secret.
 const SECRET: &str = "secret";
 
 macro_rules! embedded {
@@ -51,33 +50,32 @@ const MODULES: &[(&str, &str)] = embedded! {
     "node/stream.cjs"
 };
 
-/// The values that a program has in common with the other instances of the service.
+/// The values that all instances of the service have in common.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Agreed {
-    /// The replica's folder of keys, with the secret that all instances share.
+    /// The replica's key folder, which holds the secret that all instances share.
     pub keys_dir: PathBuf,
-    /// What the program draws before its first request is made of this. It must be another text for
-    /// each start, except for a start after which every request is executed again: a program would
-    /// else give the ids of its last run once more, to other users.
+    /// The seed for random values before the first request. It must differ for each start, unless
+    /// every request is replayed after that start. Otherwise a program would give the ids of its
+    /// last run to other users.
     pub start_seed: String,
     /// The clock before the first request, in Unix milliseconds.
     pub start_ms: u64,
 }
 
-/// What a program is started with.
+/// The command line and the environment that make a program load the modules.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PreparedCommand {
-    /// The command line. Where it sets `PYTHONPATH` or `NODE_OPTIONS`, ours comes first, and what
-    /// it says is kept.
+    /// The command line. If it sets `PYTHONPATH` or `NODE_OPTIONS`, our value is prepended.
     pub command: String,
     /// Variables to add to the environment.
     pub variables: Vec<(&'static str, String)>,
 }
 
-/// Why a program cannot have the values.
+/// The reason why a program cannot get the agreed values.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum AgreedError {
-    /// The replicas are still making the secret.
+    /// The replicas are still generating the secret.
     #[error("the service's program waits for a secret that all replicas make, and some never ran")]
     NoSecretYet,
     /// The secret cannot be read.
@@ -86,9 +84,9 @@ pub enum AgreedError {
     /// The modules cannot be written.
     #[error("{}: {reason}", path.display())]
     Files {
-        /// Where.
+        /// The folder of the modules.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         reason: String,
     },
 }
@@ -105,24 +103,23 @@ impl AgreedError {
 }
 
 impl Agreed {
-    /// For a program that is started before every request of a log that begins at this time.
+    /// Returns the values for a program that starts before the first request of the log.
     #[must_use]
     pub fn at_the_beginning(keys_dir: PathBuf, genesis_ms: u64) -> Self {
         Self { keys_dir, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
     }
 
-    /// For one that goes on before this entry, at this time, with what earlier versions left, and
-    /// executes every request since.
+    /// Returns the values for a program that resumes with kept files before entry `next`, and
+    /// executes every request from there on.
     pub(super) fn resuming_at(self, next: Index, time: UnixMillis) -> Self {
         Self { start_seed: format!("entry {next}"), start_ms: time.0, ..self }
     }
 
-    /// The clock before the first request.
+    /// Returns the time of the clock before the first request.
     pub(super) fn start_time(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.start_ms)
     }
 
-    /// Reads the secret.
     pub(super) fn secret(&self) -> Result<CommonSecret, AgreedError> {
         CommonSecret::read(&self.keys_dir).map_err(|error| match error {
             KeyError::Missing { .. } => AgreedError::NoSecretYet,
@@ -130,11 +127,11 @@ impl Agreed {
         })
     }
 
-    /// Writes the modules into a folder that the program may read, and nobody else; tells how to
-    /// start the program so that it loads them.
+    /// Writes the modules into a folder that only the program may read. Returns how to start the
+    /// program so that it loads them.
     ///
     /// # Errors
-    /// [`AgreedError`]. Without these values it would disagree with the others, and must not start.
+    /// [`AgreedError`]. The program must not start then, because it would disagree with the others.
     pub fn prepare(&self, folder: &Path, command: &str) -> Result<PreparedCommand, AgreedError> {
         let secret = self.secret()?;
         write_modules(folder, &secret).map_err(|error| AgreedError::Files {
@@ -166,7 +163,7 @@ impl Agreed {
 
 fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
     if folder.to_string_lossy().contains(':') {
-        // `PYTHONPATH` is a list with colons, and knows no way to write one.
+        // `PYTHONPATH` is separated by colons, and cannot escape one.
         return Err(io::Error::other("Python takes no folder with a colon in its path"));
     }
     match fs::remove_dir_all(folder) {
@@ -185,14 +182,14 @@ fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
     file.write_all(secret.as_bytes())
 }
 
-/// The order of Python's sets. With a number that everybody knows, a client could choose keys that
-/// slow dictionaries down.
+/// Returns the seed that determines the order of Python's sets. If it were public, a client could
+/// choose keys that make dictionaries slow.
 fn hash_seed(secret: &CommonSecret) -> u32 {
     let [a, b, c, d, ..] = derive(secret, "order of sets");
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// Each purpose has a value of its own, which tells nothing of the secret or of another.
+/// Derives a value for one purpose. It reveals neither the secret nor other derived values.
 fn derive(secret: &CommonSecret, purpose: &str) -> [u8; 32] {
     let hash = Sha256::new_with_prefix("quorate-agreed/1 ").chain_update(secret.bytes());
     hash.chain_update(purpose).finalize().into()
@@ -202,13 +199,13 @@ fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// A path as Node reads it in `NODE_OPTIONS`.
+/// Quotes a path for `NODE_OPTIONS`.
 fn quote_for_node(path: &str) -> String {
     format!("\"{}\"", path.replace('\\', r"\\").replace('"', "\\\""))
 }
 
-/// The command line, with a value put in front of what it sets a variable to: the shell joins texts
-/// that follow each other, whatever quotes they stand in.
+/// Prepends `value` to each assignment to the variable `name` in a command line. This works because
+/// the shell joins adjacent strings, however they are quoted.
 fn prepend_to_variable(command: &str, name: &str, value: &str, separator: &str) -> String {
     let (mut result, mut rest) = (String::new(), command);
     let assignment = format!("{name}=");
@@ -231,7 +228,7 @@ mod tests {
     use quorate_crypto::Share;
     use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
-    /// A folder of keys with a secret, and what says so.
+    /// Creates a key folder with a secret, and values that refer to it.
     fn agreed() -> (tempfile::TempDir, Agreed) {
         let keys_dir = tempfile::tempdir().unwrap();
         CommonSecret::of([&Share::generate().unwrap()]).create(keys_dir.path()).unwrap();
@@ -242,7 +239,7 @@ mod tests {
         )
     }
 
-    /// What a command line prints in the environment that it is prepared for.
+    /// Prepares and runs a command line, and returns its output.
     fn output_of(folder: &Path, command: &str) -> String {
         let (_keys, agreed) = agreed();
         let PreparedCommand { command, variables } = agreed.prepare(folder, command).unwrap();
@@ -273,7 +270,7 @@ mod tests {
     #[test]
     fn the_programs_secret_is_private_and_differs_from_the_replicas_secret() {
         let (folder, (keys_dir, agreed)) = (tempfile::tempdir().unwrap(), agreed());
-        // A start after another finds what that one left.
+        // The second start finds the files of the first.
         for _ in 0..2 {
             agreed.prepare(folder.path(), "").unwrap();
         }

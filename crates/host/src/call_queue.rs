@@ -1,4 +1,4 @@
-//! Calls that wait for the instance, and where answers go.
+//! Holds the calls that wait for the instance, and passes their answers to the driver.
 
 use super::worker::{AnswerCallback, DriverGone};
 use quorate_types::{Call, Index, Response, Slot, UnixMillis};
@@ -11,24 +11,24 @@ use tokio::{
 /// How long a call waits for an instance that is being restored.
 const CALL_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// What the driver asks for.
+/// A message from the driver to the host's thread.
 #[derive(Debug)]
 pub(super) enum Work {
-    /// Execute these.
+    /// The instance must execute these calls.
     Call { slot: Slot, calls: Arc<Vec<Call>> },
-    /// It is known whether the instance kept up with what was agreed on.
+    /// The replicas agreed on a slot. `kept_up` says whether the instance gave the agreed answers.
     Agreed { slot: Slot, kept_up: bool },
-    /// Look into the log, which has grown.
+    /// The log has grown.
     LogGrew,
     /// The replica lost its disk.
     DiskLost,
 }
 
-/// See the module.
+/// The receiving end of the driver's messages. It holds the calls of at most one slot.
 pub(super) struct CallQueue {
     work: Receiver<Work>,
     pending: Option<PendingCalls>,
-    /// The last that was told; what was told before, the log says too.
+    /// The latest agreement. Earlier ones can be read from the log.
     agreed: Option<(Slot, bool)>,
     is_disk_lost: bool,
     on_answers: AnswerCallback,
@@ -45,15 +45,15 @@ impl CallQueue {
         Self { work, pending: None, agreed: None, is_disk_lost: false, on_answers }
     }
 
-    /// Waits for what comes next.
+    /// Waits for the driver's next message.
     pub(super) async fn next(&mut self) -> Result<(), DriverGone> {
         let work = self.work.recv().await.ok_or(DriverGone)?;
         self.handle(work);
         Ok(())
     }
 
-    /// Waits for what comes next, or for the end of the patience with the call that waits, if there
-    /// is to be one.
+    /// Waits for the driver's next message. With `has_deadline`, gives up on the pending calls if
+    /// their deadline comes first.
     pub(super) async fn next_or_give_up(&mut self, has_deadline: bool) -> Result<(), DriverGone> {
         let deadline = self.pending.as_ref().map(|pending| pending.deadline);
         let Some(deadline) = deadline.filter(|_| has_deadline) else {
@@ -69,7 +69,7 @@ impl CallQueue {
     fn handle(&mut self, work: Work) {
         match work {
             Work::Call { slot, calls } => {
-                // The slot before was agreed on without this instance.
+                // The replicas agreed on the previous slot without this instance.
                 self.give_up();
                 self.pending =
                     Some(PendingCalls { slot, calls, deadline: Instant::now() + CALL_WAIT_MAX });
@@ -80,37 +80,36 @@ impl CallQueue {
         }
     }
 
-    /// The slot that was agreed on last, and whether the instance kept up, if that is news.
+    /// Takes the latest agreed slot, and whether the instance kept up in it.
     pub(super) fn take_agreed(&mut self) -> Option<(Slot, bool)> {
         self.agreed.take()
     }
 
-    /// Whether the replica lost its disk, if that is news.
+    /// Returns whether the replica has lost its disk since the last check.
     pub(super) fn take_disk_lost(&mut self) -> bool {
         std::mem::take(&mut self.is_disk_lost)
     }
 
-    /// The place of the first call that waits.
+    /// Returns the position of the first pending call.
     pub(super) fn first_index(&self) -> Option<Index> {
         self.pending.as_ref()?.calls.first().map(|call| call.index)
     }
 
-    /// Whether no call waits, and none is on its way.
+    /// Returns whether no call is pending and no message is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_none() && self.work.is_empty()
     }
 
-    /// The agreed time of the calls that wait.
+    /// Returns the agreed time of the pending calls.
     pub(super) fn time(&self) -> Option<UnixMillis> {
         self.pending.as_ref()?.calls.first().map(|call| call.time)
     }
 
-    /// Takes the calls that wait.
     pub(super) fn take(&mut self) -> Option<(Slot, Arc<Vec<Call>>)> {
         self.pending.take().map(|pending| (pending.slot, pending.calls))
     }
 
-    /// Leaves the calls that wait without answers.
+    /// Reports that the pending calls have no answers.
     pub(super) fn give_up(&mut self) {
         if let Some((slot, calls)) = self.take() {
             self.answer(slot, vec![None; calls.len()]);

@@ -1,5 +1,5 @@
-//! Answers that come compressed though the instance was told that nobody takes them so. Exchanges
-//! cover plain contents.
+//! Decompresses responses that the instance compressed despite `Accept-Encoding: identity`. Proofs
+//! cover uncompressed bodies.
 
 use bytes::Bytes;
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
@@ -8,7 +8,7 @@ use quorate_gateway::unpack;
 use quorate_proof::ChainRules;
 use std::io;
 
-/// How a content is packed.
+/// The `Content-Encoding` of a response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ContentCoding {
     Identity,
@@ -17,8 +17,8 @@ pub(super) enum ContentCoding {
 }
 
 impl ContentCoding {
-    /// The coding of an answer; `None` for one that is not unpacked here. By the first rules none
-    /// is.
+    /// Returns the coding of a response, or `None` if it is not supported. Under rules V1, only
+    /// `identity` is supported.
     pub(super) fn of(headers: &HeaderMap, chain: ChainRules) -> Option<Self> {
         let mut coding = Self::Identity;
         let values = headers.get_all(CONTENT_ENCODING);
@@ -34,13 +34,13 @@ impl ContentCoding {
         Some(coding)
     }
 
-    /// The plain content; `None` for one of more than `most` bytes.
+    /// Returns the decoded body, or `None` if decompressing it exceeds `bytes_max`.
     pub(super) fn decode(self, body: Bytes, bytes_max: usize) -> io::Result<Option<Bytes>> {
         match self {
             _ if body.is_empty() => Ok(Some(body)),
             Self::Identity => Ok(Some(body)),
             Self::Gzip => unpack(MultiGzDecoder::new(&body[..]), bytes_max),
-            // Some servers leave out the frame that the name stands for.
+            // Some servers omit the zlib wrapper that `deflate` requires.
             Self::Deflate => unpack(ZlibDecoder::new(&body[..]), bytes_max)
                 .or_else(|_| unpack(DeflateDecoder::new(&body[..]), bytes_max)),
         }

@@ -1,4 +1,4 @@
-//! One connection to the instance.
+//! HTTP/1.1 connections to the instance.
 
 use super::instance::NoAnswer;
 use bytes::{Bytes, BytesMut};
@@ -17,14 +17,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// How long a connection may lie idle and still be used: less than after what servers close one,
-/// since a request that meets a closing connection counts as one that may have been executed.
+/// How long a connection may be idle and still be reused. It is below the idle timeouts of servers,
+/// because a request that meets a closing connection counts as possibly executed.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// The head of an answer, in bytes, at most: more than any exchange holds.
+/// The maximum size of a response head. No exchange can hold that much.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 
-/// See the module. Closed when it is dropped.
+/// A connection to the instance. Dropping it closes it.
 #[derive(Debug)]
 pub(super) struct Connection {
     sender: SendRequest<Full<Bytes>>,
@@ -33,13 +33,13 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// The old line if it can still be used, else a new one, or the reason why there is none.
+    /// Returns the old connection if it is reusable, and otherwise opens a new one.
     pub(super) async fn reuse_or_open(
         old: Option<Self>,
         endpoint: &Endpoint,
         deadline: Instant,
     ) -> Result<Self, String> {
-        // Lets the connection see whether the instance has closed it.
+        // Lets the connection's task notice whether the instance has closed it.
         yield_now().await;
         if let Some(connection) = old.filter(|connection| connection.is_reusable()) {
             return Ok(connection);
@@ -49,7 +49,7 @@ impl Connection {
             .unwrap_or_else(|_| Err("it takes no connection in time".to_owned()))
     }
 
-    /// Whether a call would go over this very connection.
+    /// Returns whether the next call would use this connection.
     pub(super) fn is_reusable(&self) -> bool {
         !self.sender.is_closed() && self.sender.is_ready() && self.last_used.elapsed() < IDLE_MAX
     }
@@ -65,14 +65,14 @@ impl Connection {
             .map_err(|error| root_cause(&error))?;
         let mut task = JoinSet::new();
         task.spawn(async move {
-            // Whoever waits for an answer is told the error, too.
+            // The task that waits for a response gets the error too.
             let _ = connection.await;
         });
         sender.ready().await.map_err(|error| root_cause(&error))?;
         Ok(Self { sender, last_used: Instant::now(), _task: task })
     }
 
-    /// Sends a message; gives it back when nothing of it was written.
+    /// Sends a request. Returns it as the inner error if none of it was written.
     pub(super) async fn send(
         &mut self,
         request: http::Request<Full<Bytes>>,
@@ -89,23 +89,23 @@ impl Connection {
     }
 }
 
-/// What an instance said to its own replica.
+/// The response to [`fetch`].
 #[derive(Debug)]
 pub(super) struct Fetched {
     pub(super) status: StatusCode,
-    /// Empty where it said none.
+    /// Empty if the header is missing.
     pub(super) content_type: String,
-    /// `None` for one that is too long.
+    /// `None` if the body is too long.
     pub(super) body: Option<Bytes>,
 }
 
-/// Sends a `POST` without content, on a connection of its own, and tells the answer's status.
+/// Sends a `POST` without a body on a new connection, and returns the status.
 pub(super) async fn post(url: &Url) -> Result<StatusCode, NoAnswer> {
     let (_connection, response) = send(Method::POST, url, "", Bytes::new()).await?;
     Ok(response.status())
 }
 
-/// Fetches what a URL holds, on a connection of its own.
+/// Sends a `GET` on a new connection.
 pub(super) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnswer> {
     let (_connection, response) = send(Method::GET, url, "", Bytes::new()).await?;
     let (head, incoming) = response.into_parts();
@@ -115,7 +115,7 @@ pub(super) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnsw
     Ok(Fetched { status: head.status, content_type: content_type.to_owned(), body })
 }
 
-/// Sends a `PUT`, on a connection of its own, and tells the answer's status.
+/// Sends a `PUT` on a new connection, and returns the status.
 pub(super) async fn put(
     url: &Url,
     content_type: &str,
@@ -151,7 +151,7 @@ async fn send(
     }
 }
 
-/// A content, read whole; `None` when it is too long.
+/// Reads a whole body. Returns `None` if it is longer than `bytes_max`.
 pub(super) async fn read_body(
     mut incoming: Incoming,
     bytes_max: usize,
@@ -167,7 +167,7 @@ pub(super) async fn read_body(
     Ok(Some(body.freeze()))
 }
 
-/// The innermost reason: what a person can act on.
+/// Returns the innermost source of an error, which is the one that an operator can act on.
 pub(super) fn root_cause(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(inner) = innermost.source() {

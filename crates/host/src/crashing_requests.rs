@@ -1,19 +1,19 @@
-//! Requests that an instance does not survive when it executes the log again.
+//! Remembers the requests that crash the instance during a replay.
 //!
-//! One that ended all instances has no answer in the log, and is not executed again. One that ended
-//! this instance alone has, and would end it each time. A read is then left out. A write is a
-//! difference from the log, and is left out only if operators accept that.
+//! A request that crashed all instances has no answer in the log, and is not replayed. One that
+//! crashed only this instance has an answer, and would crash it in every replay. If it is a read,
+//! it is skipped. A write is a difference from the log, and is skipped only if operators accept it.
 
 use quorate_types::Index;
 use std::collections::BTreeSet;
 
-/// How often an instance may fail at a request that is needed, before that is left out.
+/// How many times in a row the instance may fail at a request before that is skipped.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// How many requests are left out, at most.
+/// The maximum number of skipped requests.
 const SKIPPED_MAX: usize = 1_000;
 
-/// See the module.
+/// The request that failed last with its number of failures, and the requests to skip.
 #[derive(Debug, Default)]
 pub(super) struct CrashingRequests {
     last: Option<(Index, u32)>,
@@ -21,7 +21,6 @@ pub(super) struct CrashingRequests {
 }
 
 impl CrashingRequests {
-    /// Counts a failure at a request.
     pub(super) fn count_failure(&mut self, index: Index) {
         let failures = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
         self.last = Some((index, failures + 1));
@@ -30,7 +29,7 @@ impl CrashingRequests {
         }
     }
 
-    /// Whether a request has failed often enough to be left out.
+    /// Returns whether a request has failed often enough to be skipped.
     pub(super) fn is_skipped(&self, index: Index) -> bool {
         self.skipped.contains(&index)
     }

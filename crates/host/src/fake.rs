@@ -1,5 +1,4 @@
-//! An instance of a service for tests: it hears requests, and answers with the bytes that it is
-//! told to.
+//! A service instance for tests. It records requests, and replies with bytes that a test chooses.
 
 use std::sync::{Arc, Mutex};
 use tokio::{
@@ -7,10 +6,10 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// What a fake does with a request.
+/// What a fake instance does with a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Behaviour {
-    /// Writes these bytes, and goes on.
+    /// Writes these bytes, and keeps the connection open.
     Reply(Vec<u8>),
     /// Writes these bytes, and closes the connection.
     ReplyAndClose(Vec<u8>),
@@ -18,14 +17,14 @@ pub(crate) enum Behaviour {
     Hang,
 }
 
-/// The requests that a fake heard, each as it came, and how many connections it had.
+/// The raw requests that a fake instance received, and the number of its connections.
 #[derive(Debug, Default)]
 pub(crate) struct Received {
     pub(crate) requests: Vec<String>,
     pub(crate) connections: usize,
 }
 
-/// See the module.
+/// A running fake instance.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeInstance {
     pub(crate) address: String,
@@ -33,14 +32,14 @@ pub(crate) struct FakeInstance {
 }
 
 impl FakeInstance {
-    /// Listens; `behaviour` is told the request, and how many came before it.
+    /// Listens on a free port. `behaviour` gets each request and the number of earlier ones.
     pub(crate) async fn start(
         behaviour: impl Fn(&str, usize) -> Behaviour + Send + Sync + 'static,
     ) -> Self {
         Self::start_at("127.0.0.1:0", behaviour).await
     }
 
-    /// The same at a certain address.
+    /// Like [`Self::start`], at a given address.
     pub(crate) async fn start_at(
         address: &str,
         behaviour: impl Fn(&str, usize) -> Behaviour + Send + Sync + 'static,
@@ -59,7 +58,7 @@ impl FakeInstance {
         Self { address, received }
     }
 
-    /// The first lines of all requests heard.
+    /// Returns the first line of each received request.
     pub(crate) fn request_lines(&self) -> Vec<String> {
         let received = self.received.lock().unwrap();
         received
@@ -112,7 +111,7 @@ async fn read_request(socket: &mut TcpStream) -> Option<String> {
     }
 }
 
-/// An answer with a content.
+/// Returns a 200 response with this body.
 pub(crate) fn ok(body: &str) -> Vec<u8> {
     let length = body.len();
     format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\n\r\n{body}")

@@ -1,4 +1,4 @@
-//! What operators are told about a replay that differs from the log. This file does no I/O.
+//! Describes to operators how a replay differs from the log. This file does no I/O.
 
 use quorate_gateway::DifferenceStatus;
 use quorate_replica::difference::{Difference, Parts};
@@ -14,15 +14,15 @@ const DETAILS_MAX: usize = 100;
 /// How many methods of later differences are named.
 const METHODS_MAX: usize = 16;
 
-/// The first difference of a replay that is not accepted, and what else is known.
+/// A replay's first difference that is not accepted, and the progress of resolving it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct ReplayFindings {
     pub(super) first: Difference,
     pub(super) later: LaterDifferences,
-    /// How many attempts have failed, and whether no further one follows.
+    /// The number of failed attempts, and whether the host has stopped trying.
     pub(super) attempts: u32,
     pub(super) is_stopped: bool,
-    /// The operators who accept the first difference, by the log before entry `checked`.
+    /// The operators who accept the first difference, according to the log before `checked_before`.
     pub(super) accepted_by: Vec<ReplicaId>,
     pub(super) checked_before: Index,
     /// How many operators must accept it.
@@ -73,7 +73,7 @@ impl ReplayFindings {
         }
     }
 
-    /// The command that accepts all differences found.
+    /// Returns the command that accepts all differences found.
     fn accept_command(&self) -> String {
         let (entry, parts) = (self.first.entry, self.first.parts | self.later.parts);
         let methods: Vec<_> = self.later.methods.iter().map(String::as_str).collect();
@@ -84,7 +84,7 @@ impl ReplayFindings {
         format!("quorate accept-difference --entry {entry} --differs {parts}{later}")
     }
 
-    /// The text of [`DETAILS_FILE`].
+    /// Returns the text of [`DETAILS_FILE`].
     pub(super) fn details(&self) -> String {
         detail_line(&self.first) + &self.later.details.concat()
     }

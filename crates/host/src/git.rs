@@ -1,21 +1,21 @@
-//! One form of what Git's servers answer.
+//! Normalizes the responses of Git servers.
 //!
-//! They send packs and messages in packets that are as long as what a pipe held at that moment, and
-//! tell their progress by the clock. So instances with the same repository answer otherwise each
-//! time. Here packets are filled, and progress is left out. See `gitprotocol-common` and
-//! `gitprotocol-pack`, "side-band".
+//! A server sends packs and messages in packets whose size depends on what a pipe held at that
+//! moment, and it reports progress by the clock. So instances with the same repository answer
+//! differently. This module fills the packets and drops the progress lines. See
+//! `gitprotocol-common`, and "side-band" in `gitprotocol-pack`.
 
 use bytes::Bytes;
 use quorate_types::Request;
 
-/// The longest packet with its length, which stands in four digits.
+/// The maximum size of a packet, including its four digits of length.
 const PACKET_MAX: usize = 65_520;
 
-/// The bands, by the first byte of a packet.
+/// The side-band channels. The first byte of a packet's payload names one.
 const DATA: u8 = 1;
 const MESSAGES: u8 = 2;
 
-/// Whether an answer to this request may be put into packets of the usual length.
+/// Returns whether the response to this request may use packets of the maximum size.
 pub(super) fn can_repack(request: &Request, content_type: &str) -> bool {
     let is_git = content_type.starts_with("application/x-git-");
     let contains = |word: &[u8]| request.body.windows(word.len()).take(4096).any(|it| it == word);
@@ -24,7 +24,7 @@ pub(super) fn can_repack(request: &Request, content_type: &str) -> bool {
         && (contains(b"side-band-64k") || contains(b"command="))
 }
 
-/// The same answer in its one form; `None` where it is not made of packets.
+/// Returns the normalized body, or `None` if it does not consist of packets.
 pub(super) fn repack(body: &[u8]) -> Option<Bytes> {
     let mut out = Vec::with_capacity(body.len());
     let (mut data, mut messages) = (Vec::new(), Vec::new());
@@ -32,7 +32,7 @@ pub(super) fn repack(body: &[u8]) -> Option<Bytes> {
     while !rest.is_empty() {
         let (digits, _) = rest.split_first_chunk::<4>()?;
         let length = usize::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-        // Lengths below four are marks without a content.
+        // Lengths below four denote special packets without a payload.
         let (packet, after) = rest.split_at_checked(length.max(4))?;
         rest = after;
         match packet.get(4) {
@@ -62,7 +62,7 @@ fn flush(out: &mut Vec<u8>, messages: &mut Vec<u8>, data: &mut Vec<u8>) {
     data.clear();
 }
 
-/// `Counting objects:  50% (1/2)`, and the line that follows the last of these.
+/// Matches lines such as `Counting objects: 50% (1/2)`, and the final line of such a series.
 fn is_progress(line: &[u8]) -> bool {
     let text = String::from_utf8_lossy(line);
     let text = text.trim_end();

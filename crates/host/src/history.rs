@@ -1,4 +1,4 @@
-//! The log, read as requests for an instance.
+//! Reads the log as a sequence of calls to an instance.
 
 use super::state_loss::StateLoss;
 use quorate_ledger::{Disk, LogReader};
@@ -7,12 +7,12 @@ use quorate_replica::{Rules, departure, entries::lacks_exchange, execute, was_ca
 use quorate_types::{Call, Exchange, Index, LogItem, Request, Response};
 use std::sync::Arc;
 
-/// The log, as requests for an instance.
+/// The calls that the instances have executed, read from the log.
 #[derive(Debug)]
 pub struct Past<D> {
     /// The log.
     pub reader: LogReader<D>,
-    /// By which the replicas make entries of answers.
+    /// The rules by which the replicas turn answers into entries.
     pub rules: Rules,
 }
 
@@ -21,14 +21,14 @@ impl<D: Disk> Past<D> {
         Index(self.reader.size())
     }
 
-    /// What the log holds at a place before its end.
+    /// Returns the item at a position before the end of the log.
     pub(super) fn item(&self, index: Index) -> Result<LogItem, StateLoss> {
         let item = self.reader.item(index).map_err(|error| StateLoss::Log(error.to_string()))?;
         let item = item.ok_or_else(|| StateLoss::Log("the entry is not there".to_owned()))?;
         if lacks_exchange(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
     }
 
-    /// What the instances executed at a place of the log, if anything, and what came of it.
+    /// Returns the call that the instances executed for an entry, if any, and its logged exchange.
     pub(super) fn call_at(
         &self,
         index: Index,
@@ -45,7 +45,7 @@ impl<D: Disk> Past<D> {
         Ok(Some((Call { index, time, seed, request }, exchange)))
     }
 
-    /// Whether an instance that gave this answer holds what the log leads to at a place.
+    /// Checks that an instance that gave this answer has the state that the log implies.
     pub(super) fn check_answer(
         &self,
         index: Index,
@@ -65,7 +65,7 @@ impl<D: Disk> Past<D> {
         }
     }
 
-    /// Whether the last request was executed by enough instances.
+    /// Returns whether enough instances executed the last request of the log.
     pub(super) fn is_last_answered(&self) -> bool {
         let last = self.end().0.checked_sub(1).map(Index);
         let recorded = last.and_then(|last| self.reader.exchange(last).ok().flatten().flatten());
@@ -73,7 +73,7 @@ impl<D: Disk> Past<D> {
     }
 }
 
-/// Whether a request changes nothing, by what its method means (RFC 9110, 9.2.1).
+/// Returns whether a request changes nothing, according to its method (RFC 9110, 9.2.1).
 pub(super) fn is_read_only(request: &Request) -> bool {
     matches!(request.method.as_str(), "GET" | "HEAD")
 }

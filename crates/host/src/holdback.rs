@@ -1,42 +1,43 @@
-//! Instances that come back one by one, while too few others answer.
+//! Holds back an instance that returns while too few others answer.
 //!
-//! What a lone instance executes counts as not executed, so it must be restored, and meanwhile the
-//! next one comes back alone: they would take turns for ever. So who was alone waits for others.
-//! All who wait begin with the same request: the first after a round moment of the agreed time.
-//! The moments lie further apart each time, since a long log takes long to be executed again.
+//! A request that a lone instance executes counts as not executed, so the instance must be
+//! restored. Meanwhile the next one returns alone, and they could take turns forever. So an
+//! instance that was alone waits until the agreed time reaches a multiple of an interval, and all
+//! waiting instances resume with the same request. The interval doubles each time, because a long
+//! log takes long to replay.
 
 use quorate_types::UnixMillis;
 
-/// How far apart the moments lie, in milliseconds, from the first time on to the last.
+/// The first and the longest interval.
 const INTERVAL_MS_MIN: u64 = 250;
 const INTERVAL_MS_MAX: u64 = INTERVAL_MS_MIN << 8;
 
-/// See the module.
+/// Decides when an instance that was alone executes requests again.
 #[derive(Debug, Default)]
 pub(super) struct Holdback {
-    /// How far apart the moments lie; 0 for an instance that was not alone.
+    /// The current interval, or 0 if the instance was not alone.
     interval_ms: u64,
-    /// When it begins, once it could.
+    /// The agreed time at which the instance resumes. The first request after a restore sets it.
     resume_ms: Option<u64>,
 }
 
 impl Holdback {
-    /// The instance executed what counts as not executed.
+    /// Doubles the interval, because the instance executed a request that counts as not executed.
     pub(super) fn back_off(&mut self) {
         self.interval_ms = (self.interval_ms * 2).clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX);
     }
 
-    /// Others answered as it did.
+    /// Ends the holdback, because other instances gave the same answer.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// It is to be restored, and begins later.
+    /// Discards the time to resume, because the instance must be restored first.
     pub(super) fn restart_wait(&mut self) {
         self.resume_ms = None;
     }
 
-    /// Whether a request of this time is left to others.
+    /// Returns whether the instance must leave a request with this agreed time to the others.
     pub(super) fn must_wait(&mut self, time: UnixMillis) -> bool {
         let Some(elapsed) = time.0.checked_rem(self.interval_ms) else { return false };
         time.0 < *self.resume_ms.get_or_insert(time.0.saturating_add(self.interval_ms - elapsed))

@@ -1,8 +1,8 @@
-//! One request and its answer, which goes on when nobody waits for it any longer.
+//! Tracks a request until its response arrives, even after its timeout.
 //!
-//! A program whose client hangs up goes on with the request all the same, and many programs do one
-//! thing at a time. So the answer to a request that only reads is awaited to its end, beyond the
-//! time that the request had: then the program is known to be free.
+//! A program keeps working on a request when its client disconnects, and many programs handle one
+//! request at a time. So the host awaits the response to a read even after the timeout. It then
+//! knows that the program is free.
 
 use super::{
     connection::{Connection, read_body},
@@ -26,44 +26,43 @@ use tokio::{
 };
 
 /// How much longer a request may take while the program still works on earlier ones. The client
-/// that waits for it waits no longer.
+/// does not wait any longer.
 const DELAY_MAX: Duration = Duration::from_secs(7);
 
-/// How long a program may give no sign of life while requests wait.
+/// The time without any response after which a program with overdue requests counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(12);
 
-/// How many requests whose time is over are awaited at once.
+/// The maximum number of overdue requests that are awaited at once.
 const OVERDUE_MAX: usize = 64;
 
-/// An answer that came.
+/// A response as the instance sent it.
 #[derive(Debug)]
 pub(super) struct RawResponse {
     pub(super) head: Parts,
-    /// None where it is longer than it may be, or was not to be read.
+    /// `None` if the body is too long or was not wanted.
     pub(super) body: Option<Bytes>,
-    /// For the next request, where nothing is left on it.
+    /// The connection, if the response was read completely so that it can be reused.
     pub(super) connection: Option<Connection>,
 }
 
-/// See the module. It ends when it is dropped.
+/// A request that is being sent or answered. Dropping it cancels it.
 pub(super) struct InFlightRequest {
     answer: Pin<Box<dyn Future<Output = Result<RawResponse, NoAnswer>> + Send>>,
-    /// Whether the answer began.
+    /// Whether the response head has arrived.
     has_begun: Arc<AtomicBool>,
 }
 
-/// How an exchange is read.
+/// How to read a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadOptions {
-    /// Whether an answer's content is wanted.
+    /// Decides from the head whether to read the body.
     pub(super) wants_body: fn(&Parts) -> bool,
-    /// The longest content, in bytes.
+    /// The maximum size of the body.
     pub(super) bytes_max: usize,
 }
 
 impl InFlightRequest {
-    /// Sends a request over a connection, or over a new one where the old one turns out to be
-    /// closed and took nothing of it.
+    /// Sends a request. Reconnects if the connection was closed before anything was written.
     pub(super) fn start(
         connection: Connection,
         endpoint: Endpoint,
@@ -77,7 +76,7 @@ impl InFlightRequest {
             let mut connection = connection;
             let response = match connection.send(request).await? {
                 Ok(response) => response,
-                // Nothing of it was written, so that this is the first time it is sent.
+                // Nothing was written, so the instance cannot get the request twice.
                 Err(unsent) => {
                     let fresh = Connection::reuse_or_open(None, &endpoint, deadline).await;
                     connection = fresh.map_err(NoAnswer::Unreachable)?;
@@ -92,7 +91,7 @@ impl InFlightRequest {
                 return Ok(RawResponse { head, body: None, connection: None });
             }
             let body = read_body(incoming, options.bytes_max).await?;
-            // What is left of a content that is too long is not worth reading.
+            // The rest of a body that is too long is not worth reading.
             let connection = body.is_some().then_some(connection);
             Ok(RawResponse { head, body, connection })
         });
@@ -100,19 +99,19 @@ impl InFlightRequest {
     }
 }
 
-/// Requests whose time is over, and on which the program still works.
+/// The requests that have timed out, and on which the program still works.
 #[derive(Debug, Default)]
 pub(super) struct OverdueRequests {
     requests: JoinSet<bool>,
-    /// Since when the program gave no sign of life.
+    /// The time of the first timeout since the program last responded.
     silent_since: Option<Instant>,
-    /// Whether it was seen to do several things at a time.
+    /// Whether the program has been seen to handle several requests at once.
     is_concurrent: bool,
 }
 
 impl OverdueRequests {
-    /// Waits for an answer, for as long as a request has. Time that the program spends on earlier
-    /// requests does not count, within bounds.
+    /// Waits up to `timeout` for a response. Time that the program spends on earlier requests does
+    /// not count, up to [`DELAY_MAX`].
     pub(super) async fn wait(
         &mut self,
         request: &mut InFlightRequest,
@@ -125,7 +124,7 @@ impl OverdueRequests {
             let is_free = !has_others || self.is_concurrent;
             tokio::select! {
                 biased;
-                // First, so that one after the other is not taken for both at a time.
+                // This branch comes first, so that consecutive responses do not look concurrent.
                 Some(ended) = self.requests.join_next(), if has_others => {
                     if ended.unwrap_or(false) {
                         self.silent_since = None;
@@ -147,21 +146,21 @@ impl OverdueRequests {
         }
     }
 
-    /// Lets the program finish a request that only reads. Where the answer began, as a stream of
-    /// events does, the program sees that nobody reads it and is free.
+    /// Lets the program finish a read. If the response has begun, as with an event stream, the
+    /// request is dropped: the program notices the closed connection and is free.
     pub(super) fn let_finish(&mut self, request: InFlightRequest) {
         if !request.has_begun.load(Relaxed) && self.requests.len() < OVERDUE_MAX {
             self.requests.spawn(async move { timeout(STUCK_AFTER, request.answer).await.is_ok() });
         }
     }
 
-    /// The program is another one now, or was started anew.
+    /// Forgets all requests, because the program was replaced or restarted.
     pub(super) fn clear(&mut self) {
         self.requests = JoinSet::new();
         self.silent_since = None;
     }
 
-    /// Whether the program gives no sign of life any more.
+    /// Returns whether the program has stopped responding.
     pub(super) fn is_stuck(&self) -> bool {
         self.silent_since.is_some_and(|since| since.elapsed() > STUCK_AFTER)
     }

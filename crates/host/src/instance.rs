@@ -1,13 +1,12 @@
-//! This replica's instance of the service, spoken to in HTTP/1.1.
+//! Calls this replica's instance of the service over HTTP/1.1.
 //!
-//! One call at a time, each within its time, none of them twice: a request that the instance may
-//! have read is never sent again, since it may have been executed. A connection is used again while
-//! it is fresh; one that the instance closed meanwhile is replaced as long as nothing was written
-//! to it.
+//! Calls run one at a time, each with a timeout. A request that the instance may have read is never
+//! sent again, because it may have been executed. A recently used connection is reused. If the
+//! instance has closed it and nothing was written to it, a new one replaces it.
 //!
-//! The instance sees the covered parts of the request and what all replicas agreed on about it. Of
-//! its answer only the covered parts are kept. What no proof can cover is still an answer: the
-//! replica says so in its place, the same at all replicas, and the instances stay in step.
+//! The instance sees only the covered parts of the request, and the agreed values. Only the covered
+//! parts of its response are kept. A response that no proof can cover still counts as an answer:
+//! all replicas replace it with the same error, and the instances stay in step.
 
 use super::{
     coding::ContentCoding,
@@ -28,39 +27,39 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::time::Instant;
 
-/// A status that no exchange holds, so that the replica puts its own word in the answer's place.
+/// A status that no exchange can hold, so the replica replaces the response with its own error.
 const UNCOVERABLE: u16 = 0;
 
-/// How much longer than the first time a request may take that is executed again.
+/// How many times the call timeout a replayed request may take.
 pub(super) const REPLAY_TIMEOUT_FACTOR: u32 = 10;
 
-/// How an instance is called. But for the time, equal at all replicas.
+/// The rules for calling an instance. Except for the timeout, they are equal at all replicas.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// NAME, which the instance sees as its host unless a client used another public URL.
+    /// The service's name. The instance sees it as `Host`, unless a client used another public URL.
     pub authority: String,
-    /// The URLs under which clients reach the service, the usual one first. Where there are none,
-    /// what the order says is believed.
+    /// The URLs at which clients reach the service, the default first. If the list is empty, the
+    /// URL in the ordered request is trusted.
     pub public_urls: Vec<PublicUrl>,
-    /// The rules of the chain, which decide what passes.
+    /// The rules of the chain, which decide which headers pass.
     pub chain: ChainRules,
-    /// The service's own extra fields.
+    /// The additional headers that the service's proofs cover.
     pub coverage: Coverage,
-    /// Fields that are dropped all the same, in lower case.
+    /// The response headers that are always dropped, in lower case.
     pub volatile: Vec<String>,
-    /// Whether JSON contents are put into one spelling.
+    /// Whether JSON bodies are canonicalized.
     pub canonical_json: bool,
-    /// The longest content of an answer, in bytes.
+    /// The maximum size of a response body, in bytes.
     pub body_max: usize,
     /// How long one call may take.
     pub call_timeout: Duration,
-    /// Paths of the instance that are the replica's own, and no client's.
+    /// The paths of the instance that only the replica may call.
     pub own_paths: Vec<String>,
 }
 
 impl Rules {
-    /// The URL that the client used, by what the order says; the usual one where that is none of
-    /// the service's. By the first rules instances are told nothing but NAME.
+    /// Returns the URL that the client used according to the ordered request, or the default URL if
+    /// that is not one of the service's. Under rules V1, instances get only the service's name.
     fn client_url(&self, request: &Request) -> Option<PublicUrl> {
         if self.chain == ChainRules::V1 {
             return None;
@@ -72,19 +71,19 @@ impl Rules {
     }
 }
 
-/// Why an instance gave no answer.
+/// The reason why an instance gave no answer.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum NoAnswer {
-    /// No connection: nothing was sent.
+    /// There is no connection, so nothing was sent.
     #[error("the instance cannot be reached: {0}")]
     Unreachable(String),
-    /// The answer was not whole in time.
+    /// The response was not complete in time.
     #[error("the instance gave no answer within {} ms", .0.as_millis())]
     TimedOut(Duration),
-    /// The connection ended before the answer did.
+    /// The connection ended before the response was complete.
     #[error("the instance broke the connection off: {0}")]
     Broken(String),
-    /// What came is not HTTP.
+    /// The response is not HTTP.
     #[error("the instance answered with something that is not HTTP: {0}")]
     Garbage(String),
 }
@@ -101,7 +100,7 @@ impl NoAnswer {
         }
     }
 
-    /// Whether the instance may have seen the request.
+    /// Returns whether the instance may have received the request.
     pub(crate) fn may_have_arrived(&self) -> bool {
         !matches!(self, Self::Unreachable(_))
     }
@@ -114,41 +113,41 @@ impl From<hyper::Error> for NoAnswer {
     }
 }
 
-/// See the module.
+/// The HTTP client for this replica's instance of the service.
 #[derive(Debug)]
 pub struct ServiceInstance {
     endpoint: Endpoint,
     rules: Rules,
-    /// A content of one byte too many, which stands for every content that is too long.
+    /// A body that is one byte too long. It replaces every body that is too long.
     too_long: Bytes,
     connection: Option<Connection>,
     overdue: OverdueRequests,
 }
 
 impl ServiceInstance {
-    /// An instance to which nothing was said yet.
+    /// Creates a client. It connects at the first call.
     #[must_use]
     pub fn new(endpoint: Endpoint, rules: Rules) -> Self {
         let too_long = vec![0; rules.body_max.saturating_add(1)].into();
         Self { endpoint, rules, too_long, connection: None, overdue: OverdueRequests::default() }
     }
 
-    /// Has the instance execute one request.
+    /// Makes the instance execute one request.
     ///
     /// # Errors
-    /// [`NoAnswer`]: what the instance holds may be unknown then.
+    /// [`NoAnswer`]. The instance's state may be unknown then.
     pub async fn call(&mut self, call: &Call) -> Result<Response, NoAnswer> {
         self.call_with_timeout(call, self.rules.call_timeout).await
     }
 
-    /// Has the instance execute a request that instances answered before. Nobody waits for it, and
-    /// all instances of a machine may do so at the same time: it has longer.
+    /// Replays a request of the log. The timeout is longer, because no client waits, and all
+    /// instances on a machine may replay at the same time.
     pub(super) async fn replay(&mut self, call: &Call) -> Result<Response, NoAnswer> {
         self.call_with_timeout(call, self.rules.call_timeout.saturating_mul(REPLAY_TIMEOUT_FACTOR))
             .await
     }
 
-    /// Has the instance execute a request of layer 2, within so many times its usual time.
+    /// Makes the instance execute a request of layer 2, within a multiple of the call timeout.
     pub(super) async fn call_for_layer2(
         &mut self,
         call: &Call,
@@ -176,7 +175,7 @@ impl ServiceInstance {
         };
         let only_reads = matches!(*message.method(), Method::GET | Method::HEAD);
         let is_head = message.method() == Method::HEAD;
-        // A line that is not put back is closed, also when the time is over.
+        // The connection is closed unless it is put back, so a timeout closes it too.
         let connection = self.connection.take();
         let deadline = Instant::now() + timeout;
         let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline)
@@ -199,7 +198,7 @@ impl ServiceInstance {
         };
         self.connection = connection;
         if coding != ContentCoding::Identity {
-            // It is the length of what is not passed on.
+            // This is the length of the compressed body.
             head.headers.remove(header::CONTENT_LENGTH);
         }
         let has_body = !is_head && !matches!(head.status.as_u16(), 204 | 304);
@@ -217,36 +216,36 @@ impl ServiceInstance {
         })
     }
 
-    /// Whether the instance gives no sign of life any more.
+    /// Returns whether the instance has stopped responding.
     pub(super) fn is_stuck(&self) -> bool {
         self.overdue.is_stuck()
     }
 
-    /// A content that is too long, for the replica to refuse.
+    /// Returns a body that the replica will refuse as too long.
     pub(crate) fn too_long_body(&self) -> Bytes {
         self.too_long.clone()
     }
 
-    /// The sockets that listen where the next call would have to connect anew; `None` where it
-    /// would not, or where none can be seen.
+    /// Returns the sockets that listen on the instance's port. Returns `None` if none is visible,
+    /// or if the next call would reuse the connection.
     pub(super) fn listeners(&self) -> Option<Vec<u64>> {
         let is_connected = self.connection.as_ref().is_some_and(Connection::is_reusable);
         if is_connected { None } else { listeners(&self.endpoint) }
     }
 
-    /// The instance listens elsewhere from now on.
+    /// Sends all further calls to another endpoint.
     pub(super) fn set_endpoint(&mut self, endpoint: Endpoint) {
         self.disconnect();
         self.endpoint = endpoint;
     }
 
-    /// Closes the connection.
+    /// Closes the connection, and forgets overdue requests.
     pub(crate) fn disconnect(&mut self) {
         self.connection = None;
         self.overdue.clear();
     }
 
-    /// What says the same in many ways, by chance or by the clock.
+    /// Removes differences that only timing causes from a Git response.
     fn normalize_body(&self, request: &Request, head: &Parts, body: Bytes) -> Bytes {
         let content_type = head.headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
         let can_repack = self.rules.chain >= ChainRules::V2
@@ -255,14 +254,14 @@ impl ServiceInstance {
         repacked.unwrap_or(body)
     }
 
-    /// The covered parts of an answer.
+    /// Returns the covered parts of a response.
     fn covered_response(&self, head: &Parts, body: Bytes) -> Response {
         let mut response = Response { status: head.status.as_u16(), fields: Vec::new(), body };
         let is_json = head.headers.get(header::CONTENT_TYPE).is_some_and(is_json);
         let canonicalize = self.rules.canonical_json && is_json;
         let is_kept = |name: &str| {
             let dropped = self.rules.volatile.iter().any(|volatile| volatile == name);
-            // A GET's content has another length once it is spelled anew.
+            // Canonicalizing changes the length of the body.
             !dropped && name != "quorate-covers" && !(canonicalize && name == "content-length")
         };
         match self.rules.chain {
@@ -272,7 +271,7 @@ impl ServiceInstance {
             }
             ChainRules::V2 => {
                 let configured = &self.rules.coverage;
-                // An answer to `HEAD` tells the length of what a `GET` would get.
+                // A response to `HEAD` has the length of the body that a `GET` would get.
                 let is_empty = response.body.is_empty();
                 let passes = |name: &str| {
                     configured.response_fields().any(|own| own == name)
@@ -288,7 +287,7 @@ impl ServiceInstance {
         response
     }
 
-    /// The request as the instance sees it; `None` for one that HTTP/1.1 cannot carry.
+    /// Builds the request that the instance sees. Returns `None` if HTTP/1.1 cannot carry it.
     fn build_request(&self, call: &Call) -> Option<http::Request<Full<Bytes>>> {
         let Request { method, path, query, fields, body, .. } = &*call.request;
         let target = if query == "?" { path.clone() } else { format!("{path}{query}") };
@@ -316,7 +315,7 @@ impl ServiceInstance {
             builder = builder.header(header::CONTENT_LENGTH, body.len());
         }
         let message = builder.body(Full::new(body.clone())).ok()?;
-        // The instance must see the target byte for byte, in origin form and no other.
+        // The instance must see the target byte for byte, and only in origin form.
         let target_sent = message
             .uri()
             .path_and_query()
@@ -326,7 +325,7 @@ impl ServiceInstance {
     }
 }
 
-/// Adds the fields that are kept, but for those that `Connection` names.
+/// Adds the headers that `is_kept` accepts, except for those that `Connection` names.
 fn push_headers(response: &mut Response, is_kept: impl Fn(&str) -> bool, headers: &HeaderMap) {
     let values = headers.get_all(header::CONNECTION).iter().filter_map(|it| it.to_str().ok());
     let named: Vec<_> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
@@ -338,14 +337,14 @@ fn push_headers(response: &mut Response, is_kept: impl Fn(&str) -> bool, headers
         .extend(passing.map(|(name, value)| (name.as_str().to_owned(), header_text(value))));
 }
 
-/// A value's bytes outside ASCII as the characters of the same number: no exchange covers either.
+/// Decodes a header value as Latin-1. No exchange covers a value outside ASCII in any case.
 fn header_text(value: &HeaderValue) -> String {
     let text: String = value.as_bytes().iter().copied().map(char::from).collect();
     text.trim_matches([' ', '\t']).to_owned()
 }
 
-/// Adds a covered field. Lists that stand in several lines become one; what may stand only once is
-/// left as it is, for the replica to refuse.
+/// Adds a covered header, and joins the lines of a list. Headers that cannot be joined stay
+/// separate, so the replica refuses those that may occur only once.
 fn push_header(response: &mut Response, name: &str, headers: &HeaderMap) {
     let mut values = headers.get_all(name).iter().map(header_text);
     if matches!(name, "set-cookie" | "content-type" | "etag" | "location") {

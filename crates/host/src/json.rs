@@ -1,20 +1,18 @@
-//! One spelling of a JSON text, whatever order its writer gave the members of objects.
+//! Canonicalizes JSON, so that the order of an object's members does not matter.
 //!
-//! Nothing is read into numbers or strings and written anew: tokens are kept byte for byte, so that
-//! no precision is lost and no escape changes. Only the order of members and the blanks between
-//! tokens go.
+//! Numbers and strings are copied byte for byte, so no precision is lost and no escape changes.
+//! Only the order of members and the whitespace between tokens change.
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
-/// How deep objects and arrays may lie in each other.
+/// The maximum nesting depth of objects and arrays.
 const DEPTH_MAX: usize = 64;
 
-/// The text with its objects' members in the order of their names, and without blanks.
+/// Returns the text without whitespace, and with the members of each object sorted by name.
 ///
-/// `None` for what is not JSON, has two members of one name in an object, or lies too deep: such a
-/// text stays as it is.
+/// Returns `None` if the text is not JSON, has a duplicate member, or is nested too deeply.
 #[must_use]
 pub fn canonical(text: &[u8]) -> Option<Bytes> {
     let text = std::str::from_utf8(text).ok()?;
@@ -25,7 +23,7 @@ pub fn canonical(text: &[u8]) -> Option<Bytes> {
     Some(out.into())
 }
 
-/// What is left of a text that is known to be JSON.
+/// The unread part of a text that is known to be valid JSON.
 struct Scanner<'a> {
     rest: &'a str,
 }
@@ -48,7 +46,7 @@ impl<'a> Scanner<'a> {
         self.skip(1)?;
         while self.peek()? != b'}' {
             let raw = self.token()?;
-            // Two spellings of one name are one name.
+            // Names are compared after unescaping.
             let name: String = serde_json::from_str(raw).ok()?;
             let mut member = raw.as_bytes().to_vec();
             member.push(b':');
@@ -89,7 +87,7 @@ impl<'a> Scanner<'a> {
         Some(())
     }
 
-    /// The next byte that is no blank, which is left where it is.
+    /// Skips whitespace, and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
         self.rest.bytes().next()
@@ -100,7 +98,7 @@ impl<'a> Scanner<'a> {
         Some(())
     }
 
-    /// A string, a number or a word, as it is spelled.
+    /// Consumes a string, a number or a literal, and returns it unchanged.
     fn token(&mut self) -> Option<&'a str> {
         let length = match self.peek()? {
             b'"' => string_length(self.rest)?,
@@ -116,7 +114,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The bytes of the string that a text begins with, quotes included.
+/// Returns the length in bytes of the string that starts a text, including its quotes.
 fn string_length(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().skip(1);
     while let Some((at, byte)) = bytes.next() {
@@ -154,7 +152,7 @@ mod tests {
     fn numbers_and_strings_keep_their_spelling() {
         let json = "{\"n\":[1.0,1e400,12345678901234567890123,-0],\"s\":\"\\u0061\\\"]}\\\\\"}";
         assert_eq!(text(json).as_deref(), Some(json));
-        // Names are ordered by what they say, not by how it is spelled.
+        // Names are sorted after unescaping.
         assert_eq!(text("{\"b\":1,\"\\u0061\":2}").as_deref(), Some("{\"\\u0061\":2,\"b\":1}"));
     }
 

@@ -1,4 +1,4 @@
-//! Instances on a chain with a layer 2: behind a replica, and beside a sequencer.
+//! Runs instances on a chain with a layer 2, both for a replica and for a sequencer.
 
 use super::{
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, Rules, ServiceInstance},
@@ -21,29 +21,28 @@ use tokio::{
 };
 use tracing::warn;
 
-/// After so many entries in a row that no instance answered, an overdue request is given up.
+/// The number of consecutive unanswered entries after which an overdue request is given up.
 const UNANSWERED_MAX: u32 = 3;
 
-/// How many requests of a batch with a difference are named.
+/// How many requests of a differing batch are listed for the operator.
 const NAMED_MAX: usize = 20;
 
-/// How many times a sequencer's time a replica's instance has for a request: what was promised
-/// must not fail there by a hair.
+/// How many times a sequencer's call timeout a replica's instance gets. A request with a soft
+/// receipt must not fail because it narrowly times out there.
 pub(super) const LAYER2_TIMEOUT_FACTOR: u32 = 3;
 
-/// Layer 2 before an instance: it is called for an entry of the log, and calls the instance for
-/// each request that the entry executes.
+/// Turns the call for a log entry into one call to the instance per layer 2 request in it.
 #[derive(Debug)]
 pub struct Unbatcher {
     hosted: Hosted,
-    /// The entry behind the last one that it was called for.
+    /// The entry after the last one that it was called for.
     next: Index,
-    /// How many since then the instances did not answer.
+    /// The number of entries since then that the instances did not answer.
     unanswered: u32,
 }
 
 impl Unbatcher {
-    /// At the beginning of the chain of this policy; none where that has no layer 2.
+    /// Creates an unbatcher at genesis. Returns `None` if the policy has no layer 2.
     #[must_use]
     pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
@@ -51,18 +50,18 @@ impl Unbatcher {
         Some(Self { hosted, next: Index(1), unanswered: 0 })
     }
 
-    /// Goes back to the beginning, as the instance does.
+    /// Returns to genesis, when the instance does.
     pub(super) fn reset(&mut self) {
         self.hosted.reset();
         (self.next, self.unanswered) = (Index(1), 0);
     }
 
-    /// The entries before one that it was not called for.
+    /// Returns the entries between the last call and `before`.
     pub(super) fn missed(&self, before: Index) -> impl Iterator<Item = Index> + use<> {
         (self.next.0..before.0).map(Index)
     }
 
-    /// Takes note of an entry that it is not called for.
+    /// Records an entry for which the unbatcher is not called.
     pub fn pass(&mut self, exchange: &Exchange) {
         let response = &exchange.response;
         let is_first = response.field(quorate_proof::passing::FIRST_ANSWER).is_none();
@@ -71,10 +70,10 @@ impl Unbatcher {
         }
     }
 
-    /// Executes an entry; each request in it has so many times the instance's usual time.
+    /// Executes an entry. Each request in it gets `timeout_factor` times the call timeout.
     ///
     /// # Errors
-    /// [`NoAnswer`]: what this and the instance hold is unknown then.
+    /// [`NoAnswer`]. The states of the unbatcher and of the instance are unknown then.
     pub async fn call(
         &mut self,
         call: &Call,
@@ -95,7 +94,7 @@ impl Unbatcher {
     }
 }
 
-/// The clients' requests in an entry's batch, for an operator who judges a difference in it.
+/// Lists the clients' requests in an entry's batch, for an operator who judges a difference.
 pub(super) fn describe_batch(exchange: &Exchange) -> String {
     let Some(batch) = executed(exchange) else { return String::new() };
     let records = batch.records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
@@ -107,9 +106,9 @@ pub(super) fn describe_batch(exchange: &Exchange) -> String {
     format!("; a batch of {}, which begins with: {named}", batch.records.len())
 }
 
-/// Runs a sequencer's instance of a program, for as long as the sequencer has jobs for it.
+/// Runs a sequencer's instance of a program, until the sequencer closes `jobs`.
 pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver<InstanceJob>) {
-    /// A program that dies at once is not started again at once.
+    /// Limits how often a program that crashes at once is restarted.
     const START_INTERVAL: Duration = Duration::from_secs(1);
     let (mut program, mut instance, mut next_start) = (Program::new(plan), None, Instant::now());
     while let Some(job) = jobs.recv().await {
@@ -120,7 +119,7 @@ pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver
                 instance = Some(start(&mut program, &rules).await);
                 let _ = done.send(());
             }
-            // The port of a program that ended may be somebody else's by now.
+            // If the program has exited, another process may own its port by now.
             (InstanceJob::Call { call, is_first, reply }, Some(instance))
                 if program.try_wait().is_none() =>
             {

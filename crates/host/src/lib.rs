@@ -1,6 +1,6 @@
 //! Runs one instance of an HTTP service beside a replica, and keeps it in step with the log.
 //!
-//! A thread of its own owns the instance, because an instance answers one call at a time and may be
+//! A dedicated thread owns the instance, because an instance answers one call at a time and may be
 //! slow. The replica hands a slot's calls to [`Host`] and receives the answers through a callback,
 //! so it never waits.
 //!
@@ -17,23 +17,24 @@
 //! - **fenced**: its state is unknown, and the host cannot restore it. Calls get no answer.
 //!
 //! The state becomes unknown when a call gets no answer, when an answer is not the agreed one, and
-//! when this process starts, because the instance may have executed calls that nobody remembers.
+//! when this process starts, because the instance may have executed calls that were never logged.
 //!
 //! | module | job |
 //! |---|---|
 //! | `worker` | runs the thread; [`Host`] is its handle |
 //! | `call_queue` | holds the calls that wait, and returns their answers |
 //! | `restore` | tracks the instance's state, and restores it from the log |
-//! | `past`, `reset`, `lost` | read the log as calls; reset an instance; say why its state is unknown |
-//! | `saves`, `stored` | take snapshots of the instance's state, store them and load them |
+//! | `history`, `reset` | read the log as calls; reset an instance |
+//! | `state_loss` | lists the reasons why an instance's state is unknown |
+//! | `snapshots`, `snapshot_store` | take snapshots of the instance's state, store them and load them |
 //! | `version_schedule` | knows which version of the program executes which entries |
-//! | `crashing_requests` | remembers the requests that the instance does not survive |
-//! | `alone` | holds back an instance that returns while too few others answer |
+//! | `crashing_requests` | remembers the requests that crash the instance |
+//! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
-//! | `figures` | publishes the instance's state for status pages and metrics |
+//! | `metrics` | publishes the instance's state for status pages and metrics |
 //! | `layer2` | runs instances on a chain with sequencers |
-//! | `instance`, `exchange`, `connection` | send one call to the instance over HTTP |
-//! | `coding`, `json`, `git` | bring compressed bodies, JSON and Git's answers into one form |
+//! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
+//! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
 //! | `listener` | detects that another process listens on the instance's port |
 //! | [`program`] | starts the instance in a sandbox, if the replica runs the program itself |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |

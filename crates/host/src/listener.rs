@@ -1,11 +1,10 @@
-//! Which sockets listen at the instance's port: a program that was started anew listens at another
-//! one.
+//! Detects a restart of the instance by the sockets that listen on its port.
 //!
-//! An instance that keeps its state in memory and is restarted between two calls answers the next
-//! one as if nothing had been, and no connection that broke tells so for sure: servers close idle
-//! ones. The system's list of sockets does, for an instance on this host. The kernel gives those
-//! that listen at a port (sock_diag(7)); where it does not, they are looked up in its whole tables,
-//! which grow with each connection that was closed lately.
+//! An instance that loses its memory between two calls answers the next one as if nothing had
+//! happened. A closed connection proves nothing, because servers close idle ones. But a restarted
+//! program listens on a new socket, and for an instance on this host the kernel shows that. This
+//! module asks sock_diag(7), and falls back to the tables in `/proc`, which are slower because they
+//! list every recently closed connection.
 
 use quorate_client::Endpoint;
 use rustix::net::{
@@ -14,17 +13,17 @@ use rustix::net::{
 };
 use std::{fs, io, net::ToSocketAddrs as _};
 
-/// The tables, one a version of IP.
+/// The socket tables of IPv4 and IPv6.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 
-/// A socket's state in them: it listens.
+/// The state of a listening socket in those tables.
 const STATE_LISTEN: &str = "0A";
 
-/// The most parts of an answer that are read.
+/// The maximum number of datagrams that are read of a netlink response.
 const RESPONSE_PARTS_MAX: usize = 64;
 
-/// The numbers of the sockets that listen at an address of this host, ascending; `None` where there
-/// is none to be seen, as for an instance on another host or in another network namespace.
+/// Returns the sorted inodes of the sockets that listen on a loopback endpoint. Returns `None` if
+/// none is visible, as for an instance on another host or in another network namespace.
 pub(super) fn listeners(endpoint: &Endpoint) -> Option<Vec<u64>> {
     let mut addresses = endpoint.address().to_socket_addrs().ok()?;
     let address = addresses.find(|address| address.ip().is_loopback())?;
@@ -38,7 +37,7 @@ pub(super) fn listeners(endpoint: &Endpoint) -> Option<Vec<u64>> {
     if found.is_empty() { None } else { Some(found) }
 }
 
-/// Asks the kernel for the sockets that listen at a port.
+/// Asks the kernel for the sockets that listen on a port.
 fn query_kernel(port: u16) -> io::Result<Vec<u64>> {
     let flags = SocketFlags::CLOEXEC;
     let (family, kind) = (AddressFamily::NETLINK, SocketType::DGRAM);
@@ -49,7 +48,7 @@ fn query_kernel(port: u16) -> io::Result<Vec<u64>> {
         let to = netlink::SocketAddrNetlink::new(0, 0);
         sendto(&socket, &diag_request(family, port), SendFlags::empty(), &to)?;
         let mut response = [0; 8192];
-        // Each part of an answer is a message or several; the last one says so.
+        // Each datagram holds one or more messages, and `NLMSG_DONE` is the last.
         for _ in 0..RESPONSE_PARTS_MAX {
             let (length, _) = recv(&socket, &mut response[..], RecvFlags::empty())?;
             if parse_response(response.get(..length).unwrap_or_default(), &mut found)? {
@@ -61,7 +60,7 @@ fn query_kernel(port: u16) -> io::Result<Vec<u64>> {
     Ok(found)
 }
 
-/// `nlmsghdr` and `inet_diag_req_v2` of `linux/netlink.h` and `linux/inet_diag.h`.
+/// Encodes `nlmsghdr` (`linux/netlink.h`) and `inet_diag_req_v2` (`linux/inet_diag.h`).
 fn diag_request(family: u8, port: u16) -> [u8; 72] {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const REQUEST_AND_DUMP: u16 = 0x301;
@@ -77,11 +76,11 @@ fn diag_request(family: u8, port: u16) -> [u8; 72] {
     message
 }
 
-/// Takes the sockets' numbers out of a part of an answer; tells whether it was the last one.
+/// Adds the inodes in one datagram to `found`. Returns whether the response is complete.
 fn parse_response(mut part: &[u8], found: &mut Vec<u64>) -> io::Result<bool> {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;
-    // After the header, `inet_diag_msg` has the number in its last four bytes.
+    // `inet_diag_msg` follows the header, and has the inode in its last four bytes.
     const INODE: std::ops::Range<usize> = 84..88;
     let truncated = || io::Error::from(io::ErrorKind::InvalidData);
     while let Some((head, _)) = part.split_first_chunk::<16>() {
@@ -100,7 +99,7 @@ fn parse_response(mut part: &[u8], found: &mut Vec<u64>) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The numbers of a table's sockets that listen at a port.
+/// Returns the inodes of a table's sockets that listen on a port.
 fn parse_table(table: &str, port: u16) -> impl Iterator<Item = u64> {
     table.lines().skip(1).filter_map(move |line| {
         let mut columns = line.split_ascii_whitespace();
@@ -135,7 +134,7 @@ mod tests {
         let endpoint = Endpoint::parse(&address.to_string()).unwrap();
         let before = listeners(&endpoint).unwrap();
         assert_eq!(listeners(&endpoint), Some(before.clone()));
-        // Unlike a drop, this also ends the copy that another test's child process may hold.
+        // Unlike a drop, this also closes the duplicate that another test's child may hold.
         rustix::net::shutdown(&first, rustix::net::Shutdown::Read).unwrap();
         assert_eq!(listeners(&endpoint), None);
         let _second = TcpListener::bind(address).unwrap();

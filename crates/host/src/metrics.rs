@@ -1,4 +1,4 @@
-//! How the instance stands, for those who ask.
+//! Publishes the instance's state for status pages and metrics.
 
 use super::{findings::ReplayFindings, state_loss::REPLAY_DIFFERS};
 use prometheus_client::metrics::counter::Counter;
@@ -9,27 +9,27 @@ use quorate_system::metrics::Exposition;
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::sync::{Mutex, PoisonError};
 
-/// See the host's module.
+/// The state of an instance. The crate's documentation describes each state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum InstanceState {
-    /// It executed everything before this place.
+    /// The instance has executed every request before `next`.
     InStep {
         /// The next position to execute.
         next: Index,
     },
-    /// It is being brought back, and is at this place.
+    /// The host is restoring the instance.
     Restoring {
         /// The next position to execute.
         next: Index,
     },
-    /// Its replay differs from the log, and it waits for operators.
+    /// The instance's replay differs from the log, and the host waits for operators.
     Stopped,
-    /// It is out for good.
+    /// The instance's state is unknown, and the host cannot restore it.
     Fenced,
 }
 
 impl InstanceState {
-    /// The word for it.
+    /// Returns the name that status pages show.
     pub fn word(self) -> &'static str {
         match self {
             Self::InStep { .. } => "in-step",
@@ -40,33 +40,33 @@ impl InstanceState {
     }
 }
 
-/// Why an instance is out of step.
+/// The reason why an instance is out of step.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct InstanceProblem {
     /// A stable code that `quorate explain` knows.
     pub code: &'static str,
-    /// What happened, for people.
+    /// A description for operators.
     pub reason: String,
 }
 
-/// What the host publishes.
+/// The status and the counters that the host publishes to other threads.
 #[derive(Debug)]
 pub struct InstanceFigures {
     state: Mutex<InstanceState>,
     problem: Mutex<Option<InstanceProblem>>,
-    /// How its replay differs from the log.
+    /// How the instance's replay differs from the log.
     findings: Mutex<Option<ReplayFindings>>,
     /// The entry whose request the replay needs and the log lacks.
     missing_entry: Mutex<Option<Index>>,
-    /// Where the program listens that this replica runs.
+    /// The URL of the program, if this replica runs it.
     address: Mutex<Option<String>>,
     /// The version of that program.
     version: Mutex<Option<Digest>>,
-    /// The last slot with a request that took too long and left the instance at work.
+    /// The last slot in which a read timed out without harm to the instance.
     late_slot: Mutex<Option<Slot>>,
-    /// Requests that the instance was to execute.
+    /// The number of requests that were sent to the instance.
     pub calls: Counter,
-    /// Those that it gave no answer to.
+    /// The number of those requests that got no answer.
     pub failures: Counter,
 }
 
@@ -88,27 +88,27 @@ impl Default for InstanceFigures {
 }
 
 impl InstanceFigures {
-    /// How it stands.
+    /// Returns the instance's state.
     pub fn standing(&self) -> InstanceState {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why it is out of step, if it is.
+    /// Returns why the instance is out of step, if it is.
     pub fn trouble(&self) -> Option<InstanceProblem> {
         let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // Findings say more than the failed attempt did, and they end with an acceptance.
+        // Findings have more detail than the failed attempt, and an acceptance clears them.
         problem.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
             self.findings()
                 .map(|it| InstanceProblem { code: REPLAY_DIFFERS, reason: it.to_string() })
         })
     }
 
-    /// How its replay differs from the log, until that is accepted or a replay matches.
+    /// Returns how the replay differs from the log, until that is accepted or a replay matches.
     pub(super) fn findings(&self) -> Option<ReplayFindings> {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The entry that the replay cannot get past. A later checkpoint would replace it.
+    /// Returns the entry that the replay cannot get past. A later checkpoint would replace it.
     pub fn blocked_at(&self) -> Option<Index> {
         let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
         stopped.max(*self.missing_entry.lock().unwrap_or_else(PoisonError::into_inner))
@@ -130,8 +130,8 @@ impl InstanceFigures {
         *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
     }
 
-    /// The last slot in which the instance gave no answer in time and went on all the same: the
-    /// request was at fault, and no instance.
+    /// Returns the last slot in which a read timed out and the instance stayed in step. The request
+    /// was at fault then, not the instance.
     pub fn late(&self) -> Option<Slot> {
         *self.late_slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -140,7 +140,7 @@ impl InstanceFigures {
         *self.late_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(slot);
     }
 
-    /// Where the program listens that this replica runs, once it does.
+    /// Returns the URL of the program that this replica runs, once it listens.
     pub fn address(&self) -> Option<String> {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -150,12 +150,12 @@ impl InstanceFigures {
         *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
     }
 
-    /// The version of the program that this replica runs, or is to run.
+    /// Returns the version of the program that this replica runs or is about to run.
     pub fn version(&self) -> Option<Digest> {
         *self.version.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes which version is to run. What troubled another one says nothing about it.
+    /// Publishes which version is to run. A change clears the problem of the previous version.
     pub(super) fn publish_version(&self, version: Option<Digest>) {
         let mut published = self.version.lock().unwrap_or_else(PoisonError::into_inner);
         if *published != version {
@@ -164,8 +164,8 @@ impl InstanceFigures {
         *published = version;
     }
 
-    /// Publishes why it is out of step. Of one that is out for good the first reason counts: what
-    /// comes after it only follows from it.
+    /// Publishes why the instance is out of step. With `is_final`, an earlier reason stays, because
+    /// later ones only follow from it.
     pub(super) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
         let mut published = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_final || published.is_none() {
@@ -173,7 +173,7 @@ impl InstanceFigures {
         }
     }
 
-    /// Publishes how it stands; tells whether the word for it is another one now.
+    /// Publishes the instance's state. Returns whether the name of the state changed.
     pub(super) fn publish_state(&self, state: InstanceState) -> bool {
         let mut published = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = published.word() != state.word();
@@ -184,13 +184,13 @@ impl InstanceFigures {
         changed
     }
 
-    /// How the instance's replay differs from the log, if it does.
+    /// Returns how the instance's replay differs from the log, if it does.
     pub fn difference(&self) -> Option<DifferenceStatus> {
         self.findings().map(|findings| findings.status())
     }
 
-    /// The refusal that replaces a proven `copies-silent` while the instance's replay differs. The
-    /// chain's rules fix the proven text, so it cannot name the cause.
+    /// Returns the refusal that replaces a proven `copies-silent` while the instance's replay
+    /// differs. The chain's rules fix the proven text, so that text cannot name the cause.
     pub fn explain_silence(&self, response: &Response) -> Option<Refusal> {
         let findings = is_unanswered(response).then(|| self.findings())??;
         let detail = format!(
@@ -200,7 +200,7 @@ impl InstanceFigures {
         Some(Refusal::new(502, REPLAY_DIFFERS, detail.replace('\n', " ")))
     }
 
-    /// Why the replica is not ready, if its instance differs and no other is known to answer.
+    /// Returns why the replica is not ready, if its instance differs and no other one has answered.
     pub fn unready(&self) -> Option<Refusal> {
         let findings = self.findings().filter(|it| !it.others_answer)?;
         Some(codes::TOO_FEW_INSTANCES.refusal(format!(

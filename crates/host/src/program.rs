@@ -1,27 +1,26 @@
-//! The program that a replica runs as its own instance of the service: started, watched and ended
-//! by it.
+//! Starts, watches and stops the program that a replica runs as its instance of the service.
 //!
-//! Process and folder belong to the replica, so it always knows what it may do with them. To put
-//! the instance back to its beginning it starts the program anew in a fresh folder.
+//! The replica owns the process and its folder. To reset the instance, it restarts the program in a
+//! fresh folder.
 //!
-//! The program runs in a sandbox, below a guard that ends everything that it started. So nothing
-//! outlives a replica that was killed.
+//! The program runs in a sandbox, below a guard process that kills everything that the program
+//! started. So nothing outlives a replica that was killed.
 //!
-//! | file | holds |
+//! | module | job |
 //! |---|---|
-//! | this | a start, and the wait for its port |
-//! | `readiness` | what else is waited for |
-//! | `port` | its port, which no other program is given |
-//! | `environment` | the variables that a program gets |
-//! | `files` | its folder, made anew for each start |
-//! | `versions` | its versions, and what the instance held where one followed another |
-//! | `states` | the same in one file, which replicas compare, and fetch from each other |
-//! | `packed` | what stands in that file |
-//! | `output` | what it writes, kept within bounds |
-//! | `guard` | the processes between replica and program |
-//! | `descendants` | how they find and kill all that it started |
-//! | `written` | the times of the files that it writes |
-//! | `sandbox` | what the program may reach |
+//! | this one | starts the program, and waits for its port |
+//! | `readiness` | decides when a listening program is ready |
+//! | `port` | claims a port that no other program gets |
+//! | `environment` | lists the program's environment variables |
+//! | `files` | recreates the program's folder for each start |
+//! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
+//! | [`states`] | stores those files as one packed state, which replicas compare and fetch |
+//! | `packed` | defines the format of a packed state |
+//! | `output` | keeps the end of the program's output |
+//! | `guard` | runs the processes between the replica and the program |
+//! | `descendants` | finds and kills every process that the program started |
+//! | `file_times` | gives written files the agreed time |
+//! | `sandbox` | limits what the program can reach |
 
 mod descendants;
 mod environment;
@@ -69,55 +68,54 @@ use tokio::{
 };
 use tracing::info;
 
-/// How often a program that starts is asked whether it listens.
+/// How often a starting program is checked for readiness.
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
-/// How long the guard may take to end the program before both are killed from here.
+/// How long the guard may take to stop the program before the replica kills both.
 const STOP_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// This very binary, also where its file was replaced meanwhile.
+/// The running binary, even if its file has been replaced.
 const THIS_BINARY: &str = "/proc/self/exe";
 
 /// The hidden command of the binary that runs [`run_program`].
 pub const GUARD_COMMAND: &str = "run-program";
 
-/// What is run, and how.
+/// Which program to run, and how.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProgramPlan {
-    /// A command line for `sh`; `{port}`, `{i}` and `{dir}` in it are replaced.
+    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced.
     pub line: String,
-    /// The number that `{i}` stands for.
+    /// The value of `{i}`.
     pub number: u16,
-    /// The folder of which the program gets a copy to work in; without it, an empty one.
+    /// The folder of which the program gets a working copy. Without it, the folder starts empty.
     pub files: Option<PathBuf>,
-    /// What earlier versions of the program left, over which the files are laid.
+    /// The files that earlier versions left. They are merged with `files`.
     pub inherits: Option<InheritedFiles>,
-    /// The folder of everything that the program writes. Nobody else uses it.
+    /// The program's private folder, which holds everything that it writes.
     pub home: PathBuf,
-    /// Files and folders that the program may not read, even inside a folder that is open.
+    /// The files and folders that the program may not read, even inside an open folder.
     pub closed: Vec<PathBuf>,
-    /// TCP ports that the program may not connect to.
+    /// The TCP ports that the program may not connect to.
     pub closed_ports: Vec<u16>,
-    /// What the operator opens to it beside the usual list.
+    /// The operator's exceptions from the sandbox.
     pub exceptions: Exceptions,
-    /// Variables beside the usual ones, which they replace.
+    /// Additional environment variables. They override the default ones.
     pub variables: Vec<(String, String)>,
-    /// Time and randomness that it has in common with the other instances; none in clusters without
-    /// a common secret.
+    /// The time and randomness that all instances share. `None` without a common secret.
     pub agreed: Option<Agreed>,
-    /// How long the program may take until it listens and has said that it is ready.
+    /// How long the program may take to listen and to report that it is ready.
     pub start_timeout: Duration,
-    /// When it is ready.
+    /// How to tell that the program is ready.
     pub readiness: Readiness,
-    /// After how many entries of the log it is started anew with the files that it wrote; none for
-    /// a program that keeps anything in memory.
+    /// The number of log entries between checkpoints, at which the program restarts with the files
+    /// that it wrote. `None` for a program that keeps any state in memory.
     pub checkpoint_entries: Option<u64>,
 }
 
 impl ProgramPlan {
-    /// Makes the program's folder anew; tells how to start the program in it.
+    /// Recreates the program's folder, and returns how to start the program in it.
     fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
-        // First of all, since it is the one thing that may be missing for long.
+        // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(Agreed::secret).transpose()?;
         let time = self.agreed.as_ref().map(Agreed::start_time);
         self.create_folder(time)?;
@@ -127,7 +125,7 @@ impl ProgramPlan {
         }
     }
 
-    /// A command line for `sh` without marks.
+    /// Replaces the placeholders in a command line.
     fn expand(&self, command: &str, port: u16) -> String {
         command
             .replace("{port}", &port.to_string())
@@ -135,7 +133,7 @@ impl ProgramPlan {
             .replace("{dir}", &quote_for_shell(&files::work(&self.home)))
     }
 
-    /// Makes the program's folder anew, with files of this time.
+    /// Recreates the program's folder, and gives its files this modification time.
     fn create_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
         match (&self.inherits, &self.files) {
             (Some(inherits), Some(files)) => {
@@ -147,32 +145,32 @@ impl ProgramPlan {
     }
 }
 
-/// Why a program does not run.
+/// The reason why a program does not run.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum ProgramError {
-    /// Its folder could not be made.
+    /// Its folder could not be created.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// It would have time and randomness of its own.
+    /// It cannot get the agreed time and randomness.
     #[error(transparent)]
     Agreed(#[from] AgreedError),
-    /// The system did not start it.
+    /// The operating system did not start it.
     #[error("`{command}` cannot be started: {reason}")]
     Start {
         /// The command line.
         command: String,
-        /// What the system said.
+        /// The operating system's error.
         reason: String,
     },
-    /// It ended.
+    /// It exited.
     #[error("`{command}` ended{}", quote_output(.output))]
     Ended {
         /// The command line.
         command: String,
-        /// Its last lines.
+        /// The last lines of its output.
         output: String,
     },
-    /// It runs, and nobody listens.
+    /// It runs, but does not listen on its port.
     #[error(
         "`{command}` does not listen at 127.0.0.1:{port} after {} s{}",
         .after.as_secs(),
@@ -181,23 +179,23 @@ pub enum ProgramError {
     NotListening {
         /// The command line.
         command: String,
-        /// Where it should.
+        /// The port on which it should listen.
         port: u16,
-        /// How long it was waited for.
+        /// How long the replica waited.
         after: Duration,
-        /// Its last lines.
+        /// The last lines of its output.
         output: String,
     },
-    /// It listens, and does not say that it is ready.
+    /// It listens, but has not reported that it is ready.
     #[error("`{command}` has not printed {text:?} after {} s{}", .after.as_secs(), quote_output(.output))]
     NotReady {
         /// The command line.
         command: String,
-        /// What it should print.
+        /// The text that it should print.
         text: String,
-        /// How long it was waited for.
+        /// How long the replica waited.
         after: Duration,
-        /// Its last lines.
+        /// The last lines of its output.
         output: String,
     },
 }
@@ -211,7 +209,7 @@ fn quote_output(output: &str) -> String {
 }
 
 impl ProgramError {
-    /// Whether it will run as soon as all replicas did once.
+    /// Returns whether the program waits for the secret, because some replicas have never run.
     pub(super) fn is_waiting_for_secret(&self) -> bool {
         matches!(self, Self::Agreed(AgreedError::NoSecretYet))
     }
@@ -230,7 +228,7 @@ impl ProgramError {
     }
 }
 
-/// A program, which runs or does not. It ends with this value.
+/// The handle of a program, which may or may not be running. Dropping it stops the program.
 #[derive(Debug)]
 pub struct Program {
     plan: ProgramPlan,
@@ -243,25 +241,25 @@ struct RunningProgram {
     guard: Child,
     /// The guard's process group.
     group: Option<Pid>,
-    /// The guard ends the program when this is closed.
+    /// The guard's standard input. The guard stops the program when it is closed.
     lifeline: Option<ChildStdin>,
     output: Output,
     _port: Port,
-    /// The times of its files; `None` where the system does not say what is written.
+    /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
 }
 
 impl Program {
-    /// A program that was not started yet.
+    /// Creates the handle without starting the program.
     #[must_use]
     pub fn new(plan: ProgramPlan) -> Self {
         Self { plan, running: None }
     }
 
-    /// Ends the program if it runs, and starts it in a fresh folder; tells where it listens.
+    /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
     ///
     /// # Errors
-    /// [`ProgramError`] with what it said last.
+    /// [`ProgramError`], with the program's last output.
     pub async fn start_anew(&mut self) -> Result<Endpoint, ProgramError> {
         self.end().await;
         let plan = self.plan.clone();
@@ -274,26 +272,26 @@ impl Program {
         let deadline = Instant::now() + self.plan.start_timeout;
         let endpoint = self.wait_for_port(number, deadline).await?;
         self.wait_until_ready(deadline).await?;
-        info!(%endpoint, "the service's program runs");
+        info!(at = %endpoint, "the service's program runs");
         Ok(endpoint)
     }
 
-    /// A request of this time begins.
+    /// Announces that a request with this agreed time begins.
     pub fn begin(&mut self, time: UnixMillis) {
         if let Some(file_times) = self.running.as_mut().and_then(|it| it.file_times.as_mut()) {
             file_times.begin_request(Duration::from_millis(time.0));
         }
     }
 
-    /// Why the program is gone, if it ended by itself.
+    /// Returns the error if the program has exited by itself.
     pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
-        // An error means that it cannot be waited for any more, so that it is no longer ours.
+        // An error means that the guard is no longer our child, so it counts as gone.
         let is_gone = !matches!(running.guard.try_wait(), Ok(None));
         is_gone.then(|| running.exit_error())
     }
 
-    /// Waits until the program ends by itself; for ever where none runs.
+    /// Waits until the program exits by itself. Never returns if it is not running.
     pub async fn wait_for_end(&mut self) -> ProgramError {
         match &mut self.running {
             Some(running) => {
@@ -304,15 +302,15 @@ impl Program {
         }
     }
 
-    /// Ends the program with everything that it started: asked first, then killed.
+    /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
     pub async fn end(&mut self) {
         self.stop_within(STOP_TIMEOUT).await;
     }
 
-    /// The same for a program whose files are kept: it gets time to save what it has acknowledged.
+    /// Stops a program whose files are kept. It gets time to save what it has acknowledged.
     pub async fn stop_after_saving(&mut self) {
         if let Some(lifeline) = self.running.as_mut().and_then(|it| it.lifeline.as_mut()) {
-            // A guard that has ended needs no time.
+            // The write fails only if the guard has exited already.
             let _ = lifeline.write_all(guard::SAVE_REQUEST).await;
         }
         self.stop_within(STOP_TIMEOUT + guard::SAVE_GRACE).await;
@@ -322,7 +320,7 @@ impl Program {
         let Some(mut running) = self.running.take() else { return };
         running.lifeline = None;
         let _ = timeout(limit, running.guard.wait()).await;
-        // A guard that hangs is killed. The sandbox's init then ends the program.
+        // This kills a guard that hangs. The sandbox's init then stops the program.
         running.kill();
     }
 
@@ -361,7 +359,7 @@ impl Program {
         Ok(RunningProgram { command, guard, group, lifeline, output, _port: claimed, file_times })
     }
 
-    /// Waits until somebody listens at the port.
+    /// Waits until a process listens on the port.
     async fn wait_for_port(
         &mut self,
         port: u16,
@@ -371,7 +369,7 @@ impl Program {
             if let Some(error) = self.try_wait() {
                 return Err(error);
             }
-            // Some programs take `localhost` for the address of IPv6 alone.
+            // Some programs resolve `localhost` to the IPv6 address only.
             for host in ["127.0.0.1", "[::1]"] {
                 let address = format!("{host}:{port}");
                 if TcpStream::connect(&address).await.is_ok() {
@@ -401,7 +399,7 @@ impl Program {
         timeout(self.plan.readiness.wait, self.wait_for_end()).await.map_or(Ok(()), Err)
     }
 
-    /// Ends a program that took too long. Returns its command line, its timeout and its last lines.
+    /// Stops a program that took too long. Returns its command line, timeout and last output.
     async fn give_up(&mut self) -> (String, Duration, String) {
         let output = self.running.as_ref().map(|it| it.output.last_words()).unwrap_or_default();
         self.end().await;
@@ -422,7 +420,7 @@ impl RunningProgram {
     }
 }
 
-/// A path as a word of the shell; as it is where that is the same, since it may stand in quotes.
+/// Quotes a path for the shell. A plain path stays unquoted, because it may be inside quotes.
 fn quote_for_shell(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@%,:=".contains(&byte);

@@ -1,4 +1,4 @@
-//! How an instance is put back to its initial state.
+//! Resets an instance to its initial state.
 
 use super::{connection::post, program::ProgramPlan, state_loss::StateLoss};
 use quorate_client::Url;
@@ -8,19 +8,19 @@ use tokio::{process::Command, time::timeout};
 /// How long a reset may take.
 const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How an instance is put back to its beginning.
+/// The way to reset an instance to its initial state.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Reset {
-    /// By a POST that is answered 2xx.
+    /// A `POST` to this URL, which must return 2xx.
     Url(Url),
-    /// By a program that ends with success, and the folder that it runs in.
+    /// A command, which must exit with success.
     Command {
         /// The program and its arguments.
         argv: Vec<String>,
         /// Its working directory.
         folder: PathBuf,
     },
-    /// By a new start in a fresh folder: this replica runs the instance itself.
+    /// A restart in a fresh folder, if this replica runs the program itself.
     Program(Box<ProgramPlan>),
 }
 
@@ -36,7 +36,7 @@ impl Reset {
 
 async fn run(reset: &Reset) -> Result<(), String> {
     match reset {
-        // Its start is the reset.
+        // Starting the program resets it.
         Reset::Program(_) => Ok(()),
         Reset::Url(url) => {
             let status = post(url).await.map_err(|error| error.to_string())?;

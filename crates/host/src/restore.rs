@@ -1,5 +1,5 @@
-//! What the instance holds, and how it gets to hold it again: a reset or a snapshot, then every
-//! request that the instances executed since, in order, from the log.
+//! Tracks the instance's state and restores it: first by a reset or a snapshot, and then by
+//! replaying every later request of the log in order.
 
 use super::{
     crashing_requests::CrashingRequests,
@@ -27,71 +27,70 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-/// How long a process may take to be gone once its connections broke.
+/// How long a crashed process may take to exit after its connections broke.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Where the service's requests begin: entry 0 is genesis.
+/// The position of the first request. Entry 0 is genesis.
 const FIRST_INDEX: Index = Index(1);
 
 /// Tracks a service instance's state and restores it from the log.
 pub(super) struct Restorer<D> {
     instance: ServiceInstance,
-    /// With it every request changes what is held, whatever its method: it moves the clock.
+    /// With a layer 2, every request moves the clock, so even a read changes the state.
     layer2: Option<Unbatcher>,
     history: Past<D>,
     reset: Option<Reset>,
-    /// The instance, where this replica runs it itself.
+    /// The program, if this replica runs it itself.
     program: Option<Program>,
     /// The versions of that program.
     schedule: Option<VersionSchedule>,
     snapshots: Option<Saves<D>>,
     metrics: Arc<InstanceFigures>,
-    /// The instance executed everything before this place, unless it is lost.
+    /// The instance has executed everything before this position, unless it is lost.
     next: Index,
-    /// What a replay continues from. After a start on an empty log, the requests that the replica
-    /// then fetches are the real restore, and get its checks.
+    /// The origin of a replay that continues. After a start on an empty log, the requests that the
+    /// replica then fetches are the real restore, and need the checks of one.
     replay_origin: ReplayOrigin,
-    /// Whether the instance was sent anything since its beginning.
+    /// Whether the instance may have executed anything since its reset.
     has_executed: bool,
     is_lost: bool,
-    /// The sockets at which the instance listened when it was last connected to, if they can be
-    /// seen.
+    /// The sockets on which the instance listened at the last connect, if they are visible.
     listeners: Option<Vec<u64>>,
-    /// The last slot whose calls the instance executed, until it is known whether it kept up.
+    /// The last slot that the instance executed, until it is known whether it kept up.
     served: Option<ServedSlot>,
     review: ReplayReview,
     crashing: CrashingRequests,
     holdback: Holdback,
-    /// Whether the instance was lost by its own doing, and not by a request.
+    /// Whether the instance itself caused the last loss, and not a request.
     failed_by_itself: bool,
 }
 
-/// Whether a request is executed for the one who waits for its answer, or from the log.
+/// Whether a request is executed for a waiting client, or replayed from the log.
 #[derive(Clone, Copy)]
 enum Execution {
     Live,
     Replay,
 }
 
-/// The state from which an instance executes requests of the log.
+/// The state from which an instance replays requests of the log.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ReplayOrigin {
-    /// Its own: it only missed them.
+    /// Its current state: it only missed the requests.
     Lagging,
-    /// Its saved state.
+    /// Its snapshot.
     Snapshot,
     /// The initial state, or the files that its program had at a checkpoint or a deployment.
     Reset,
 }
 
-/// A slot's calls that the instance executed, with its answers.
+/// A slot that the instance has executed, with its answers.
 #[derive(Debug)]
 struct ServedSlot {
     slot: Slot,
-    /// As many as were given.
+    /// The answers that it gave. They may be fewer than `calls`.
     answers: Vec<(Index, Response)>,
     calls: usize,
-    /// The place after its last call.
+    /// The position after the slot's last call.
     end: Index,
 }
 
@@ -133,12 +132,12 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Whether there is a way to a state of the instance that is known.
+    /// Returns whether the instance can be brought to a known state.
     pub(super) fn can_restore(&self) -> bool {
         self.reset.is_some() || self.snapshots.as_ref().is_some_and(Saves::has_snapshot)
     }
 
-    /// Nothing was ever executed, so that no snapshot can be of this log.
+    /// Starts on an empty log. Any snapshot belongs to another log, and is discarded.
     pub(super) fn begin_at_genesis(&mut self) {
         if self.program.is_some() {
             self.mark_lost(&StateLoss::NotStarted);
@@ -150,7 +149,8 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Waits until the instance's program ends; for ever where it is not this replica's.
+    /// Waits until the program exits, or forever if this replica does not run it. While the
+    /// instance is stopped, waits for the next periodic check instead.
     pub(super) async fn watch(&mut self) {
         if self.review.is_stopped() {
             self.review.tick().await;
@@ -173,14 +173,14 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Ends the instance's program, where it is this replica's.
+    /// Stops the program, if this replica runs it.
     pub(super) async fn stop(&mut self) {
         if let Some(program) = &mut self.program {
             program.end().await;
         }
     }
 
-    /// Whether the instance was lost by its own doing: it may be so again at once.
+    /// Returns whether the instance itself caused the last loss, which may then repeat at once.
     pub(super) fn failed_by_itself(&self) -> bool {
         self.failed_by_itself
     }
@@ -189,7 +189,7 @@ impl<D: Disk> Restorer<D> {
         self.is_lost
     }
 
-    /// Whether the replay differed too often to be tried again without an operator.
+    /// Returns whether the replay has differed too often to be retried without an operator.
     pub(super) fn is_stopped(&self) -> bool {
         self.review.is_stopped()
     }
@@ -200,21 +200,21 @@ impl<D: Disk> Restorer<D> {
         self.publish();
     }
 
-    /// Lost, and nothing can be done about it.
+    /// Returns whether the instance is lost and cannot be restored.
     pub(super) fn is_fenced(&self) -> bool {
         self.is_lost && !self.can_restore()
     }
 
-    /// Whether the instance misses requests that go before a call at this place. What lies between
-    /// the log's end and the first call of a slot, no instance executes.
+    /// Returns whether the instance has missed requests before a call at this position. No instance
+    /// executes the entries between the log's end and the first call of a slot.
     pub(super) fn lags_behind(&self, index: Index) -> bool {
         self.next < index.min(self.history.end())
     }
 
-    /// Whether the log has a request that the instance has not executed. A replica that has lost
-    /// its disk gets such requests from the others, without a call.
+    /// Returns whether the log has a request that the instance has not executed. A replica that has
+    /// lost its disk gets such requests from the others, without a call.
     pub(super) fn misses_request(&mut self) -> bool {
-        // With versions of a program, `look` has passed the entries that are no requests.
+        // With a version schedule, `scan` skips the entries that are not requests.
         while self.schedule.is_none() && self.next < self.history.end() {
             match self
                 .history
@@ -230,8 +230,8 @@ impl<D: Disk> Restorer<D> {
             && self.next < self.history.end()
     }
 
-    /// Whether another version of the program goes on here. The log tells it in entries that no
-    /// instance executes.
+    /// Returns whether the program must switch versions or take a checkpoint now. The log announces
+    /// a new version in entries that no instance executes.
     pub(super) fn is_switch_due(&mut self) -> bool {
         if self.is_lost {
             return false;
@@ -240,14 +240,13 @@ impl<D: Disk> Restorer<D> {
         scanned.inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
     }
 
-    /// Whether a lost instance may go on with another version of its program than the last attempt
-    /// had.
+    /// Returns whether a lost instance can try another version than in the last attempt.
     pub(super) fn has_new_version(&mut self) -> bool {
         let Some(schedule) = self.schedule.as_mut().filter(|_| self.is_lost) else { return false };
         schedule.scan_ahead(&self.history).is_ok_and(|()| schedule.is_switch_due())
     }
 
-    /// Looks at the log up to the next request that the instance is to execute.
+    /// Scans the log up to the instance's next request. Returns whether a switch is due.
     fn scan(&mut self) -> Result<bool, StateLoss> {
         let Some(schedule) = &mut self.schedule else { return Ok(false) };
         while !schedule.is_switch_due() && schedule.scanned() < self.history.end() {
@@ -263,8 +262,8 @@ impl<D: Disk> Restorer<D> {
         Ok(schedule.is_switch_due())
     }
 
-    /// What was agreed on about a slot is known. Where the instance did not keep up, its answers
-    /// may have come too late to count, and be the agreed ones all the same: the log tells.
+    /// Handles the agreement on a slot. If the instance did not keep up, its answers may have been
+    /// correct but late, so they are compared with the log.
     pub(super) fn on_agreed(&mut self, slot: Slot, kept_up: bool) {
         if self.served.as_ref().is_some_and(|served| served.slot == slot) {
             if kept_up {
@@ -276,13 +275,13 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Whether the log tells by now what became of the slot that the instance executed last.
+    /// Returns whether the log holds the slot that the instance executed last.
     pub(super) fn is_served_slot_logged(&self) -> bool {
         self.served.as_ref().is_some_and(|served| served.end <= self.history.end())
     }
 
-    /// Compares what the instance answered last with what the log says of it, unless that was done.
-    /// The replica may have taken the slot from others, without a word about this instance.
+    /// Compares the instance's last answers with the log, once. The replica may have fetched the
+    /// slot from others, and then reports no agreement.
     pub(super) fn check_served(&mut self) {
         let Some(served) = self.served.take() else { return };
         let check = |(index, answer): &(Index, Response)| {
@@ -300,12 +299,12 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Whether the instance leaves a request of this time to the others, since it was alone.
+    /// Returns whether the instance was alone, and must leave a request of this time to the others.
     pub(super) fn waits_for_others(&mut self, time: UnixMillis) -> bool {
         self.holdback.must_wait(time) && !self.history.is_last_answered()
     }
 
-    /// It is no longer known what the instance holds.
+    /// Marks the instance's state as unknown, and publishes and logs the reason.
     pub(super) fn mark_lost(&mut self, loss: &StateLoss) {
         self.is_lost = true;
         self.holdback.restart_wait();
@@ -345,7 +344,7 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// An attempt to bring the instance to the log's end failed.
+    /// Handles a failed call or a failed attempt to catch up.
     pub(super) fn fail(&mut self, loss: &StateLoss) {
         if self.is_lost || self.makes_state_unknown(loss) {
             self.mark_lost(loss);
@@ -355,8 +354,8 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Whether the instance may have executed what is not known. One that was sent nothing yet and
-    /// cannot be reached is still at its beginning.
+    /// Returns whether a failure makes the instance's state unknown. An unreachable instance that
+    /// has executed nothing is still in its initial state.
     fn makes_state_unknown(&self, loss: &StateLoss) -> bool {
         match loss {
             StateLoss::Call { error, .. } => self.has_executed || error.may_have_arrived(),
@@ -364,8 +363,8 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Brings the instance back to a known state if it is lost, and has it execute what it misses
-    /// of the log, with each version of its program what that executed.
+    /// Restores the instance if it is lost, and replays the requests that it has missed. Each
+    /// request is replayed by the version of the program that first executed it.
     pub(super) async fn catch_up(&mut self) -> Result<(), StateLoss> {
         // The log may have reached a checkpoint since the last answers were checked.
         if self.is_served_slot_logged() {
@@ -382,7 +381,7 @@ impl<D: Disk> Restorer<D> {
             if let Some(program) = &mut self.program {
                 program.stop_after_saving().await;
             }
-            // From here on the folder is no longer the instance's, whatever comes of it.
+            // From here on the folder no longer belongs to the instance, even if the switch fails.
             self.is_lost = true;
             self.metrics.publish_state(InstanceState::Restoring { next: self.next });
             let before = schedule.version();
@@ -395,8 +394,8 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// The same up to the log's end, or to where another version goes on. It succeeds only if
-    /// every answer is the one in the log, or differs as a quorum of operators has accepted.
+    /// Catches up to the log's end or to the next switch. It succeeds only if every answer matches
+    /// the log, or differs in a way that a quorum of operators has accepted.
     async fn catch_up_in_version(&mut self) -> Result<(), StateLoss> {
         let was_lost = self.is_lost;
         let origin = match was_lost {
@@ -451,9 +450,8 @@ impl<D: Disk> Restorer<D> {
         Ok(None)
     }
 
-    /// Has the instance execute a request of the log. Returns the difference, unless there is none
-    /// or it is accepted. A request that the instance does not survive is left out if it only
-    /// reads, or if operators have accepted that.
+    /// Replays one request. Returns the difference, unless there is none or it is accepted. A
+    /// request that keeps crashing the instance is skipped if it is a read or operators accept it.
     async fn replay(
         &mut self,
         call: &Call,
@@ -482,7 +480,7 @@ impl<D: Disk> Restorer<D> {
             Err(late) if self.is_harmless(call, &late) => {
                 Difference::unanswered(index, logged, &late.to_string())
             }
-            // No batch can be left out: all later ones build on it.
+            // No batch can be skipped, because all later ones build on it.
             Err(loss) if !loss.is_caused_by_request() || self.layer2.is_some() => return Err(loss),
             Err(loss) => return self.count_crash(call, logged, loss).await.map(Some),
         };
@@ -500,7 +498,7 @@ impl<D: Disk> Restorer<D> {
         Ok(None)
     }
 
-    /// Lets a restore pass over an entry only if the program had the longest time to get ready.
+    /// Lets a restore skip an entry only if the program had the longest time to get ready.
     fn check_may_skip(&mut self, index: Index, origin: ReplayOrigin) -> Result<(), StateLoss> {
         let is_safe = origin == ReplayOrigin::Lagging || self.review.require_longest_wait();
         if is_safe { Ok(()) } else { Err(StateLoss::MaybeUnready(index)) }
@@ -516,7 +514,7 @@ impl<D: Disk> Restorer<D> {
     ) -> Result<Difference, StateLoss> {
         self.crashing.count_failure(call.index);
         if is_read_only(&call.request) {
-            // A read may write all the same, so an unready program gets time before it is left out.
+            // A read may have side effects, so an unready program gets time before it is skipped.
             self.review.wait_longer();
             return Err(loss);
         }
@@ -540,7 +538,7 @@ impl<D: Disk> Restorer<D> {
             (ReplayOrigin::Snapshot, _) if self.reset.is_some() => {
                 return self.discard_snapshot(first.entry);
             }
-            // The snapshot is the only way back, and operators may yet accept the difference.
+            // There is no other way to restore, and operators may yet accept the difference.
             (ReplayOrigin::Snapshot, Some(snapshots)) => snapshots.reset_attempts(),
             _ => {}
         }
@@ -548,7 +546,7 @@ impl<D: Disk> Restorer<D> {
         let lists_all = self.review.lists_all() && first.parts != Parts::NO_ANSWER;
         self.review.record_first(first, logged, lists_all);
         if lists_all {
-            // Operators learn of all differences at once. The state is thrown away afterwards.
+            // Operators learn of all differences at once. The state is discarded afterwards.
             while let Ok(Some((later, _))) = self.next_difference(origin).await {
                 let is_over = later.parts == Parts::NO_ANSWER;
                 self.review.record_later(later);
@@ -564,7 +562,7 @@ impl<D: Disk> Restorer<D> {
         loss
     }
 
-    /// What the snapshot holds is not what the log leads to.
+    /// Discards a snapshot whose state does not match the log.
     fn discard_snapshot(&mut self, index: Index) -> StateLoss {
         let loss = StateLoss::SnapshotDiffers(index);
         if let Some(snapshots) = &mut self.snapshots {
@@ -573,11 +571,11 @@ impl<D: Disk> Restorer<D> {
         loss
     }
 
-    /// Puts the instance's snapshot back, or resets it; tells whether it was the snapshot.
+    /// Loads the instance's snapshot, or else resets it. Returns whether it loaded the snapshot.
     async fn restore_base(&mut self) -> Result<bool, StateLoss> {
         self.instance.disconnect();
         self.review.begin_attempt(&self.history).await;
-        // Another process that listens by the first call does not hold what this one is given.
+        // If another process listens at the first call, it lacks the state that is loaded now.
         let listeners = if self.program.is_none() { self.instance.listeners() } else { None };
         if let Some(snapshots) = &mut self.snapshots
             && let Some(next) = snapshots.load_into_instance(self.history.end()).await?
@@ -608,17 +606,16 @@ impl<D: Disk> Restorer<D> {
         Ok(false)
     }
 
-    /// Whether the instance is to be saved now: it is in step by what was agreed on, and that is in
-    /// the log.
+    /// Returns whether to take a snapshot now. The instance must be in step, and everything that it
+    /// executed must be agreed and in the log.
     pub(super) fn is_save_due(&self) -> bool {
         let is_settled = !self.is_lost && self.served.is_none() && self.next <= self.history.end();
         is_settled && self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(self.next))
     }
 
-    /// Saves what the instance holds. It must be the process that executed what went before, at the
-    /// beginning and at the end.
+    /// Takes a snapshot. It is kept only if the instance was not replaced before or during that.
     pub(super) async fn save(&mut self) {
-        // The next call then connects anew, so that the listening sockets are looked at.
+        // The listening sockets are only checked while there is no connection.
         self.instance.disconnect();
         if self.is_replaced() {
             return self.mark_lost(&StateLoss::Replaced);
@@ -633,14 +630,14 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// The instance's answers to a slot's calls. After one without an answer the others have none.
+    /// Executes a slot's calls, and returns the answers. After a failed call, the rest get none.
     pub(super) async fn serve(&mut self, slot: Slot, calls: &[Call]) -> Vec<Option<Response>> {
         let mut answers = Vec::with_capacity(calls.len());
         let end = calls.last().map_or(self.next, |call| call.index.next());
         let mut served = ServedSlot { slot, answers: Vec::new(), calls: calls.len(), end };
         let mut bytes = 0_usize;
         for call in calls {
-            // Behind: it executed the request already, from the log.
+            // The instance has already replayed this request from the log.
             if call.index < self.next {
                 break;
             }
@@ -654,7 +651,7 @@ impl<D: Disk> Restorer<D> {
                 continue;
             }
             match self.execute(call, Execution::Live).await {
-                // It only read, so the instance holds the same with and without it.
+                // The request is a read, so the instance's state is the same with and without it.
                 Err(late) if self.is_harmless(call, &late) => {
                     debug!(reason = %late, code = late.code(), "the instance may finish late");
                     self.metrics.publish_late(slot);
@@ -687,9 +684,9 @@ impl<D: Disk> Restorer<D> {
         answers
     }
 
-    /// Whether the process that executed what went before is there no longer.
+    /// Returns whether another process has replaced the one that executed the earlier requests.
     fn is_replaced(&mut self) -> bool {
-        // Its own program's end is seen at once.
+        // The exit of this replica's own program is noticed directly.
         if self.program.is_some() {
             return false;
         }
@@ -745,7 +742,7 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Whether a call that has no answer leaves the instance as it was, and at work.
+    /// Returns whether an unanswered call leaves the instance unchanged and still responsive.
     fn is_harmless(&self, call: &Call, loss: &StateLoss) -> bool {
         let is_late = matches!(loss, StateLoss::Call { error: NoAnswer::TimedOut(_), .. });
         is_late && self.layer2.is_none() && is_read_only(&call.request) && !self.instance.is_stuck()

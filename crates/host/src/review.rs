@@ -1,4 +1,4 @@
-//! Whether a replay that differs from the log is accepted, tried again or stopped.
+//! Decides whether a replay that differs from the log is accepted, retried or stopped.
 //!
 //! [`Acceptances`] and [`Retries`] decide. This file feeds them from the log, waits, and publishes
 //! the result. It reads acceptances only after a difference, and only from that entry on.
@@ -36,14 +36,14 @@ const TICK_PERIOD: Duration = Duration::from_secs(2);
 /// After this many failed attempts, the next one replays to the end to list all differences.
 const LIST_ALL_AFTER: u32 = 2;
 
-/// How many entries are read before waiting calls get a turn.
+/// How many entries are read before the task yields to waiting calls.
 const ENTRIES_PER_TURN: u64 = 256;
 
 /// The settings for a replay that differs from the log.
 pub struct ReviewPlan {
     /// The chain's policy, which holds the operators' keys and the quorum.
     pub policy: Policy,
-    /// How many operators make that quorum.
+    /// The number of operators who must accept a difference.
     pub needed: usize,
     /// The longest wait between an instance's start and its replay.
     pub wait_max: Duration,
@@ -60,7 +60,7 @@ pub(super) struct ReplayReview {
     started: Index,
     others_answer: bool,
     retries: Retries,
-    /// Whether the current attempt has yet to wait.
+    /// Whether the current attempt still has to wait for the instance to get ready.
     must_wait: bool,
     /// The difference that is not accepted, and the request of its entry.
     unaccepted: Option<(ReplayFindings, Arc<Request>)>,
@@ -97,7 +97,7 @@ impl ReplayReview {
         self.retries.is_over()
     }
 
-    /// Whether the current attempt goes on after a difference, to list the later ones.
+    /// Returns whether the current attempt continues after a difference, to list the later ones.
     pub(super) fn lists_all(&self) -> bool {
         self.retries.failed() == LIST_ALL_AFTER || self.retries.is_last()
     }
@@ -107,14 +107,14 @@ impl ReplayReview {
         self.retries.wait_longer();
     }
 
-    /// Whether this attempt had the longest wait. If not, the next one has.
+    /// Returns whether this attempt had the longest wait, and makes sure that the next one has it.
     pub(super) fn require_longest_wait(&mut self) -> bool {
         let was_last = self.retries.is_last();
         self.retries.skip_to_last();
         was_last
     }
 
-    /// The instance is about to be started or reset.
+    /// Begins an attempt, just before the instance is started or reset.
     pub(super) async fn begin_attempt<D: Disk>(&mut self, history: &Past<D>) {
         self.refresh(history).await;
         self.must_wait = true;
@@ -134,7 +134,7 @@ impl ReplayReview {
         }
     }
 
-    /// Whether a quorum has accepted that these parts of an entry's answer differ.
+    /// Returns whether a quorum has accepted that these parts of an entry's answer differ.
     pub(super) async fn is_accepted<D: Disk>(
         &mut self,
         entry: Index,
@@ -149,8 +149,8 @@ impl ReplayReview {
         self.acceptances.is_accepted(entry, &logged.request, parts)
     }
 
-    /// Whether operators named the path of an accepted difference, by a prefix or by an entry. A
-    /// scope for all paths also covers pages that they never saw differ.
+    /// Returns whether operators named the path of an accepted difference, by a prefix or by an
+    /// entry. A scope for all paths also covers pages that they never saw differ.
     pub(super) fn is_named(&mut self, entry: Index, logged: &Exchange) -> bool {
         let path = &logged.request.path;
         if self.acceptances.is_named(entry, &logged.request) {
@@ -159,8 +159,8 @@ impl ReplayReview {
         self.named_path.as_ref() == Some(path)
     }
 
-    /// Notes the first difference of an attempt. An earlier list of later differences stays,
-    /// unless this attempt makes a new one.
+    /// Records the first difference of an attempt. The previous list of later differences stays,
+    /// unless this attempt builds a new one.
     pub(super) fn record_first(&mut self, first: Difference, logged: &Exchange, lists_all: bool) {
         let same =
             self.unaccepted.take().filter(|(it, _)| it.first.entry == first.entry && !lists_all);
@@ -169,14 +169,14 @@ impl ReplayReview {
             Some((ReplayFindings::new(first, later, self.quorum), Arc::clone(&logged.request)));
     }
 
-    /// Notes a further difference of the same attempt.
+    /// Records a further difference of the same attempt.
     pub(super) fn record_later(&mut self, difference: Difference) {
         if let Some((findings, _)) = &mut self.unaccepted {
             findings.later.add(difference);
         }
     }
 
-    /// The attempt ends with the differences that it found.
+    /// Ends a failed attempt, and writes its differences to the details file.
     pub(super) async fn attempt_failed<D: Disk>(&mut self, history: &Past<D>) {
         self.retries.fail();
         let details_path = self.unaccepted.as_ref().map(|(findings, _)| findings.details());
@@ -192,7 +192,7 @@ impl ReplayReview {
         self.refresh(history).await;
     }
 
-    /// Reads new acceptances of the open difference, and publishes the result.
+    /// Reads new acceptances of the unaccepted difference, and publishes the result.
     pub(super) async fn refresh<D: Disk>(&mut self, history: &Past<D>) {
         if self.unaccepted.is_none() {
             return;
@@ -210,13 +210,13 @@ impl ReplayReview {
         self.metrics.publish_findings(Some(findings.clone()));
     }
 
-    /// The cause of the difference may be gone, so the attempts start over.
+    /// Restarts the attempts, because the cause of the difference may be gone.
     pub(super) fn try_again(&mut self) {
         self.retries.reset();
         self.matched();
     }
 
-    /// The replay matched up to a checkpoint, a deployment or the log's end.
+    /// Clears the findings: the replay matched up to a checkpoint, a deployment or the log's end.
     pub(super) fn matched(&mut self) {
         self.must_wait = false;
         if self.unaccepted.take().is_some() {
@@ -226,18 +226,18 @@ impl ReplayReview {
         }
     }
 
-    /// The instance is in step.
+    /// Resets the attempts, because the instance is in step.
     pub(super) fn caught_up(&mut self) {
         self.retries.reset();
     }
 
-    /// Completes once per period, also if it is cancelled and called again.
+    /// Completes once per period, even if it is cancelled and called again.
     pub(super) async fn tick(&mut self) {
         sleep_until(self.next_tick).await;
         self.next_tick = Instant::now() + TICK_PERIOD;
     }
 
-    /// Reads the log up to its present end.
+    /// Searches the log for acceptances, up to its current end.
     async fn search<D: Disk>(&mut self, history: &Past<D>) {
         let end = history.end();
         // State transfer may have cut the log.

@@ -1,8 +1,7 @@
-//! A snapshot of the instance's state on this replica's disk: one file, whole or not there.
+//! Stores a snapshot of the instance's state in one file, which is complete or absent.
 //!
-//! What an instance holds says nothing by itself, so the file names whose it is, by chain and
-//! replica, and which place of the log it stands before; a digest over all of it tells rot from a
-//! snapshot.
+//! The state is opaque, so the file names its chain, its replica and its position in the log. A
+//! digest over all of that detects corruption.
 
 use bytes::Bytes;
 use quorate_ledger::{Disk, DiskError, Owner};
@@ -13,35 +12,35 @@ use thiserror::Error;
 const FILE: &str = "snapshot";
 const UNFINISHED: &str = "snapshot.new";
 
-/// What the file begins with: its format.
+/// The first bytes of the file, which name its format.
 const MAGIC: &[u8; 24] = b"quorate-copy-snapshot/1\n";
 
 /// The state of an instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Snapshot {
-    /// The instance had executed everything before this place.
+    /// The instance had executed everything before this position.
     pub(super) next: Index,
-    /// What the instance said that the state is.
+    /// The `Content-Type` that the instance gave the state.
     pub(super) content_type: String,
-    /// The state, as the instance gave it.
+    /// The state, as the instance sent it.
     pub(super) state: Bytes,
 }
 
-/// Why there is no snapshot to be had from the disk.
+/// The reason why the stored snapshot is unusable.
 #[derive(Debug, Error)]
 pub(super) enum SnapshotError {
-    /// The file holds something else than was written.
+    /// The file is corrupt.
     #[error("its bytes are not those that were written")]
     Damaged,
-    /// It is another replica's: nobody signed for what it holds.
+    /// The file belongs to another replica, and no signature vouches for it.
     #[error("it was taken by another replica")]
     Foreign,
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// The disk. See the module.
+/// The folder that holds one replica's snapshot.
 #[derive(Debug)]
 pub(super) struct SnapshotStore<D> {
     disk: D,
@@ -53,7 +52,7 @@ impl<D: Disk> SnapshotStore<D> {
         Self { disk, owner }
     }
 
-    /// Puts a snapshot in the place of the one before; a crash leaves one of the two.
+    /// Replaces the snapshot. A crash leaves the old one or the new one.
     pub(super) fn save(&self, snapshot: &Snapshot) -> Result<(), DiskError> {
         self.remove_file(UNFINISHED)?;
         let body = self.encode(snapshot);
@@ -66,7 +65,7 @@ impl<D: Disk> SnapshotStore<D> {
         self.disk.sync(FILE)
     }
 
-    /// The snapshot, if there is one.
+    /// Reads the snapshot, if there is one.
     pub(super) fn load(&self) -> Result<Option<Snapshot>, SnapshotError> {
         let files = self.disk.list()?;
         let Some((_, length)) = files.into_iter().find(|(name, _)| name == FILE) else {
@@ -83,7 +82,6 @@ impl<D: Disk> SnapshotStore<D> {
         self.decode(Bytes::copy_from_slice(body)).map(Some)
     }
 
-    /// Removes the snapshot.
     pub(super) fn remove(&self) -> Result<(), DiskError> {
         self.remove_file(FILE)
     }
@@ -95,7 +93,7 @@ impl<D: Disk> SnapshotStore<D> {
         }
     }
 
-    /// Whose it is, in as many bytes as any owner takes.
+    /// Encodes the chain and the replica. The length is the same for every owner.
     fn owner_bytes(&self) -> Vec<u8> {
         let mut owner = self.owner.chain.to_string().into_bytes();
         owner.extend_from_slice(&self.owner.replica.0.to_le_bytes());
@@ -105,7 +103,7 @@ impl<D: Disk> SnapshotStore<D> {
     fn encode(&self, Snapshot { next, content_type, state }: &Snapshot) -> Vec<u8> {
         let mut body = self.owner_bytes();
         body.extend_from_slice(&next.0.to_le_bytes());
-        // Longer than any head that is read, so it never is.
+        // The length always fits, because response heads are far shorter.
         let length = u32::try_from(content_type.len()).unwrap_or(u32::MAX);
         body.extend_from_slice(&length.to_le_bytes());
         body.extend_from_slice(content_type.as_bytes());

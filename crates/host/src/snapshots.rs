@@ -1,8 +1,8 @@
-//! When the instance's state is saved, and how it is put back.
+//! Takes snapshots of the instance's state, and loads them back into it.
 //!
-//! A snapshot is this replica's own: the instance says what it holds, and nobody else vouches for
-//! that. So it goes to no other replica, and one that was put back counts only once the instance
-//! repeated the log from there with the answers that were agreed on.
+//! Only the instance vouches for a snapshot. So a snapshot never goes to another replica, and a
+//! loaded one is trusted only after the instance has replayed the rest of the log with the agreed
+//! answers.
 
 use super::{
     connection::{fetch, put},
@@ -21,42 +21,42 @@ use tracing::{debug, info, warn};
 /// How long saving may take. No call is executed meanwhile.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long putting a state back may take.
+/// How long loading may take.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many attempts a snapshot has to bring the instance in step.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Where an instance's state is fetched from and put back to.
+/// Where and how often to save an instance's state, and where to load it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SavePlan {
-    /// A `GET` here is answered 200 with the state.
+    /// The URL at which a `GET` returns 200 with the state.
     pub save: Url,
-    /// A `PUT` of a state here is answered 2xx.
+    /// The URL at which a `PUT` of a state returns 2xx.
     pub load: Url,
-    /// After how many entries it is saved again.
+    /// The number of entries between snapshots.
     pub entries: u64,
-    /// The longest state, in bytes.
+    /// The maximum size of a state.
     pub bytes_max: usize,
 }
 
-/// See the module.
+/// The schedule and the storage of an instance's snapshots.
 #[derive(Debug)]
 pub struct Saves<D> {
     plan: SavePlan,
     store: SnapshotStore<D>,
-    /// What is added to places, so that no two replicas' instances pause at once to be saved.
+    /// Shifts the schedule, so that no two replicas pause their instances at the same time.
     offset: u64,
-    /// The place before which the snapshot stands.
+    /// The position before which the stored snapshot was taken.
     newest: Option<Index>,
-    /// The place at which a snapshot was tried last.
+    /// The position of the last attempt to take a snapshot.
     tried: Option<Index>,
-    /// How often the snapshot was put back without bringing the instance in step.
+    /// How often the snapshot was loaded without bringing the instance in step.
     attempts: u32,
 }
 
 impl<D: Disk> Saves<D> {
-    /// The snapshots of one of `n` replicas, in a folder of their own.
+    /// Opens the snapshots of one of `n` replicas. `disk` must be a folder for them alone.
     pub fn new(plan: SavePlan, disk: D, owner: Owner, n: usize) -> Self {
         let replica = u64::from(owner.replica.0);
         let offset = replica.saturating_mul(plan.entries) / u64::try_from(n).unwrap_or(1).max(1);
@@ -66,18 +66,17 @@ impl<D: Disk> Saves<D> {
         snapshots
     }
 
-    /// Whether there is a state to put back.
     pub(super) fn has_snapshot(&self) -> bool {
         self.newest.is_some()
     }
 
-    /// Whether an instance that executed everything before a place should be saved.
+    /// Returns whether to save an instance that has executed everything before `next`.
     pub(super) fn is_due(&self, next: Index) -> bool {
         let period = |at: Index| at.0.saturating_add(self.offset) / self.plan.entries.max(1);
         self.newest.max(self.tried).is_none_or(|before| period(next) > period(before))
     }
 
-    /// Fetches the instance's state, which stands before a place.
+    /// Fetches the state of an instance that has executed everything before `next`.
     pub(super) async fn fetch(&mut self, next: Index) -> Option<Snapshot> {
         let bytes_max = self.plan.bytes_max;
         let fetched = timeout(SAVE_TIMEOUT, fetch(&self.plan.save, bytes_max))
@@ -103,10 +102,10 @@ impl<D: Disk> Saves<D> {
         None
     }
 
-    /// Keeps a state that was fetched, in the place of the one before.
+    /// Stores a fetched snapshot, replacing the previous one.
     pub(super) fn keep(&mut self, snapshot: &Snapshot) {
         if let Err(error) = self.store.save(snapshot) {
-            // The one before is still there, or found damaged when it is needed.
+            // The previous snapshot is still there, or is found to be damaged when it is needed.
             warn!(reason = %error, code = "copy-snapshot-failed", "the instance's state was not \
                                                                    saved");
             return;
@@ -116,11 +115,11 @@ impl<D: Disk> Saves<D> {
         debug!(next = snapshot.next.0, bytes, "the instance's state was saved");
     }
 
-    /// Puts the snapshot back into the instance, where there is one that can be. The instance then
-    /// executed everything before the place that is given.
+    /// Loads the snapshot into the instance. Returns the next position to execute, or `None` if
+    /// there is no usable snapshot.
     ///
     /// # Errors
-    /// [`StateLoss`] when it is to be tried again.
+    /// [`StateLoss`] if loading should be retried.
     pub(super) async fn load_into_instance(
         &mut self,
         log_end: Index,
@@ -130,7 +129,7 @@ impl<D: Disk> Saves<D> {
         }
         let Some(Snapshot { next, content_type, state }) = self.read() else { return Ok(None) };
         if next > log_end {
-            // What a crash took from the log is on its way: from the others, or from the vote log.
+            // Entries lost in a crash will return, from other replicas or from the vote log.
             let reason = format!("the snapshot stands before entry {}, which it lacks", next.0);
             return Err(StateLoss::Log(reason));
         }
@@ -156,12 +155,12 @@ impl<D: Disk> Saves<D> {
         }
     }
 
-    /// The attempts so far do not count against the snapshot.
+    /// Stops counting the attempts so far against the snapshot.
     pub(super) fn reset_attempts(&mut self) {
         self.attempts = 0;
     }
 
-    /// Removes the snapshot, which is good for nothing.
+    /// Removes an unusable snapshot.
     pub(super) fn discard(&mut self, reason: &str) {
         warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is thrown away");
         (self.newest, self.tried, self.attempts) = (None, None, 0);

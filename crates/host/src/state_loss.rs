@@ -1,75 +1,75 @@
-//! The reasons why an instance's state is not known.
+//! The reasons why an instance's state is unknown. Such an instance is called *lost*.
 
 use super::{instance::NoAnswer, program::ProgramError};
 use quorate_replica::difference::Difference;
 use quorate_types::{Digest, Index};
 use thiserror::Error;
 
-/// The code of an instance whose version of the program is not here.
+/// The error code for a version of the program that this replica does not have.
 pub const DEPLOY_MISSING: &str = "deploy-missing";
 
-/// The code of an instance that answers a replayed request differently from the log.
+/// The error code for an instance that answers a replayed request differently from the log.
 pub(super) const REPLAY_DIFFERS: &str = "replay-differs";
 
-/// Why it is not known what the instance holds.
+/// The reason why the instance's state is unknown.
 #[derive(Clone, Debug, Error)]
 pub(super) enum StateLoss {
-    /// Its program was not started yet.
+    /// The program has not been started yet.
     #[error("the service's program is to be started")]
     NotStarted,
-    /// Its program ended, or does not start.
+    /// The program exited, or does not start.
     #[error(transparent)]
     Program(#[from] ProgramError),
-    /// Another version of the program goes on, which is not here.
+    /// The log switches to a version of the program that this replica does not have.
     #[error(
         "version {0} of the service's program goes on, and is not here: `quorate deploy --config` \
          with its command line and files brings it"
     )]
     MissingVersion(Digest),
-    /// This process does not know what went before it.
+    /// The replica restarted or lost its disk, so it does not know what the instance executed.
     #[error("the replica was started again, and the instance may have executed more than is known")]
     ReplicaRestarted,
-    /// Another process listens in its place than the one that executed what went before.
+    /// The process that listens is not the one that executed the earlier requests.
     #[error("the instance was restarted")]
     Replaced,
-    /// It answered otherwise, or not at all, where an answer was agreed on.
+    /// The replicas agreed on an answer, and the instance gave another one or none.
     #[error("the instance's answers are not those that were agreed on")]
     Differs,
-    /// It lagged, and answered a request that it had missed differently from the log.
+    /// The instance lagged, and answered a missed request differently from the log.
     #[error("the instance differs from the log: it answers {0}")]
     DiffersAfterLag(Box<Difference>),
-    /// It was restored, and answered a replayed request differently from the log.
+    /// The instance was restored, and answered a replayed request differently from the log.
     #[error("the instance's replay differs from the log: it answers {0}")]
     ReplayDiffers(Box<Difference>),
-    /// The replay would pass over an entry, but the instance may not have been ready.
+    /// The replay would skip an entry, but the instance may not have been ready.
     #[error("passing over entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
     MaybeUnready(Index),
-    /// It executed what counts as not executed.
+    /// The instance executed a request that counts as not executed.
     #[error("it executed a request that too few other instances answered")]
     ExecutedAlone,
     /// A call failed.
     #[error("entry {}: {error}", .index.0)]
     Call { index: Index, error: NoAnswer },
-    /// Its program ended while it executed a request.
+    /// The program exited while it executed a request.
     #[error("entry {}: {error}", .index.0)]
     Crashed { index: Index, error: ProgramError },
-    /// It could not be reset.
+    /// The reset failed.
     #[error("the instance was not reset: {0}")]
     Reset(String),
-    /// Its saved state could not be put back.
+    /// The snapshot could not be loaded.
     #[error("the instance did not take its saved state back: {0}")]
     Load(String),
-    /// After its saved state was put back, it did not answer as was agreed.
+    /// After loading the snapshot, the instance answered differently from the log.
     #[error("entry {}: with its saved state the instance answers differently from the log", .0.0)]
     SnapshotDiffers(Index),
-    /// What it executed was pruned from the log.
+    /// A request that the replay needs was pruned from the log.
     #[error(
         "the log lacks the request of entry {}, and no later state of the instance is here yet: \
          the other replicas have one",
         .0.0
     )]
     Pruned(Index),
-    /// The log does not show what it executed.
+    /// The log cannot be read, or is too short.
     #[error("the log cannot be read here: {0}")]
     Log(String),
 }
@@ -95,12 +95,12 @@ impl StateLoss {
         }
     }
 
-    /// Whether a program waits for replicas that never ran.
+    /// Returns whether the program waits for the secret, because some replicas have never run.
     pub(super) fn is_waiting_for_secret(&self) -> bool {
         matches!(self, Self::Program(error) if error.is_waiting_for_secret())
     }
 
-    /// Whether it came with a request that the instance may have seen.
+    /// Returns whether the failure came with a request that the instance may have received.
     pub(super) fn is_caused_by_request(&self) -> bool {
         match self {
             Self::Call { error, .. } => error.may_have_arrived(),

@@ -1,12 +1,12 @@
-//! Which version of the program the instance runs, and where another one follows.
+//! Tracks which version of the program the instance runs, and where it switches to another.
 //!
-//! The log says it ([`quorate_replica::deploy`]): a version goes on after the last entry of the
-//! slot that decided on it. There the instance's program ends, what it holds is kept, and the new
-//! version begins with that. So no request is ever executed by another version than the one that
-//! the others had, and a restored instance begins at the newest version.
+//! The log decides that ([`quorate_replica::deploy`]): a version takes over after the last entry of
+//! the slot that approved it. There the program stops, its files are kept, and the new version
+//! starts with them. So all replicas execute each request with the same version, and a restored
+//! instance starts with the newest version.
 //!
-//! A program that keeps its state in files alone has checkpoints beside: every so many entries it
-//! is followed by itself, at the end of the slot in which they are reached.
+//! A program that keeps its state only in files also has checkpoints. After a configured number of
+//! entries, at the end of that slot, it switches to its own version.
 
 use super::{
     history::Past,
@@ -21,19 +21,19 @@ use quorate_replica::{deploy, was_called};
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
 use tokio::task::spawn_blocking;
 
-/// See the module.
+/// Scans the log for the positions at which the program switches.
 #[derive(Debug)]
 pub(super) struct VersionSchedule {
-    /// The program as the configuration has it.
+    /// The program as it is configured.
     plan: ProgramPlan,
     versions: Versions,
-    /// What the instance was started from.
+    /// The point from which the instance was started.
     start_point: Option<StartPoint>,
-    /// Every entry before this one was looked at.
+    /// Every entry before this one has been scanned.
     scanned: Index,
-    /// The version that the slot at this place decided on.
+    /// The version that the slot being scanned has approved.
     decided: Option<Digest>,
-    /// The version that follows at this place, and the agreed time.
+    /// The version that takes over at `scanned`, and the agreed time there.
     due: Option<(Digest, UnixMillis)>,
 }
 
@@ -44,35 +44,36 @@ impl VersionSchedule {
         Self { plan, versions, start_point: None, scanned: Index(1), decided: None, due: None }
     }
 
-    /// The version that the instance runs.
+    /// Returns the version that the instance runs.
     pub(super) fn version(&self) -> Option<Digest> {
         self.start_point.as_ref().map(|start_point| start_point.version)
     }
 
-    /// Every entry before this one was looked at.
+    /// Returns the first entry that has not been scanned.
     pub(super) fn scanned(&self) -> Index {
         self.scanned
     }
 
-    /// Whether another version follows at this place.
+    /// Returns whether a new version or a checkpoint is due at the scanned position.
     pub(super) fn is_switch_due(&self) -> bool {
         self.due.is_some()
     }
 
-    /// Whether a state is here that replaces this entry, such as one fetched from other replicas.
+    /// Returns whether a packed state replaces this entry, such as one fetched from other replicas.
     pub(super) fn has_state_after(&self, entry: Index) -> bool {
         self.versions.states().last().is_some_and(|state| state.next > entry)
     }
 
-    /// Whether a checkpoint follows at the end of the slot that reaches this place.
+    /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
         let since = self.start_point.as_ref().map_or(Index(1), |start_point| start_point.next);
         let period = |at: Index| self.plan.checkpoint_entries.map(|every| at.0 / every.max(1));
         period(at) > period(since)
     }
 
-    /// The instance executes this entry, which is not in the log yet: it decides on nothing. Where
-    /// a checkpoint is due, the log is to tell where its slot ends.
+    /// Skips an entry that the instance executes before it is in the log. Such an entry approves no
+    /// version. It is not skipped if a checkpoint is due, because only the log shows the slot's
+    /// end.
     pub(super) fn skip(&mut self, index: Index) {
         let is_due = self.is_checkpoint(index.next());
         if index == self.scanned && self.decided.is_none() && !is_due {
@@ -80,7 +81,7 @@ impl VersionSchedule {
         }
     }
 
-    /// Looks at the next entry of the log.
+    /// Scans the next entry of the log.
     pub(super) fn scan_entry(&mut self, chain: ChainRules, item: &LogItem) {
         debug_assert!(self.due.is_none(), "nothing is looked at before the version is there");
         let decided = item.exchange.as_ref().and_then(|it| deploy::decided(chain, it));
@@ -94,7 +95,7 @@ impl VersionSchedule {
         }
     }
 
-    /// Looks at what no instance executes, up to where another version follows.
+    /// Scans the entries that no instance executes, up to the next request or switch.
     pub(super) fn scan_ahead<D: Disk>(&mut self, history: &Past<D>) -> Result<(), StateLoss> {
         let chain = history.rules.version;
         while !self.is_switch_due() && self.scanned < history.end() {
@@ -107,16 +108,16 @@ impl VersionSchedule {
         Ok(())
     }
 
-    /// Starts the program of the newest version that the log reaches; tells before which entry it
-    /// is. One that another followed before it was asked anything is passed over, so that a version
-    /// that does not start keeps nobody from the next.
+    /// Returns the program of the newest version that the log reaches, without starting it. A
+    /// version that was replaced before it executed anything is skipped, so a broken one cannot
+    /// block the next.
     pub(super) async fn start<D: Disk>(&mut self, history: &Past<D>) -> Result<Program, StateLoss> {
         (self.decided, self.due) = (None, None);
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let start_point = run_blocking(move || versions.start_point(&plan)).await?;
         self.scanned = start_point.next;
         if start_point.next > history.end() && start_point.next > Index(1) {
-            // What a crash took from the log is on its way: from the others, or from the vote log.
+            // Entries lost in a crash will return, from other replicas or from the vote log.
             let reason =
                 format!("the instance was kept before entry {}, which it lacks", start_point.next);
             return Err(StateLoss::Log(reason));
@@ -132,8 +133,8 @@ impl VersionSchedule {
         plan.map(Program::new).ok_or(StateLoss::MissingVersion(start_point.version))
     }
 
-    /// Keeps what the instance holds, whose program ended, for the version that follows. `asked`
-    /// tells whether the program executed anything.
+    /// Keeps the files of the stopped program for the next version. `has_executed` says whether the
+    /// program has executed a request.
     pub(super) async fn switch(&mut self, has_executed: bool) -> Result<(), StateLoss> {
         let (Some(start_point), Some((version, time))) =
             (self.start_point.clone(), self.due.take())
@@ -149,7 +150,7 @@ impl VersionSchedule {
     }
 }
 
-/// Copies files elsewhere than on the host's thread, where calls wait meanwhile.
+/// Runs file operations on another thread, so that the host's thread can handle waiting calls.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FilesError> + Send + 'static,
 ) -> Result<T, StateLoss> {

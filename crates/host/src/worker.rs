@@ -17,43 +17,43 @@ use tokio::{
 };
 use tracing::warn;
 
-/// How many slots may wait for an instance that lags. It executes those beyond from the log.
+/// How many messages may wait for a lagging instance. It replays further slots from the log.
 const WORK_MAX: usize = 64;
 
-/// How long after a failed restoration the next one begins: doubled from the first to the last.
+/// The pause after a failed restore. It doubles from the minimum to the maximum.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(250);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The same where a program waits for replicas that never ran.
+/// The longest pause while a program waits for the secret.
 const SECRET_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// An instance that fails by itself so soon after it was restored is restored less often.
+/// An instance that fails by itself within this time after a restore is restored less often.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
-/// Where the answers to a slot's calls go.
+/// The callback that receives the answers to a slot's calls.
 pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
 
-/// What a host is made of.
+/// The parts from which a host is built.
 pub struct Parts<D> {
-    /// The instance.
+    /// The client for the instance.
     pub instance: ServiceInstance,
-    /// What stands before it on a chain with a layer 2.
+    /// The unbatcher, on a chain with a layer 2.
     pub layer2: Option<Unbatcher>,
     /// The log.
     pub past: Past<D>,
-    /// How the instance is put back to its beginning, where it can be.
+    /// The way to reset the instance, if there is one.
     pub reset: Option<Reset>,
-    /// Snapshots of the instance's state, where they are taken.
+    /// The snapshots of the instance's state, if they are configured.
     pub saves: Option<Saves<D>>,
-    /// What to do about a replay that differs from the log.
+    /// The settings for a replay that differs from the log.
     pub review: ReviewPlan,
-    /// Whether nothing was ever executed, so that an instance at its beginning is in step.
+    /// Whether nothing was ever executed, so that an instance in its initial state is in step.
     pub fresh: bool,
-    /// Where answers go.
+    /// The callback for answers.
     pub answered: AnswerCallback,
 }
 
-/// The driver's handle to the host. The host ends when it is dropped.
+/// The driver's handle to the host. Dropping it stops the host.
 pub struct Host {
     work: Sender<Work>,
     on_answers: AnswerCallback,
@@ -97,7 +97,7 @@ impl Host {
         Ok(Self { work, on_answers, metrics })
     }
 
-    /// Has the instance execute a slot's calls.
+    /// Queues a slot's calls for the instance. If the queue is full, they get no answers.
     pub fn call(&self, slot: Slot, calls: Arc<Vec<Call>>) {
         // Acceptances need no instance, so they do not wait for one.
         let recorded: Vec<_> = calls.iter().map(|it| acceptance::recorded(&it.request)).collect();
@@ -114,34 +114,34 @@ impl Host {
         }
     }
 
-    /// Tells whether the instance kept up with what was agreed on about a slot.
+    /// Reports that the replicas agreed on a slot, and whether the instance kept up.
     pub fn agreed(&self, slot: Slot, kept_up: bool) {
         if self.work.try_send(Work::Agreed { slot, kept_up }).is_err() {
-            // It looks into the log before the next call.
+            // The host compares the answers with the log before the next call.
             warn!(%slot, code = "copy-busy", "the instance of the service lags far behind");
         }
     }
 
-    /// Tells that the replica lost its disk: the instance may have executed what nobody here knows.
+    /// Reports that the replica lost its disk, so it no longer knows what the instance executed.
     pub fn lose(&self) {
         if self.work.try_send(Work::DiskLost).is_err() {
             warn!(code = "copy-busy", "the instance of the service lags far behind");
         }
     }
 
-    /// Tells that the log has grown: by what the instance was called for, or by what it missed.
+    /// Reports that the log has grown, by calls that the instance executed or missed.
     pub fn grown(&self) {
-        // Where the instance is busy, it looks before the next call.
+        // If the queue is full, the host reads the log before the next call anyway.
         let _ = self.work.try_send(Work::LogGrew);
     }
 
-    /// How the instance stands.
+    /// Returns the instance's status and counters.
     pub fn sight(&self) -> &Arc<InstanceFigures> {
         &self.metrics
     }
 }
 
-/// What the host's thread runs.
+/// The state of the host's thread.
 struct Worker<D> {
     queue: CallQueue,
     restorer: Restorer<D>,
@@ -149,7 +149,7 @@ struct Worker<D> {
     metrics: Arc<InstanceFigures>,
 }
 
-/// How often the instance failed by itself soon after it was restored.
+/// Delays the restores of an instance that keeps failing soon after it is restored.
 #[derive(Default)]
 struct RestoreBackoff {
     restored: Option<Instant>,
@@ -157,8 +157,8 @@ struct RestoreBackoff {
 }
 
 impl RestoreBackoff {
-    /// How long the next restoration has to wait: each costs as much as everything that was
-    /// executed so far. One that a request made necessary never waits.
+    /// Returns how long the next restore must wait, because each one replays everything so far. A
+    /// restore that a request caused never waits.
     fn next_pause(&mut self, failed_by_itself: bool) -> Duration {
         let soon = self.restored.is_some_and(|restored| restored.elapsed() < BACKOFF_WINDOW);
         self.pause = match soon && failed_by_itself {
@@ -169,7 +169,7 @@ impl RestoreBackoff {
     }
 }
 
-/// The driver is gone.
+/// The driver has dropped its [`Host`].
 pub(crate) struct DriverGone;
 
 impl<D: Disk> Worker<D> {
@@ -178,8 +178,8 @@ impl<D: Disk> Worker<D> {
         self.restorer.stop().await;
     }
 
-    /// Waits for what comes next. An instance that dies meanwhile is restored at once, and not at
-    /// the next call.
+    /// Waits for the driver's next message, or for the program to exit. So an instance that dies is
+    /// restored at once, and not at the next call.
     async fn wait(&mut self) -> Result<(), DriverGone> {
         tokio::select! {
             next = self.queue.next() => next,
@@ -187,7 +187,7 @@ impl<D: Disk> Worker<D> {
         }
     }
 
-    /// Gets the instance in step, and the call that waits executed.
+    /// Brings the instance in step, and executes the pending calls.
     async fn process(&mut self) -> Result<(), DriverGone> {
         let (mut saved, mut has_restored) = (false, false);
         loop {
@@ -221,7 +221,7 @@ impl<D: Disk> Worker<D> {
                 self.queue.give_up();
             }
             let Some((slot, calls)) = self.queue.take() else {
-                // Once a turn: an instance that cannot be saved now is asked again at the next.
+                // One attempt per turn: an instance that cannot be saved now is asked next time.
                 if saved || !self.restorer.is_save_due() {
                     return Ok(());
                 }
@@ -235,7 +235,7 @@ impl<D: Disk> Worker<D> {
     }
 
     /// Brings the instance to the log's end, with as many attempts as that takes. An instance that
-    /// cannot be brought back has one.
+    /// cannot be restored gets one attempt.
     async fn restore(&mut self) -> Result<(), DriverGone> {
         let was_lost = self.restorer.is_lost();
         let delay = self.backoff.next_pause(was_lost && self.restorer.failed_by_itself());
@@ -243,7 +243,7 @@ impl<D: Disk> Worker<D> {
         let mut pause = PAUSE_MIN;
         while let Err(loss) = self.attempt().await? {
             self.restorer.fail(&loss);
-            // Nobody need wait for an attempt that may never succeed.
+            // Calls need not wait for an attempt that may never succeed.
             self.queue.give_up();
             if !self.restorer.can_restore() || self.restorer.is_stopped() {
                 return Ok(());
@@ -265,8 +265,8 @@ impl<D: Disk> Worker<D> {
         Ok(())
     }
 
-    /// Lets time pass, while calls that come get no answers. A new version of the program may be
-    /// what the instance needs.
+    /// Pauses, and gives no answers to calls meanwhile. A new version of the program ends the
+    /// pause, because it may fix the instance.
     async fn pause(&mut self, pause: Duration) -> Result<(), DriverGone> {
         let next = Instant::now() + pause;
         while !pause.is_zero()
@@ -279,7 +279,7 @@ impl<D: Disk> Worker<D> {
         Ok(())
     }
 
-    /// Saves the instance's state, while calls that come wait, each for its time.
+    /// Takes a snapshot. Calls wait meanwhile, each until its deadline.
     async fn save(&mut self) -> Result<(), DriverGone> {
         let (restorer, queue) = (&mut self.restorer, &mut self.queue);
         let mut saving = std::pin::pin!(restorer.save());
@@ -292,10 +292,10 @@ impl<D: Disk> Worker<D> {
         }
     }
 
-    /// One attempt, while calls that come wait, each for its time.
+    /// Makes one attempt to catch up. Calls wait meanwhile, each until its deadline.
     async fn attempt(&mut self) -> Result<Result<(), StateLoss>, DriverGone> {
         let (restorer, queue) = (&mut self.restorer, &mut self.queue);
-        // All instances change their program at the same place, so nobody else answers meanwhile.
+        // All instances switch at the same position, so no other one answers meanwhile.
         let waits_for_version = restorer.is_switch_due();
         let mut attempt = std::pin::pin!(restorer.catch_up());
         loop {
@@ -304,7 +304,7 @@ impl<D: Disk> Worker<D> {
                 caught_up = &mut attempt => return Ok(caught_up),
                 result = queue.next_or_give_up(!waits_for_version) => result?,
             }
-            // The attempt before this one differed, so this one is not worth waiting for.
+            // The previous attempt differed, so this one is not worth waiting for.
             if self.metrics.has_findings() {
                 queue.give_up();
             }

@@ -1,15 +1,15 @@
 /**
- * An unchanged Node program sees the agreed clock and draws the agreed randomness.
+ * Gives an unmodified Node program the agreed clock and the agreed randomness.
  *
- * Node runs this file before the program, as `NODE_OPTIONS` names it after `--require`. While a
- * request with `Quorate-Time` and `Quorate-Seed` is handled, the ordinary functions give the same
- * values in every instance that has the same secret. Everything else, and timers, stay real. Read
- * the files in this order:
+ * Node runs this file before the program, because `NODE_OPTIONS` has `--require`. While a request
+ * with `Quorate-Time` and `Quorate-Seed` is handled, the standard functions return the same values
+ * in every instance that has the same secret. Timers and everything else stay real. Programs can
+ * see names and line numbers of these files in stack traces. Read the files in this order:
  *
  * | file | holds |
  * |---|---|
  * | `stream.cjs` | a request's clock, and its streams of randomness |
- * | `context.cjs` | for which request a piece of code works |
+ * | `context.cjs` | which request the running code belongs to |
  * | `clock.cjs` | `Date` and other clocks, and how timers move them |
  * | `randomness.cjs` | `Math.random` and `crypto` |
  * | `servers.cjs` | where servers begin to handle a request |
@@ -17,10 +17,10 @@
  * The replica sets these variables. Without the first, nothing is replaced.
  *
  * - `QUORATE_SECRET_FILE`: a file with the secret that all instances share.
- * - `QUORATE_START_SEED`, `QUORATE_START_TIME`: seed and time (Unix ms) for what the program draws
- *   before its first request. The seed is another one for each start, except for a start after
- *   which every request is executed again: a program would else give the ids of its last run once
- *   more.
+ * - `QUORATE_START_TIME`: the time (Unix ms) before the first request.
+ * - `QUORATE_START_SEED`: the seed before the first request. It differs for each start, unless
+ *   every request is replayed after that start. Otherwise a program would give out the ids of its
+ *   last run again.
  */
 "use strict";
 
@@ -39,7 +39,7 @@ if (path) {
 }
 
 /**
- * The program would disagree with the other instances without it, so that it does not start.
+ * Reads the secret, or exits: without it the program would disagree with the other instances.
  *
  * @param {string} path
  * @returns {Buffer}

@@ -1,4 +1,4 @@
-/** The clocks: `Date`, `performance.now` and `process.hrtime`, and how timers move them. */
+/** Replaces `Date`, `performance.now` and `process.hrtime`, and lets timers advance them. */
 "use strict";
 
 const { agreed, install: follow } = require("./context.cjs");
@@ -14,7 +14,7 @@ const now = () => agreed()?.clock.timeMs ?? realNow();
 /** How long a request has agreed counters, in ms. Some programs limit their work by them. */
 const COUNTERS_AGREED_MS = 5000;
 
-/** The global by which the session tier says how many timers of a request are ignored. */
+/** The global in which the session tier sets how many timers of a request are ignored. */
 const IGNORED_MAX = Symbol.for("quorate.ignoredTimersMax");
 
 /** @type {WeakMap<object, number>} */
@@ -24,7 +24,7 @@ const ignored = new WeakMap();
 function install() {
   follow(moveClock);
   replaceCounters();
-  // Still the same class to `instanceof`, `.constructor ===` and subclasses.
+  // A proxy remains the same class for `instanceof`, `.constructor ===` and subclasses.
   /** @type {DateConstructor} */
   const AgreedDate = new Proxy(RealDate, {
     apply: () => new RealDate(now()).toString(),
@@ -37,12 +37,12 @@ function install() {
 }
 
 /**
- * What a request took shows in answers. By these counters it took nothing, but for the timers that
- * it waited for.
+ * Replaces the counters, because programs show a request's duration in responses. The agreed
+ * counters advance only by the timers that the request waited for.
  */
 function replaceCounters() {
   const { hrtime } = process;
-  /** The counter in ms; `null` where it is real. Whole numbers, so that differences are exact. */
+  /** Returns the counter in whole ms, so that differences are exact; `null` if it is real. */
   const counted = () => {
     const clock = agreed()?.clock;
     if (!clock || realCounter() - clock.beganMs > COUNTERS_AGREED_MS) return null;
@@ -50,7 +50,7 @@ function replaceCounters() {
   };
   performance.now = () => counted() ?? realCounter();
 
-  // Both count from different moments.
+  // The two counters have different origins.
   const apartNs = hrtime.bigint() - BigInt(Math.round(realCounter() * 1e6));
   const bigint = () => {
     const ms = counted();
@@ -67,15 +67,15 @@ function replaceCounters() {
 }
 
 /**
- * Has a request's clock reach the time for which a timer was set. It stands still otherwise, and
- * `while (Date.now() < end) await sleep(100)` would not end.
+ * Advances a request's clock to the time for which a timer was set. Otherwise the clock stands
+ * still, and `while (Date.now() < end) await sleep(100)` would never end.
  *
  * @param {any} timer of Node's class `Timeout`, whose members have had these names since Node 11
  * @param {Stream} stream
  */
 function moveClock(timer, { clock }) {
   const { _onTimeout: callback, _idleTimeout: delay } = timer;
-  // Node's own timers keep no process alive. They are set by chance, and must not count.
+  // Node's internal timers keep no process alive. They are set unpredictably, and must not count.
   if (!timer.hasRef?.() || typeof callback !== "function") return;
   let at = clock.timeMs;
   timer._onTimeout = function (/** @type {any[]} */ ...args) {
@@ -87,8 +87,8 @@ function moveClock(timer, { clock }) {
 }
 
 /**
- * Whether a timer without a delay leaves the clock alone. In the session tier the first ones of a
- * request do: a restarted instance runs a library's one-time work in them, and the others do not.
+ * Returns whether a zero-delay timer leaves the clock alone. In the session tier a request's first
+ * ones do, because only a restarted instance runs a library's one-time work in them.
  *
  * @param {number} delay
  * @param {object} clock

@@ -1,9 +1,9 @@
 /**
- * For which request a piece of code works.
+ * Tracks which request the running code belongs to.
  *
- * This does what `AsyncLocalStorage` does, but gives each promise a stream of its own:
- * `Promise.all(files.map(async (file) => ..))` goes on in any order, and everybody must draw the
- * same all the same.
+ * This works like `AsyncLocalStorage`, but gives each promise its own stream. The branches of
+ * `Promise.all(files.map(async (file) => ..))` resume in any order, and each must still draw the
+ * same values in every instance.
  */
 "use strict";
 
@@ -13,8 +13,8 @@ const { ofStart } = require("./stream.cjs");
 /** @typedef {InstanceType<typeof import("./stream.cjs").Stream>} Stream */
 
 /**
- * What a program does several of at once, with callbacks that come in any order. All else, such as
- * ticks and timers, comes in the order in which it was started, and goes on with the same stream.
+ * The kinds of concurrent operations, whose callbacks come in any order. All others, such as ticks
+ * and timers, complete in the order in which they were started, and keep the same stream.
  */
 const PARALLEL = new Map([
   ["PROMISE", 1],
@@ -26,14 +26,14 @@ const PARALLEL = new Map([
   ["ZLIB", 7],
 ]);
 
-/** The kind of the stream for callbacks that come in no request's context. */
+/** The kind of stream for callbacks that run outside any request's context. */
 const STRAY = 0;
 
 /** @type {WeakMap<object, Stream | undefined>} */
 const streams = new WeakMap();
 
 /**
- * Requests without a complete answer: the first stream of each, and the one for stray callbacks.
+ * Maps the first stream of each unfinished request to its stream for stray callbacks.
  *
  * @type {Map<Stream, Stream>}
  */
@@ -43,7 +43,7 @@ const open = new Map();
 let onTimer = () => {};
 
 /**
- * Begins to follow the program.
+ * Starts to track the program's asynchronous operations.
  *
  * @param {(timer: any, stream: Stream) => void} timerStarted is called for each timer of a request
  */
@@ -61,7 +61,7 @@ function install(timerStarted) {
 }
 
 /**
- * Runs a function for a request.
+ * Runs a function in the context of a request.
  *
  * @template T
  * @param {Stream} stream
@@ -80,10 +80,10 @@ function within(stream, run) {
 }
 
 /**
- * Says that a request is handled from now on.
+ * Registers a request that is being handled.
  *
  * @param {Stream} stream
- * @returns {() => void} to call at its end
+ * @returns {() => void} the function to call when the request ends
  */
 function opened(stream) {
   open.set(stream, stream.fork(STRAY));
@@ -91,16 +91,16 @@ function opened(stream) {
 }
 
 /**
- * The stream to draw from; `null` where values are real.
+ * Returns the stream to draw from, or `null` if real values apply.
  *
  * @returns {Stream | null}
  */
 function agreed() {
   let stream = streams.get(executionAsyncResource()) ?? ofStart();
   if (open.size === 1) {
-    // Callbacks of connection pools come in another request's context, or in none. Behind a quorum
-    // one request is handled at a time, so it is that one's. It has a stream for them alone, since
-    // a timer that has no part in the request may draw from it, too.
+    // Callbacks of connection pools run in another request's context, or in none. A replica sends
+    // one request at a time, so they belong to that one. They get a separate stream, because a
+    // timer that is unrelated to the request may draw from it too.
     const [[only, stray]] = open;
     if (stream?.key !== only.key) stream = stray;
   }

@@ -1,4 +1,4 @@
-/** Randomness: `Math.random` and `crypto`, in its own form and in that of browsers. */
+/** Replaces `Math.random`, and the random functions of `node:crypto` and of Web Crypto. */
 "use strict";
 
 const crypto = require("node:crypto");
@@ -12,7 +12,7 @@ const { getRandomValues } = web;
 /** Replaces the functions. */
 function install() {
   const randomBytes = either((size) => {
-    // A size that is none is the real function's to refuse.
+    // The real function refuses an invalid size.
     const stream = Number.isInteger(size) && size >= 0 ? agreed() : null;
     return stream ? stream.draw(size) : real.randomBytes(size);
   });
@@ -35,7 +35,7 @@ function install() {
 }
 
 /**
- * The function; with a callback as the last argument, the same for later.
+ * Wraps a function so that it also accepts a callback as its last argument.
  *
  * @param {(...args: any[]) => any} draw
  * @returns {(...args: any[]) => any}
@@ -50,8 +50,8 @@ function either(draw) {
 }
 
 /**
- * Fills an array or a part of it. Bad arguments are the real function's to refuse, so that it is
- * asked first.
+ * Fills an array or a part of it. The real function is called first, so that it refuses invalid
+ * arguments.
  *
  * @param {any} array
  * @param {number} offset
@@ -100,8 +100,8 @@ function random() {
 }
 
 /**
- * A quick generator, sfc32, as programs may ask for very many numbers. What must not be guessed
- * comes from `crypto`, as without a quorum.
+ * Returns a fast generator (sfc32), because programs may draw very many numbers. Values that must
+ * be unpredictable come from `crypto`, as they do without Quorate.
  *
  * @param {Buffer} seed
  * @returns {() => number}

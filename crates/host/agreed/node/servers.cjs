@@ -1,4 +1,4 @@
-/** Where servers begin to handle a request: all frameworks stand on Node's own server. */
+/** Hooks into the start of each request. All frameworks build on Node's own server. */
 "use strict";
 
 const http = require("node:http");
@@ -8,7 +8,7 @@ const { ofFields } = require("./stream.cjs");
 
 /** @typedef {(this: any, ...args: any[]) => any} Emit */
 
-/** Wraps what tells a program of a request. */
+/** Wraps the method that passes a request to the program. */
 function install() {
   for (const { prototype } of [http.Server, https.Server]) {
     prototype.emit = handling(prototype.emit);
@@ -27,8 +27,8 @@ function handling(emit) {
     if (!stream) return emit.call(this, event, ...args);
 
     response.once("close", opened(stream));
-    // Contents arrive in the context of the parser. Whoever listens is brought back into that of
-    // the request.
+    // The body arrives in the parser's context. These wrappers run its listeners in the request's
+    // context instead.
     for (const side of [request, response]) {
       const plain = side.emit;
       side.emit = (/** @type {any[]} */ ...told) => within(stream, () => plain.apply(side, told));
@@ -39,8 +39,8 @@ function handling(emit) {
 }
 
 /**
- * Has `for await (const chunk of request)` go round once. In how many pieces contents arrive is
- * chance, and each round starts promises.
+ * Makes `for await (const chunk of request)` iterate once. The number of chunks is unpredictable,
+ * and each iteration creates promises.
  *
  * @param {any} request
  */

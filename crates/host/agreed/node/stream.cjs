@@ -1,9 +1,9 @@
 /**
  * A request's clock, and its streams of randomness.
  *
- * One stream a request would not be enough. Where a request does several things at once, chance
- * decides which of them draws first. So each of them gets a stream of its own (`fork`), named by
- * who started it and in which order.
+ * One stream per request is not enough: if a request does several things concurrently, it is
+ * unpredictable which draws first. So each gets its own stream (`fork`), which is identified by
+ * its parent and by the order in which it was started.
  */
 "use strict";
 
@@ -12,12 +12,12 @@ const { basename } = require("node:path");
 const { threadId } = require("node:worker_threads");
 
 /**
- * How long a request's clock holds, in ms. A loop that waits for a time ends then, and what a
- * request leaves running goes on with the real clock.
+ * How long a request's clock applies, in ms. After that the real clock applies, so a loop that
+ * waits for a time ends, and work that the request left running continues.
  */
 const LEASE_MS = 30_000;
 
-/** The real counter of ms, also once the program has another one. */
+/** The real counter in ms, even after `performance.now` is replaced. */
 const realCounter = performance.now.bind(performance);
 
 /** The clock of one request, which all of its streams share. */
@@ -35,7 +35,7 @@ class Clock {
   }
 }
 
-/** The randomness of one piece of a program, which does one thing after the other. */
+/** The randomness of one sequential part of a program. */
 class Stream {
   /**
    * @param {Clock} clock
@@ -49,20 +49,20 @@ class Stream {
     this.high = high;
     this.low = low;
     this.blocks = 0;
-    /** @type {number[]} how many things were started, by their kind */
+    /** @type {number[]} the number of forks of each kind */
     this.forks = [];
-    /** @type {(() => number) | undefined} what `Math.random` draws from */
+    /** @type {(() => number) | undefined} the generator for `Math.random` */
     this.generator = undefined;
   }
 
   /**
-   * The stream's next bytes.
+   * Returns the stream's next bytes.
    *
    * @param {number} size
    * @returns {Buffer}
    */
   draw(size) {
-    const drawn = Buffer.alloc(size); // Not from the pool that buffers share: some read `.buffer`.
+    const drawn = Buffer.alloc(size); // Not from the shared pool, as callers may read `.buffer`.
     for (let at = 0; at < size; at += 32) {
       const name = `${this.high} ${this.low} ${this.blocks++}`;
       createHmac("sha256", this.key).update(name).digest().copy(drawn, at);
@@ -71,11 +71,11 @@ class Stream {
   }
 
   /**
-   * A stream for something that runs at the same time. It is named by 64 bits that are mixed
-   * quickly, since this happens for every promise.
+   * Returns a stream for a concurrent operation. Its name is a cheap 64-bit mix, because this
+   * happens for every promise.
    *
-   * Things are counted by kind. What Node starts when it suits it must not change the numbers of
-   * what the program itself starts.
+   * Forks are counted by kind, so that operations which Node starts at unpredictable times do not
+   * change the numbers of those that the program starts.
    *
    * @param {number} kind below 16
    * @returns {Stream}
@@ -97,7 +97,7 @@ let secret;
 let start = null;
 
 /**
- * Has this process share a secret, and draw agreed values until its first request.
+ * Sets the shared secret, and makes this process draw agreed values until its first request.
  *
  * @param {Buffer} shared
  */
@@ -105,8 +105,8 @@ function begin(shared) {
   secret = shared;
   const { QUORATE_START_SEED: seed, QUORATE_START_TIME: time, NODE_UNIQUE_ID } = process.env;
   if (!seed || !/^\d{1,14}$/.test(time ?? "")) return;
-  // Programs, threads and workers that are started one after the other must not draw the same.
-  // Folders, ports and values differ between instances, so that they are no part of the name.
+  // Different programs, threads and workers must not draw the same values. Folders, ports and
+  // option values differ between instances, so they are not part of the name.
   const words = process.argv.slice(1).map((word) => basename(word));
   const command = words.filter((word) => /^[A-Za-z_.-]+$/.test(word)).join(" ");
   const name = `start ${seed} ${command} ${NODE_UNIQUE_ID ?? ""} ${threadId}`;
@@ -114,14 +114,14 @@ function begin(shared) {
 }
 
 /**
- * The stream for code that works for no request.
+ * Returns the stream for code that runs before the first request.
  *
  * @returns {Stream | null}
  */
 const ofStart = () => start;
 
 /**
- * The stream of a request with these fields; `null` for one without them.
+ * Returns the stream for a request with these headers, or `null` if it lacks the agreed ones.
  *
  * @param {import("node:http").IncomingHttpHeaders} fields
  * @returns {Stream | null}
@@ -129,10 +129,10 @@ const ofStart = () => start;
 function ofFields({ "quorate-time": time, "quorate-seed": seed }) {
   if (!/^\d{1,14}$/.test(String(time)) || !/^[0-9a-f]{64}$/.test(String(seed))) return null;
   if (start) {
-    // The first request is there: from now on only requests have agreed values.
+    // The first request has arrived. From now on, only requests have agreed values.
     start.clock.ends = 0;
     start = null;
-    // A program that a request starts would draw the same each time.
+    // Otherwise a child process that a request starts would draw the same values each time.
     delete process.env.QUORATE_START_SEED;
   }
   return new Stream(new Clock(Number(time)), keyOf(`request ${seed}`));

@@ -1,7 +1,7 @@
-"""Python runs this file at its start, as its folder stands first in `PYTHONPATH`.
+"""Python runs this file at startup, because its folder is first in `PYTHONPATH`.
 
-It has clock and randomness agreed (see the package `quorate_agreed`), and then runs the
-`sitecustomize` that would have run without it: that of the system or of the operator.
+It installs the agreed clock and randomness (see the package `quorate_agreed`). It then runs the
+system's or the operator's `sitecustomize`, which would have run without it.
 """
 
 import importlib.machinery

@@ -1,4 +1,4 @@
-"""Servers that are frameworks, too, and have applications of their own kind.
+"""Runs the test program in frameworks that have their own server and application type.
 
 Usage: frameworks.py NAME PORT
 """

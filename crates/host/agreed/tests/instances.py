@@ -17,7 +17,7 @@ START_MS = 1_700_000_000_000
 
 
 def environment(folder, start="the first"):
-    """What `host::agreed` adds; there, the secret is that of a cluster."""
+    """Returns the environment that `quorate_host::agreed` sets, with a fixed secret."""
     secret = pathlib.Path(folder, "secret")
     secret.write_text("5" * 64)
     return {
@@ -33,7 +33,7 @@ def environment(folder, start="the first"):
 
 
 def free_ports(count):
-    """Taken at the same time, so that none comes twice."""
+    """Returns free ports. All are bound at the same time, so that they differ."""
     with contextlib.ExitStack() as stack:
         probes = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
         return [probe.getsockname()[1] for probe in probes]
@@ -41,7 +41,7 @@ def free_ports(count):
 
 @contextlib.contextmanager
 def running(command, count=3, start="the first"):
-    """The ports of instances. `{port}` in a word of the command stands for that of each."""
+    """Starts instances and yields their ports. `{port}` in the command is replaced for each."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         ports = free_ports(count)
         for port in ports:
@@ -66,7 +66,7 @@ def wait_for(port):
 
 
 def fetch(port, path, number=None):
-    """Sends one request, as a replica does; without a number, as anybody else does."""
+    """Sends one request. With a number, it has the headers that a replica adds."""
     headers = {}
     if number is not None:
         seed = hashlib.sha256(str(number).encode()).hexdigest()
@@ -83,6 +83,6 @@ def fetch(port, path, number=None):
 
 
 def fetch_all(ports, path, numbers):
-    """Each instance's answers to the same requests, which are sent eight at a time."""
+    """Returns each instance's responses to the same requests, which are sent eight at a time."""
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
         return [list(pool.map(lambda n, at=port: fetch(at, path, n), numbers)) for port in ports]

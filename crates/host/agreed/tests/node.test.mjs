@@ -1,4 +1,4 @@
-/** Instances of an unchanged Node program answer alike. */
+/** Instances of an unmodified Node program give equal responses. */
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
@@ -19,7 +19,7 @@ after(() => {
 });
 writeFileSync(join(folder, "secret"), "5".repeat(64));
 
-/** What `host::agreed` adds; there, the secret is that of a cluster. */
+/** Returns the environment that `quorate_host::agreed` sets, with a fixed secret. */
 const environment = (start = "the first") => ({
   ...process.env,
   NODE_OPTIONS: `--require "${join(here, "..", "node", "agreed.cjs")}"`,
@@ -37,7 +37,7 @@ async function freePort() {
   return port;
 }
 
-/** Starts an instance, and gives its port once it answers. */
+/** Starts an instance, and returns its port once it responds. */
 async function instance(start) {
   const port = await freePort();
   const options = { env: environment(start), stdio: "inherit" };
@@ -53,7 +53,7 @@ async function instance(start) {
   }
 }
 
-/** Sends one request, as a replica does; without a number, as anybody else does. */
+/** Sends one request. With a number, it has the headers that a replica adds. */
 function send(port, path, number, body = "") {
   const headers = number === undefined ? {} : {
     "Quorate-Index": number,
@@ -71,7 +71,7 @@ function send(port, path, number, body = "") {
   });
 }
 
-/** What a program prints that serves nothing. */
+/** Runs a script, and returns its output. */
 function run(code, extraEnv = {}) {
   const options = { env: { ...environment(), ...extraEnv }, encoding: "utf8" };
   const { stdout, stderr } = spawnSync(process.execPath, ["-e", code], options);

@@ -1,5 +1,5 @@
 /**
- * A program that knows nothing of a quorum. Its answers show the clock and much randomness.
+ * A program that is unaware of Quorate. Its responses show the clock and many random values.
  *
  * Usage: node program.mjs PORT
  */
@@ -14,10 +14,10 @@ const common = createRequire(import.meta.url)("node:crypto");
 const here = new URL(import.meta.url).pathname;
 const drawnAtStart = [randomBytes(16).toString("hex"), randomUUID(), Math.random(), Date.now()];
 
-/** For another time in each instance: who goes on first is chance. */
+/** Sleeps for a different time in each instance, so that the order of wake-ups varies. */
 const sleepUnevenly = () => sleep(Math.trunc(performance.now() * 1000 * process.pid) % 7);
 
-/** What a request took, as many a program says in its answers. */
+/** Measures a duration, as many programs do for their responses. */
 async function elapsed() {
   const [began, beganNs, since] = [performance.now(), process.hrtime.bigint(), process.hrtime()];
   await read(here);
@@ -57,7 +57,7 @@ const callbacks = () =>
     }
   });
 
-/** In how many pieces the content comes is chance. */
+/** Reads the body, which arrives in an unpredictable number of chunks. */
 async function readBody(request) {
   let size = 0;
   for await (const chunk of request) {

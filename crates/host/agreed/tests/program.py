@@ -1,4 +1,4 @@
-"""A program that knows nothing of a quorum. Its answers show the clock and much randomness.
+"""A program that is unaware of Quorate. Its responses show the clock and many random values.
 
 Runs by itself with the standard library's server; `wsgi` and `asgi` are for other servers.
 """
@@ -23,7 +23,7 @@ DONE_LATER = []
 
 
 def sleep_unevenly():
-    """For another time in each instance: who goes on first is chance."""
+    """Sleeps for a different time in each instance, so that the order of wake-ups varies."""
     time.sleep(os.getpid() * time.perf_counter_ns() % 7 / 1000)
 
 
@@ -33,7 +33,7 @@ def delayed_id(_=None):
 
 
 def elapsed():
-    """What a request took, as many a program says in its answers."""
+    """Measures a duration, as many programs do for their responses."""
     began, began_ns = time.perf_counter(), time.perf_counter_ns()
     sorted(range(10_000))
     return [time.perf_counter() - began, time.perf_counter_ns() - began_ns]
@@ -77,7 +77,7 @@ def threads():
 
 
 def written():
-    """When the request before wrote to a file, as servers tell it by `Last-Modified`."""
+    """Returns when the previous request wrote a file, as servers do in `Last-Modified`."""
     before = os.stat("written").st_mtime_ns if os.path.exists("written") else None
     with open("written", "w") as file:
         file.write("again")

@@ -1,4 +1,4 @@
-"""Instances of an unchanged Python program answer alike."""
+"""Instances of an unmodified Python program give equal responses."""
 
 import importlib.util
 import json
@@ -11,7 +11,7 @@ from instances import HERE, START_MS, environment, fetch, fetch_all, running
 
 PATHS = ("/values", "/threads", "/gather")
 PROGRAM = [sys.executable, "program.py", "{port}"]
-# Servers that need a package. Each of them finds the request's fields in its own way.
+# Servers that need a package. Each of them exposes the request's headers differently.
 SERVERS = {
     "gunicorn": [
         "-m gunicorn -b 127.0.0.1:{port} --log-level error program:wsgi",
@@ -35,7 +35,7 @@ SERVERS = {
 
 
 def run(code, **extra_env):
-    """What a program prints that serves nothing."""
+    """Runs a script, and returns its output."""
     with tempfile.TemporaryDirectory() as folder:
         variables = {**environment(folder), **extra_env}
         command = [sys.executable, "-c", code]

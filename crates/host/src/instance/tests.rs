@@ -208,7 +208,7 @@ async fn a_request_that_may_have_been_read_is_never_sent_again() {
     assert_eq!(&instance.call(&call("GET", "/1", "")).await.unwrap().body[..], b"1");
     assert!(instance.call(&call("GET", "/2", "")).await.is_err());
     for path in ["/3", "/4", "/5"] {
-        // The instance closes after each answer: a new connection, and no request lost for it.
+        // The instance closes after each response. A new connection opens, and no request is lost.
         assert_eq!(&instance.call(&call("GET", path, "")).await.unwrap().body[..], b"3");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -230,7 +230,7 @@ async fn a_request_that_cannot_be_sent_gets_the_same_answer_at_all_replicas() {
         assert_eq!(answer.status, 400, "{unwritable:?}");
     }
     assert!(fake.request_lines().is_empty());
-    // Every byte that a gateway lets through in a target reaches the instance as it is.
+    // Every byte that a gateway allows in a target reaches the instance unchanged.
     let target: String =
         (b'!'..=b'~').filter(|byte| !b"#?<>`\"".contains(byte)).map(char::from).collect();
     let target = format!("/{target}\"?{target}`?");

@@ -1,8 +1,7 @@
-//! All processes below this one, also those that left its process group.
+//! Finds and kills all processes below this one, even those that left its process group.
 //!
-//! This process is a subreaper: a descendant whose parent ends becomes its child. So it needs to
-//! kill only its own children, again and again. Their ids cannot pass to other processes meanwhile,
-//! because it alone reaps them.
+//! This process is a subreaper: a descendant whose parent exits becomes its child. So it only has
+//! to kill its own children repeatedly. Only it reaps them, so their ids are not reused meanwhile.
 
 use rustix::{
     io::Errno,
@@ -16,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long killed processes are waited for. One that hangs on a disk ends by itself later.
+/// How long to wait for killed processes. One that hangs on a disk exits by itself later.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes this process the parent of every descendant that loses its own.
@@ -24,14 +23,14 @@ pub(super) fn become_subreaper() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
-/// Reaps the children that ended. Tells how `wanted` ended, if it is among them.
+/// Reaps the children that have exited. Returns the status of `wanted`, if it is among them.
 pub(super) fn reap(wanted: Pid) -> Option<ExitStatus> {
     let ended = std::iter::from_fn(|| wait(WaitOptions::NOHANG).ok().flatten());
     let wanted = ended.filter(|(id, _)| *id == wanted).last();
     wanted.map(|(_, status)| ExitStatus::from_raw(status.as_raw()))
 }
 
-/// Reaps the children that ended, and tells whether no descendant is left.
+/// Reaps the children that have exited, and returns whether no descendant is left.
 pub(super) fn are_gone() -> bool {
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -55,26 +54,26 @@ pub(super) fn kill_all() {
             is_any_killed |= kill_process(child, Signal::KILL) != Err(Errno::PERM);
         }
         if !is_any_killed && !children().is_empty() {
-            // They run as another user. The guard, which is not confined, gets them next.
+            // They run as another user. The guard, which is not confined, kills them next.
             return;
         }
         sleep(Duration::from_millis(1));
     }
 }
 
-/// The process that started another one.
+/// Returns the id of a process's parent.
 pub fn parent_of(process: i32) -> Option<i32> {
     stat_column(process, 1)
 }
 
-/// The process group of a process. `getpgid` of rustix does not expect the 0 of a kernel thread.
+/// Returns a process's group. rustix's `getpgid` does not expect the 0 of a kernel thread.
 pub(super) fn group_of(process: i32) -> Option<i32> {
     stat_column(process, 2)
 }
 
 fn stat_column(process: i32, column: usize) -> Option<i32> {
     let bytes = fs::read(format!("/proc/{process}/stat")).ok()?;
-    // Its name is in parentheses, and may hold anything.
+    // The process name is in parentheses, and may contain any byte.
     let rest = bytes.rsplit(|byte| *byte == b')').next()?;
     str::from_utf8(rest).ok()?.split_whitespace().nth(column)?.parse().ok().filter(|id| *id > 0)
 }

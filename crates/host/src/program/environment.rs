@@ -1,43 +1,43 @@
-//! The variables that a program gets: few, and the same at all replicas but for folders and port,
-//! since whatever a program reads of its surroundings can show in its answers.
+//! The environment variables of a program. There are few, and except for the folders and the port
+//! they are equal at all replicas, because anything that a program reads can show in its responses.
 
 use super::files;
 use std::{ffi::OsString, path::Path};
 
-/// What every program gets.
+/// The variables that have the same value for every program.
 const FIXED: &[(&str, &str)] = &[
     ("TZ", "UTC"),
     ("LANG", "C.UTF-8"),
     ("LC_ALL", "C.UTF-8"),
     ("HOST", "127.0.0.1"),
-    // The order of sets and maps.
+    // These fix the iteration order of sets and maps.
     ("PYTHONHASHSEED", "0"),
     ("PERL_HASH_SEED", "0"),
-    // An instance has one request at a time: more threads would idle, and end their work in any
-    // order.
+    // An instance handles one request at a time. More threads would only idle, and finish their
+    // work in an unpredictable order.
     ("GOMAXPROCS", "1"),
-    // Lines appear in the log when they are written.
+    // Lines appear in the log as soon as they are written.
     ("PYTHONUNBUFFERED", "1"),
     // The program's folder may be linked, and is then read-only.
     ("PYTHONDONTWRITEBYTECODE", "1"),
-    // Git packs alike each time, and tidies up before it answers and not beside later requests.
+    // Git packs deterministically, and never collects garbage in the background.
     ("GIT_CONFIG_COUNT", "2"),
     ("GIT_CONFIG_KEY_0", "pack.threads"),
     ("GIT_CONFIG_VALUE_0", "1"),
     ("GIT_CONFIG_KEY_1", "gc.autoDetach"),
     ("GIT_CONFIG_VALUE_1", "false"),
-    // No questions to the network or to a person.
+    // Tools must not check for updates or prompt a user.
     ("NO_UPDATE_NOTIFIER", "1"),
     ("CI", "1"),
 ];
 
-/// What says where tools are installed; taken from the replica's own environment.
+/// The variables that locate installed tools. They are copied from the replica's environment.
 const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
-/// Where programs are looked for if the replica itself has no list.
+/// The search path if the replica has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// All of them, for a program with this private folder and port.
+/// Returns all variables for a program with this private folder and port.
 pub(super) fn variables(home: &Path, port: u16) -> Vec<(OsString, OsString)> {
     let mut all: Vec<(OsString, OsString)> =
         FIXED.iter().map(|(name, value)| (name.into(), value.into())).collect();
@@ -53,7 +53,7 @@ pub(super) fn variables(home: &Path, port: u16) -> Vec<(OsString, OsString)> {
         ("HOME".into(), files::user_home(home).into()),
         ("TMPDIR".into(), files::temporary(home).into()),
         ("PWD".into(), files::work(home).into()),
-        // Where `pip install --user` puts packages.
+        // `pip install --user` puts packages there.
         ("PYTHONUSERBASE".into(), Path::new(&user).join(".local").into()),
     ]);
     all

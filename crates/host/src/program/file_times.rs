@@ -1,8 +1,8 @@
-//! The times of the files that a program writes: those of the requests that wrote them.
+//! Gives each file that a program writes the agreed time of the request that wrote it.
 //!
-//! Servers make `Last-Modified` and `ETag` of a file's time. Each instance writes its files a
-//! moment earlier or later than the others, and a day later where it executes the log again. So
-//! what was written since the last request gets that one's agreed time, before the next begins.
+//! Servers derive `Last-Modified` and `ETag` from a file's time. That time differs slightly between
+//! instances, and by much more in a replay. So before each request, the files written since the
+//! previous one get the previous one's agreed time.
 
 use super::files;
 use rustix::{
@@ -19,23 +19,23 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The most folders that are watched. What is written to others keeps its time.
+/// The maximum number of watched folders. Files in other folders keep their real time.
 const FOLDERS_MAX: usize = 8_192;
 
-/// The most bytes of events that are read at once.
+/// The size of the buffer for inotify events.
 const EVENTS_BYTES: usize = 16 << 10;
 
-/// See the module.
+/// An inotify watch of the program's working directory.
 #[derive(Debug)]
 pub(super) struct FileTimes {
     events: OwnedFd,
     folders: HashMap<i32, PathBuf>,
-    /// The time of what is written now.
+    /// The time for the files that are written now.
     time: Option<SystemTime>,
 }
 
 impl FileTimes {
-    /// Watches the program's folder. What it writes before the first request is of this time.
+    /// Starts to watch the working directory. Files written before the first request get `time`.
     pub(super) fn watch(home: &Path, time: Option<SystemTime>) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let mut file_times = Self { events, folders: HashMap::new(), time };
@@ -43,18 +43,18 @@ impl FileTimes {
         Ok(file_times)
     }
 
-    /// A request of this time begins.
+    /// Dates the files of the previous request, and notes the agreed time of the next one.
     pub(super) fn begin_request(&mut self, time: Duration) {
         let paths = self.take_changed();
         if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
-            // What is gone again has no time.
+            // A file may have been removed since.
             paths.iter().filter(|path| !files::is_python(path)).for_each(|path| {
                 let _ = files::set_time(path, time);
             });
         }
     }
 
-    /// What was written since it was last asked.
+    /// Returns the paths that have changed since the last call.
     fn take_changed(&mut self) -> BTreeSet<PathBuf> {
         let (mut paths, mut new) = (BTreeSet::new(), Vec::new());
         let mut buffer = [MaybeUninit::uninit(); EVENTS_BYTES];
@@ -66,7 +66,7 @@ impl FileTimes {
                 Err(_) => break,
             };
             if event.events().contains(ReadFlags::IGNORED) {
-                // The folder is gone, and would count among the most that are watched.
+                // The folder is gone, and must not count against the limit.
                 self.folders.remove(&event.wd());
                 continue;
             }
@@ -88,7 +88,7 @@ impl FileTimes {
         paths
     }
 
-    /// Watches a folder and those in it, and tells what is there already.
+    /// Watches a folder and all folders below it, and adds their entries to `found`.
     fn add(&mut self, folder: PathBuf, found: &mut BTreeSet<PathBuf>) {
         let flags = WatchFlags::CREATE
             | WatchFlags::DELETE

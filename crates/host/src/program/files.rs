@@ -1,13 +1,13 @@
-//! The folder that a program has for itself, made anew for each start.
+//! The program's private folder, which is recreated for each start.
 //!
 //! ```text
-//! HOME/work/        what it works in: a copy of its files
-//! HOME/home/        its user's folder
-//! HOME/tmp/         its temporary files
-//! HOME/private/     what it sees as `/tmp` and `/var/tmp`
-//! HOME/agreed/      what gives it agreed time and randomness; it only reads that
-//! HOME/output.log   what it wrote last; not its own
-//! HOME/lock         held as long as anything of it runs; not its own
+//! HOME/work/        its working directory, with a copy of its files
+//! HOME/home/        its `$HOME`
+//! HOME/tmp/         its `$TMPDIR`
+//! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
+//! HOME/agreed/      the modules for agreed time and randomness; read-only
+//! HOME/output.log   its latest output; written by the replica
+//! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
 use rustix::fs::{AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, utimensat};
@@ -21,43 +21,43 @@ use std::{
 };
 use thiserror::Error;
 
-/// The most files and folders that are copied.
+/// The maximum number of files and folders to copy.
 const FILES_MAX: usize = 20_000;
 
-/// The most bytes that are copied.
+/// The maximum number of bytes to copy.
 const BYTES_MAX: u64 = 1 << 30;
 
-/// How long a program that was started before may take to end.
+/// How long the previous run of the program may take to exit.
 const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Folders that programs only read, and that are large.
+/// Large folders that programs only read. They are linked instead of copied.
 const LINKED: [&str; 2] = ["node_modules", ".git"];
 
-/// What makes a folder a virtual environment of Python.
+/// The file that marks a Python virtual environment.
 const VENV_MARKER: &str = "pyvenv.cfg";
 
-/// What makes a folder that of a replica, whose keys lie in it.
+/// The file that marks a replica's folder, which holds its keys.
 const REPLICA_MARKER: &str = "quorate.toml";
 
-/// Why a program has no folder to work in.
+/// The reason why a program's folder cannot be prepared.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum FilesError {
-    /// The system refused something.
+    /// A file operation failed.
     #[error("{}: {reason}", path.display())]
     System {
-        /// With what.
+        /// The file or folder.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         reason: String,
     },
-    /// There is more than a start should copy.
+    /// The program's files exceed the limits for copying.
     #[error(
         "{} holds more than {FILES_MAX} files or {} MiB, which is too much to copy for a program",
         .0.display(),
         BYTES_MAX >> 20
     )]
     TooLarge(PathBuf),
-    /// The program that was started before does not end.
+    /// The previous run of the program does not exit.
     #[error("what was started before in {} still runs", .0.display())]
     Busy(PathBuf),
 }
@@ -77,55 +77,55 @@ impl FilesError {
         Self::System { path: path.to_owned(), reason: error.to_string() }
     }
 
-    /// The same, for calls of the system that concern this path.
+    /// Returns a function that adds this path to an I/O error.
     pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         let path = path.to_owned();
         move |error| Self::system(&path, &error)
     }
 }
 
-/// What the program works in.
+/// Returns the program's working directory.
 pub(super) fn work(home: &Path) -> PathBuf {
     home.join("work")
 }
 
-/// What it takes for its user's folder.
+/// Returns the program's `$HOME`.
 pub(super) fn user_home(home: &Path) -> PathBuf {
     home.join("home")
 }
 
-/// Its temporary files.
+/// Returns the program's `$TMPDIR`.
 pub(super) fn temporary(home: &Path) -> PathBuf {
     home.join("tmp")
 }
 
-/// What it sees in the place of the folders that all users share.
+/// Returns the folder that replaces the shared temporary folders in the sandbox.
 pub(super) fn private(home: &Path) -> PathBuf {
     home.join("private")
 }
 
-/// What gives it agreed time and randomness.
+/// Returns the folder of the modules for agreed time and randomness.
 pub(super) fn agreed(home: &Path) -> PathBuf {
     home.join("agreed")
 }
 
-/// What it wrote to its output.
+/// Returns the file with the program's output.
 pub(super) fn log(home: &Path) -> PathBuf {
     home.join("output.log")
 }
 
-/// The file that is locked as long as it runs.
+/// Returns the file that is locked while the program runs.
 pub(super) fn lock(home: &Path) -> PathBuf {
     home.join("lock")
 }
 
-/// The folders that the program may write to.
+/// Returns the folders that the program may write to.
 pub(super) fn writable(home: &Path) -> [PathBuf; 3] {
     [work(home), user_home(home), temporary(home)]
 }
 
-/// Makes the folder anew, with a copy of these files. They are of this time, if one is given: at
-/// other replicas they may have been copied or unpacked at other times, which show in answers.
+/// Recreates the folder with a copy of `files`. If `time` is given, it becomes their modification
+/// time. Their original times differ between replicas, and would show in responses.
 pub(super) fn recreate(
     home: &Path,
     files: Option<&Path>,
@@ -150,7 +150,7 @@ pub(super) fn recreate(
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
 }
 
-/// A replica that was killed leaves the end of its program to the guard, which takes a moment.
+/// Waits until the previous run has exited. The guard of a killed replica needs a moment.
 pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
     let path = lock(home);
     restore_permissions(home, 0o700);
@@ -167,18 +167,18 @@ pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
     Ok(())
 }
 
-/// Gives the owner back the rights that a program took away, or it could never be started again.
+/// Restores the owner's permissions. A program that removed them could never start again.
 fn restore_permissions(path: &Path, required: u32) {
     let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
     if let Some(mode) =
         metadata.map(|it| it.permissions().mode()).filter(|it| it & required != required)
     {
-        // What follows fails with the reason.
+        // If this fails, the next operation on the path reports the error.
         let _ = fs::set_permissions(path, Permissions::from_mode(mode | required));
     }
 }
 
-/// The same for a folder and all folders in it.
+/// Restores the owner's permissions for a folder and all folders below it.
 fn restore_folder_permissions(folder: &Path) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -189,16 +189,16 @@ fn restore_folder_permissions(folder: &Path) {
     }
 }
 
-/// Copies a folder into one that is there. What programs only read, and is large, is linked. The
-/// folders of replicas are left out, and so is whatever is no file, folder or link.
+/// Copies a folder into an existing one. Large read-only folders are linked. Replicas' folders are
+/// skipped, and so is anything that is not a file, a folder or a link.
 ///
 /// # Errors
-/// [`FilesError`]: the first thing that could not be copied.
+/// [`FilesError`] for the first path that could not be copied.
 pub fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
     copy(from, to, None)
 }
 
-/// The same. Files are of this time, if one is given.
+/// Like [`copy_files`], and sets the modification times to `time` if it is given.
 pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(), FilesError> {
     let error_at = |path: &Path| {
         let path = path.to_owned();
@@ -236,20 +236,20 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
             }
         }
     }
-    // Last, since a folder gets another time with each file in it.
+    // Folders come last, because creating a file changes its folder's time.
     if let Some(time) = time {
         created.iter().try_for_each(|folder| set_time(folder, time).map_err(error_at(folder)))?;
     }
     Ok(())
 }
 
-/// Whether a folder is linked instead of copied.
+/// Returns whether a folder is linked instead of copied.
 pub(super) fn is_linked(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| LINKED.iter().any(|linked| name == *linked))
         || folder.join(VENV_MARKER).exists()
 }
 
-/// A link that leads out of the folder by a relative way would lead elsewhere from the copy.
+/// Copies a link. A relative link out of `from` becomes absolute, so that it keeps its target.
 fn copy_link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
     let target = fs::read_link(path)?;
     match path.canonicalize() {
@@ -260,17 +260,18 @@ fn copy_link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
     }
 }
 
-/// Python compares the time of such a file with that in its compiled form.
+/// Returns whether this is Python source. It must keep its time, which Python compares with the
+/// time in the compiled file.
 pub(super) fn is_python(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "py")
 }
 
-/// Servers make the `ETag` of a file of its time.
+/// Sets a file's modification time, from which servers derive its `ETag`.
 pub(super) fn set_time(path: &Path, time: SystemTime) -> io::Result<()> {
     let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let seconds = i64::try_from(time.as_secs()).map_err(io::Error::other)?;
     let time = Timespec { tv_sec: seconds, tv_nsec: time.subsec_nanos().into() };
-    // Both, since to set one of them alone is told as a write to who watches the file.
+    // Both times are set, because inotify reports a change of one alone as a write.
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }

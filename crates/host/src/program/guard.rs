@@ -1,15 +1,15 @@
 //! The processes between a replica and its program.
 //!
 //! ```text
-//! replica --pipe--> guard --pipe--> init (in the sandbox) --> sh -c LINE, and what that starts
+//! replica --pipe--> guard --pipe--> init (in the sandbox) --> sh -c LINE, and its descendants
 //! ```
 //!
-//! Each of the two kills all its descendants when its child ends, and when its pipe does, which the
-//! death of the process before it causes too. So whichever process is killed, nothing of the
-//! program is left. A program without a sandbox is the guard's own child, in the guard's group.
+//! The guard and init each kill all their descendants when their child exits or their pipe closes.
+//! The pipe also closes when the parent dies. So whichever process is killed, nothing of the
+//! program remains. A program without a sandbox is the guard's child, in the guard's process group.
 //!
-//! When a pipe ends, all of the program's processes first get `SIGTERM` and time to end. The shell
-//! ends at once, but its child may have something to save.
+//! When a pipe closes, all of the program's processes first get `SIGTERM` and time to exit. The
+//! shell exits at once, but its child may have something to save.
 
 use super::{
     GUARD_COMMAND, THIS_BINARY, descendants,
@@ -37,38 +37,38 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a program may take to end by itself.
+/// How long a program may take to exit after `SIGTERM`.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The same where its files are kept, and what is written to the pipe to ask for that.
+/// The grace period for a program whose files are kept, and the byte on the pipe that requests it.
 pub(super) const SAVE_GRACE: Duration = Duration::from_secs(5);
 pub(super) const SAVE_REQUEST: &[u8] = b"s";
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
 
-/// What a process of this very binary is asked to be.
+/// The job of a helper process that runs this binary.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum ProcessRole {
-    /// The guard. There is no sandbox where the system cannot confine a program.
+    /// The guard. It has no sandbox if the system cannot confine a program.
     Guard(GuardedJob, Option<Sandbox>),
     /// The first process in a sandbox.
     Init(GuardedJob, Sandbox),
-    /// A trial of what the system offers.
+    /// A probe of a kernel feature.
     Try(Probe),
 }
 
-/// What is run.
+/// The program that a guard runs.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct GuardedJob {
-    /// For `sh -c`.
+    /// The command line for `sh -c`.
     pub(super) line: String,
-    /// The file that is locked as long as anything of it runs.
+    /// The file that is locked while any process of the program runs.
     pub(super) lock: PathBuf,
 }
 
 impl ProcessRole {
-    /// The command that carries it out. The process ends when its standard input is closed.
+    /// Returns the command that starts the process. It exits when its standard input is closed.
     pub(super) fn command(&self) -> io::Result<Command> {
         let mut command = Command::new(THIS_BINARY);
         command.arg0("quorate").arg(GUARD_COMMAND).arg(serde_json::to_string(self)?);
@@ -77,18 +77,18 @@ impl ProcessRole {
     }
 }
 
-/// A command of this very binary that runs `line` unconfined, and ends all that it started when the
-/// other end of the command's standard input is closed. `lock` is a file for it alone.
+/// Returns a command that runs `line` below a guard, without a sandbox. When its standard input is
+/// closed, the guard stops everything that it started. Nothing else may use the file `lock`.
 pub fn guarded(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
     let mut command = ProcessRole::Guard(GuardedJob { line, lock }, None).command()?;
     command.process_group(0);
     Ok(command.into())
 }
 
-/// Runs a program as a replica ordered it. Does not come back: it ends with the program.
+/// Runs this process in a role that a replica encoded as JSON. It exits with the program.
 ///
 /// # Errors
-/// Why the program was not started.
+/// The reason why the program was not started.
 pub fn run_program(role: &str) -> Result<Infallible, String> {
     let result = match serde_json::from_str(role).map_err(|error| error.to_string())? {
         ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
@@ -104,18 +104,18 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
 }
 
 fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
-    // Somebody who types this command may have it in another's group.
+    // If a user typed this command, the process may be in another program's group.
     let _ = setpgid(None, None);
     let lock = File::create(&job.lock)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|error| io::Error::other(format!("{}: {error}", job.lock.display())))?;
-    // Init holds it too, since either may be the last.
+    // Init holds the lock too, because either process may exit last.
     flock(&lock, FlockOperation::LockShared)?;
     match sandbox {
         Some(sandbox) => {
             sandbox.prepare().map_err(sandbox_error)?;
             let ended = supervise(ProcessRole::Init(job, sandbox).command()?, INIT_GRACE)?;
-            // Otherwise init has said how the program ended.
+            // Unless a signal killed it, init has already printed the program's exit status.
             print_exit(ended.filter(|status| status.code().is_none()));
         }
         None => print_exit(supervise(shell(&job.line), Duration::ZERO)?),
@@ -144,7 +144,7 @@ fn shell(line: &str) -> Command {
     command
 }
 
-/// Writes into the program's own output, where a person looks.
+/// Writes a line to the program's output, where an operator looks for it.
 fn print(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
 }
@@ -153,9 +153,9 @@ fn print_exit(status: Option<ExitStatus>) {
     status.into_iter().for_each(|status| print(&format!("(ended with {status})")));
 }
 
-/// Runs a command, and leaves nothing of it behind. Tells how it ended, if it did so by itself.
-/// The command gets `extra` time beside the program's own.
-/// Starts no thread, which a process cannot do after it made a PID namespace.
+/// Runs a command, and then kills all its descendants. Returns its status if it exited by itself.
+/// `extra_grace` extends the program's grace period. This function starts no thread, because a
+/// process cannot do that after it has created a PID namespace.
 fn supervise(command: Command, extra_grace: Duration) -> io::Result<Option<ExitStatus>> {
     descendants::become_subreaper()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -168,7 +168,7 @@ async fn wait_for_exit(
     mut command: Command,
     extra_grace: Duration,
 ) -> io::Result<Option<ExitStatus>> {
-    // A signal for the whole group is the program's; this process stays to see it end.
+    // A signal to the whole group is meant for the program. This process stays until that exits.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -196,7 +196,7 @@ async fn wait_for_exit(
         _ = hangup.recv() => false,
     };
     if let Some(mut pipe) = child.stdin.take().filter(|_| may_save) {
-        // Init may have ended by now.
+        // Init may have exited already.
         let _ = pipe.write_all(SAVE_REQUEST);
     }
     let _ = kill_current_process_group(Signal::TERM);

@@ -1,4 +1,4 @@
-//! What a program writes to its output: the last of it, in a file and at hand.
+//! Keeps the end of a program's output, in a file and in memory.
 
 use super::readiness::TextSearch;
 use std::{
@@ -11,17 +11,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the file may become. Then it is kept beside the next one, in place of the one before.
+/// The size at which the file is rotated. One older file is kept.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
-/// How much is at hand.
+/// The limits of the output in memory.
 const LAST_LINES_MAX: usize = 12;
 const LINE_BYTES_MAX: usize = 400;
 
-/// How long the rest may take to arrive from a program that ended.
+/// How long to wait for the remaining output of a program that has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// See the module.
+/// The handle of a thread that reads a program's output.
 #[derive(Debug)]
 pub struct Output {
     tail: Arc<Mutex<OutputTail>>,
@@ -29,12 +29,12 @@ pub struct Output {
 }
 
 impl Output {
-    /// Takes what comes out of a pipe until nobody can write to it any more.
+    /// Reads from a pipe until all writers have closed it, and appends to the file at `path`.
     pub fn follow(pipe: PipeReader, path: PathBuf) -> io::Result<Self> {
         Self::follow_and_search(pipe, path, "")
     }
 
-    /// The same, and looks out for a text.
+    /// Like [`Self::follow`], and also searches the output for `text`.
     pub(super) fn follow_and_search(
         mut pipe: PipeReader,
         path: PathBuf,
@@ -48,7 +48,7 @@ impl Output {
         let mut file = LogFile::open(path);
         let follower = thread::Builder::new().name("output".into()).spawn(move || {
             let mut bytes = [0; 8192];
-            // What cannot be kept is read all the same: a full pipe would stop the program.
+            // Reading continues if the file fails, because a full pipe would block the program.
             while let Ok(length @ 1..) = pipe.read(&mut bytes) {
                 let read = bytes.get(..length).unwrap_or_default();
                 shared.lock().unwrap_or_else(PoisonError::into_inner).push(read);
@@ -58,17 +58,17 @@ impl Output {
         Ok(Self { tail, follower })
     }
 
-    /// Whether that text has come.
+    /// Returns whether the output has contained the text.
     pub(super) fn has_found_text(&self) -> bool {
         self.tail.lock().unwrap_or_else(PoisonError::into_inner).search.has_found()
     }
 
-    /// Its last lines.
+    /// Returns the last lines so far.
     pub fn last_words(&self) -> String {
         self.tail.lock().unwrap_or_else(PoisonError::into_inner).text()
     }
 
-    /// The last lines of a program that ended: what it wrote may still be on its way.
+    /// Returns the last lines of a program that has exited, after waiting briefly for the rest.
     pub fn all_last_words(&self) -> String {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while !self.follower.is_finished() && Instant::now() < deadline {
@@ -78,7 +78,7 @@ impl Output {
     }
 }
 
-/// The last lines, without those that are empty.
+/// The last lines that are not empty.
 #[derive(Debug, Default)]
 struct OutputTail {
     lines: VecDeque<Vec<u8>>,
@@ -114,14 +114,14 @@ impl OutputTail {
     fn text(&self) -> String {
         let line = |line: &Vec<u8>| {
             let text = String::from_utf8_lossy(line);
-            // Colours and the like would change the terminal that shows them.
+            // Escape sequences would affect the terminal that shows the text.
             text.trim_end().replace(|c: char| c.is_control() && c != '\t', "")
         };
         self.lines.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// A file that does not grow for ever.
+/// A file that is rotated at [`FILE_BYTES_MAX`].
 struct LogFile {
     path: PathBuf,
     file: Option<File>,
@@ -140,7 +140,7 @@ impl LogFile {
             let _ = fs::rename(&self.path, rotated_path(&self.path));
             *self = Self::open(std::mem::take(&mut self.path));
         }
-        // A full disk loses output of the program, and nothing else.
+        // A full disk only loses the program's output.
         if let Some(file) = &mut self.file
             && file.write_all(bytes).is_ok()
         {

@@ -1,12 +1,12 @@
-//! What an instance held, in one file: the same bytes at all replicas whose instances held that.
+//! Packs an instance's files into one file. Equal states give the same bytes at all replicas.
 //!
 //! ```text
-//! MAGIC  NOTE  (PATH KIND LENGTH CONTENT)*  an empty PATH
+//! MAGIC  MANIFEST  (PATH KIND LENGTH DATA)*  an empty PATH
 //! ```
 //!
-//! Paths ascend. What each replica has of its own is left out: files that came with the program and
-//! that it never changed, what tools keep for speed, the numbers of processes. Files have no times:
-//! a program that goes on from a kept state finds them all of one agreed time.
+//! Paths are sorted. Files that are local to a replica are omitted: caches, PID files, and files
+//! that were shipped with the program and never changed. Times are omitted too: a program that
+//! resumes from a kept state finds all files with one agreed time.
 
 use super::{
     FilesError,
@@ -28,13 +28,13 @@ use std::{
 
 const MAGIC: &[u8; 24] = b"quorate-instance-state/1";
 
-/// What tools keep in a user's folder to be faster.
+/// The caches that tools keep in a home folder.
 const CACHES: [&str; 2] = [".cache", ".npm"];
 
-/// The longest path, in bytes.
+/// The maximum length of a path.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// The folders of a program that count.
+/// The folders of a program that belong to its state.
 const ROOTS: [&str; 2] = ["work", "home"];
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,8 +45,8 @@ enum EntryKind {
     Link,
 }
 
-/// Writes what lies in a folder, which `note` is about, to a file; tells its hash. `laid` holds the
-/// files that came with the program.
+/// Packs a folder into the file `to`, and returns that file's hash. `shipped` is the folder of the
+/// files that were shipped with the program.
 pub(super) fn pack(
     folder: &Path,
     manifest: &Manifest,
@@ -95,7 +95,7 @@ fn write_all(
     b""[..].serialize(out)
 }
 
-/// What is to be packed, by path.
+/// Lists the entries to pack, sorted by path.
 fn list(folder: &Path, shipped: Option<&Path>) -> io::Result<Vec<(PathBuf, EntryKind)>> {
     let (mut found, mut folders) = (Vec::new(), Vec::new());
     folders.extend(ROOTS.iter().map(PathBuf::from).filter(|root| folder.join(root).exists()));
@@ -125,7 +125,7 @@ fn list(folder: &Path, shipped: Option<&Path>) -> io::Result<Vec<(PathBuf, Entry
     Ok(found)
 }
 
-/// Whether each replica has its own of this name, which says nothing about the service.
+/// Returns whether an entry is local to a replica, and not part of the service's state.
 fn is_local(name: &OsStr, path: &Path) -> bool {
     let in_home = path.parent() == Some(Path::new(ROOTS[1]));
     name == PYTHON_CACHE
@@ -138,7 +138,7 @@ fn is_unchanged(shipped: &Path, folder: &Path, path: &Path) -> bool {
     in_work.is_some_and(|it| is_same(&shipped.join(it), &folder.join(path)).unwrap_or(false))
 }
 
-/// Makes a folder of what was packed; tells what it is about.
+/// Unpacks a file into a folder, and returns its manifest.
 pub(super) fn unpack(from: &Path, folder: &Path) -> Result<Manifest, FilesError> {
     let to_error = FilesError::at(from);
     let mut from = BufReader::new(File::open(from).map_err(&to_error)?);
@@ -156,7 +156,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
     for root in ROOTS {
         fs::create_dir_all(folder.join(root))?;
     }
-    // Last, so that nothing is written through them.
+    // Links are created last, so that nothing is written through them.
     let mut links = Vec::new();
     loop {
         let length = u32::deserialize_reader(from)? as usize;
@@ -235,7 +235,7 @@ mod tests {
         Manifest { next: Index(9), time: UnixMillis(1), version, shipped: Some(version) }
     }
 
-    /// A folder with an instance's files, in which `own` differs between replicas.
+    /// Creates a folder with an instance's files. `local` is text that differs between replicas.
     fn instance_folder(local: &str) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         let full_path = |path: &str| folder.path().join(path);

@@ -1,8 +1,8 @@
-//! The port at which a program is to listen.
+//! Claims the port on which a program will listen.
 //!
-//! The program binds it itself, which may take seconds. Until then the system may give the port to
-//! another replica on this machine, and both replicas would call one instance. So each also takes
-//! the abstract Unix socket `@quorate-port-NUMBER`, a name that the kernel gives to one at a time.
+//! The program binds the port itself, which may take seconds. Meanwhile the system could give the
+//! port to another replica on this machine, and both would call the same instance. So a replica
+//! also binds the abstract Unix socket `@quorate-port-NUMBER`, which only one process can hold.
 
 use std::{
     io::{self, ErrorKind},
@@ -16,20 +16,20 @@ use std::{
 /// How many ports are tried.
 const ATTEMPTS_MAX: usize = 100;
 
-/// A port of the loopback that no other program of Quorate's is given while this value lives.
+/// A loopback port that no other program of Quorate gets while this value lives.
 #[derive(Debug)]
 pub struct Port {
     number: u16,
-    /// `None` where a sandbox allows no Unix sockets.
+    /// `None` if a sandbox forbids Unix sockets.
     _claim: Option<UnixDatagram>,
 }
 
 impl Port {
-    /// Claims a port that nobody uses now. It must be an ephemeral port: confined programs cannot
-    /// connect to those, which keeps instances apart.
+    /// Claims a free port. It must be an ephemeral port: confined programs cannot connect to those,
+    /// which keeps instances apart.
     ///
     /// # Errors
-    /// When there is none.
+    /// If no port is free.
     pub fn claim() -> io::Result<Self> {
         for _ in 0..ATTEMPTS_MAX {
             let number = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
@@ -42,7 +42,7 @@ impl Port {
         Err(io::Error::other("other programs are about to listen at all free ports"))
     }
 
-    /// Its number.
+    /// Returns the port number.
     #[must_use]
     pub fn number(&self) -> u16 {
         self.number
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The system chooses among some 7,000 ports: of 400, about 11 would come twice.
+    /// The system chooses among about 7,000 ports, so about 11 of 400 would repeat by chance.
     #[test]
     fn no_port_is_claimed_twice_before_it_is_bound() {
         let ports: Vec<_> = (0..400).map(|_| Port::claim().unwrap()).collect();

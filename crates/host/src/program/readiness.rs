@@ -1,12 +1,12 @@
-//! When a program that listens is ready for requests.
+//! Decides when a listening program is ready for requests.
 //!
-//! A replay shows an early start only if an answer differs. A program that acknowledges writes
-//! while it still loads its data shows nothing, so its operator has to say when it is ready. No
-//! request is sent to find that out: the first one ends the agreed clock of a program's start.
+//! A replay reveals an early start only if an answer differs. A program that acknowledges writes
+//! while it still loads its data reveals nothing, so its operator must configure when it is ready.
+//! The replica sends no probe, because the first request ends the agreed start-up clock.
 
 use std::time::Duration;
 
-/// What is waited for after a program has begun to listen.
+/// What the replica waits for after a program has begun to listen.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Readiness {
     /// Text that the program prints once it is ready.
@@ -18,9 +18,9 @@ pub struct Readiness {
 /// Looks for a text in output that arrives in pieces.
 #[derive(Debug, Default)]
 pub(super) struct TextSearch {
-    /// Empty once it was seen.
+    /// The text to find. It is empty once it was found.
     wanted: Vec<u8>,
-    /// The last bytes, with which the text may have begun.
+    /// The last bytes, which may hold the start of the text.
     tail: Vec<u8>,
 }
 

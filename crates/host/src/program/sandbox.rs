@@ -1,17 +1,17 @@
-//! What a program may reach. One hole in it, reached by one ordered request, is a hole at every
-//! replica, so there must be nothing behind it to sign with, and no other client's request.
+//! Limits what a program can reach. One ordered request exploits a vulnerability at every replica,
+//! so the program must not reach any signing key or any other client's request.
 //!
-//! Three mechanisms of Linux work together, and each is used as far as the kernel has it.
+//! Three Linux mechanisms work together. Each is used as far as the kernel supports it.
 //!
-//! | file | holds |
+//! | module | job |
 //! |---|---|
-//! | `kernel` | which of them this system offers |
-//! | `access` | the short list of what a program may read |
-//! | `mounts` | namespaces: a read-only root with that list alone, and a private `/tmp` |
-//! | `rules` | Landlock: files, sockets, ports and signals |
-//! | `filter` | seccomp: the ways around Landlock, and what the other two leave open |
-//! | `exceptions` | what the operator opens beside the list |
-//! | `report` | what all of that enforces here, for `quorate status` |
+//! | `kernel` | detects which mechanisms this system offers |
+//! | `access` | builds the list of paths that a program may read |
+//! | `mounts` | namespaces: builds a read-only root with only those paths, and a private `/tmp` |
+//! | `rules` | Landlock: restricts files, sockets, ports and signals |
+//! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
+//! | `exceptions` | holds the operator's exceptions |
+//! | `report` | reports what is enforced, for `quorate status` |
 
 mod access;
 mod exceptions;
@@ -41,8 +41,8 @@ use std::{
 };
 use tracing::warn;
 
-/// What is left of a superuser's capabilities: those over files and users, which are confined.
-/// Others reach the system's memory and disks past all files.
+/// The capabilities that a superuser keeps: those over files and users, which the sandbox confines.
+/// Others would reach the system's memory and disks directly.
 const CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
     .union(CapabilitySet::DAC_OVERRIDE)
     .union(CapabilitySet::FOWNER)
@@ -51,25 +51,25 @@ const CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
     .union(CapabilitySet::SETUID)
     .union(CapabilitySet::NET_BIND_SERVICE);
 
-/// Folders that all users share. A program never gets one of them; with namespaces it gets its own.
+/// The folders that all users share. A program never sees them. With namespaces it gets its own.
 const SHARED: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
 /// The sandbox of one start of a program.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Sandbox {
     kernel: Kernel,
-    /// The program's folder.
+    /// The program's private folder.
     home: PathBuf,
-    /// Its files as the operator gave them. The copy that it works in says nothing about what it
-    /// may read, because the program could have changed it.
+    /// The program's files as the operator gave them. The working copy must not decide what the
+    /// program may read, because the program could have changed it.
     files: Option<PathBuf>,
     /// The home folder and the temporary folder of the replica's user.
     user_folders: UserFolders,
-    /// What it may not read, even inside a folder that is open.
+    /// The paths that the program may not read, even inside an open folder.
     closed: Vec<PathBuf>,
-    /// What it may not connect to, beside the ports of other instances.
+    /// The ports that the program may not connect to, besides those of other instances.
     closed_ports: Vec<u16>,
-    /// Where it listens.
+    /// The port on which the program listens.
     port: u16,
     exceptions: Exceptions,
 }
@@ -81,12 +81,12 @@ struct UserFolders {
 }
 
 impl Sandbox {
-    /// The sandbox of a program that is to listen at `port`; `None` without Landlock.
+    /// Returns the sandbox for a program that will listen on `port`, or `None` without Landlock.
     pub(super) fn of(plan: &ProgramPlan, port: u16) -> io::Result<Option<Self>> {
         let kernel = Kernel::get()?;
         let exceptions = plan.exceptions.with_environment()?;
         kernel.warn_once(&exceptions);
-        // A socket may come later, so this is no error.
+        // A socket may be created later, so this is not an error.
         for path in exceptions.open.iter().filter(|path| !path.exists()) {
             warn!(path = %path.display(), "a path in `open` does not exist");
         }

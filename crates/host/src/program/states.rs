@@ -1,8 +1,8 @@
-//! What the instance held at a checkpoint, as a file that other replicas can fetch.
+//! Stores the instance's state at a checkpoint as a file that other replicas can fetch.
 //!
-//! Each replica makes such a file of the state that it kept last. Where f + 1 replicas name the
-//! same hash, one of them at least is correct, and the state takes the place of all requests before
-//! it. That one is kept until the next is as good, beside the newest.
+//! Each replica packs the state that it kept last. If f + 1 replicas name the same hash, at least
+//! one of them is correct, and the state replaces all requests before it. A replica keeps that file
+//! until a later one is confirmed in the same way, and it always keeps the newest.
 
 use super::{
     FilesError,
@@ -18,13 +18,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What the files' names begin with: `state-ENTRY-HASH`.
+/// The prefix of the file names, which have the form `state-ENTRY-HASH`.
 const STATE_PREFIX: &str = "state-";
 
 /// The file that is being fetched.
 const FETCH_FILE: &str = "unfinished-state";
 
-/// One of the files.
+/// The description of a packed state.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct State {
     /// The instance had executed everything before this entry.
@@ -36,7 +36,7 @@ pub struct State {
 }
 
 impl Versions {
-    /// The files that are here, the oldest first.
+    /// Returns the packed states of this replica, the oldest first.
     pub fn states(&self) -> Vec<State> {
         let read = |name: &str| {
             let (next, digest) = name.strip_prefix(STATE_PREFIX)?.split_once('-')?;
@@ -49,10 +49,10 @@ impl Versions {
         states
     }
 
-    /// Makes a file of the state that was kept last, unless there is one.
+    /// Packs the state that was kept last, unless it is packed already.
     ///
     /// # Errors
-    /// [`FilesError`]; also where another state is kept meanwhile.
+    /// [`FilesError`], also if another state is kept meanwhile.
     pub fn pack_newest(&self) -> Result<(), FilesError> {
         let Some((manifest, folder)) = self.newest() else { return Ok(()) };
         if self.states().iter().any(|state| state.next >= manifest.next) {
@@ -64,7 +64,6 @@ impl Versions {
         self.commit_file(&unfinished, manifest.next, &digest)
     }
 
-    /// Where the file of a state is.
     fn state_path(&self, next: Index, digest: &Digest) -> PathBuf {
         self.0.join(format!("{STATE_PREFIX}{next}-{digest}"))
     }
@@ -75,7 +74,7 @@ impl Versions {
         named.map_err(FilesError::at(&state_path))
     }
 
-    /// Removes the files that nobody needs: all but the newest and those from this entry on.
+    /// Removes the packed states before entry `from`, except for the newest one.
     pub fn keep_states(&self, from: Index) -> Result<(), FilesError> {
         let states = self.states();
         let newest = states.last().copied();
@@ -86,7 +85,7 @@ impl Versions {
         Ok(())
     }
 
-    /// A part of a file; empty at its end.
+    /// Reads up to `bytes_max` bytes at the offset `from`. The result is empty at the end.
     pub fn part(&self, state: &State, from: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
         let mut file = File::open(self.state_path(state.next, &state.digest))?;
         file.seek(SeekFrom::Start(from))?;
@@ -95,7 +94,7 @@ impl Versions {
         Ok(part)
     }
 
-    /// Writes the next part of a file that is fetched.
+    /// Writes the next part of the file that is being fetched.
     pub fn fetched(&self, from: u64, part: &[u8]) -> io::Result<()> {
         let mut open = fs::OpenOptions::new();
         let mut file =
@@ -104,7 +103,7 @@ impl Versions {
         file.write_all(part)
     }
 
-    /// Has the instance begin with a state whose file was fetched; `false` if that is another.
+    /// Makes the fetched file the instance's start point. Returns `false` if its hash is wrong.
     ///
     /// # Errors
     /// [`FilesError`].
@@ -129,7 +128,7 @@ impl Versions {
     }
 }
 
-/// Reads a hash as it stands in a name.
+/// Parses a hash in the exact form that file names use.
 fn parse_digest(text: &str) -> Option<Digest> {
     let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..32).map(byte).collect();

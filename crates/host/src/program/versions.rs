@@ -1,23 +1,23 @@
-//! Versions of the program, and what the instance held where one followed another.
+//! Stores the versions of the program, and the instance's files at each switch between them.
 //!
 //! ```text
 //! DATA/versions/VERSION/line     the version's command line
 //! DATA/versions/VERSION/files/   its files, as they were accepted
-//! DATA/versions/VERSION/ready    when it is ready, if its deployment said so
-//! DATA/versions/first            which of them `quorate.toml` names
-//! DATA/versions/kept-ENTRY/      what the instance held before that entry
-//!     work/, home/               the program's folders then; not there if it was asked nothing
-//!     note                       which version goes on, and whose files lie in `work/`
-//! DATA/versions/state-ENTRY-HASH the same in one file, as other replicas may fetch it
+//! DATA/versions/VERSION/ready    its readiness settings, if its deployment had any
+//! DATA/versions/first            the version that `quorate.toml` names
+//! DATA/versions/kept-ENTRY/      the instance's state before that entry
+//!     work/, home/               the program's folders; absent if it executed nothing
+//!     note                       the manifest: the next version, and whose files `work/` has
+//! DATA/versions/state-ENTRY-HASH the same state in one file, which other replicas can fetch
 //! ```
 //!
-//! Every version is kept for ever, so that the log can be executed again as it was executed. What
-//! is kept of an instance spares that: it is the beginning for the newest version. The note is
-//! written last and makes it count, so a crash leaves the state before or the new one.
+//! Every version is kept forever, so that each request can be replayed by its original version. A
+//! kept state makes that replay unnecessary, because the newest version starts from it. The
+//! manifest is written last and commits the state, so a crash leaves the old state or the new one.
 //!
-//! A version begins in the folder that its predecessor left. Of that one's files, those that the
-//! program never changed go; then the new version's files come, but for those whose place is taken
-//! by what the program wrote.
+//! A version starts in the folder that its predecessor left. The predecessor's files that the
+//! program never changed are removed. Then the new version's files are added, but they never
+//! replace a file that the program wrote.
 
 use super::{FilesError, ProgramPlan, Readiness, copy_files, files};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -37,10 +37,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Where the service's requests begin: entry 0 is genesis.
+/// The position of the first request. Entry 0 is genesis.
 const FIRST_INDEX: Index = Index(1);
 
-/// What Python makes beside a program's files, for each machine anew.
+/// The folder of compiled files that Python creates on each machine.
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
 /// The file with a version's own `ready_output` and `start_wait_ms`.
@@ -49,70 +49,70 @@ const READY_FILE: &str = "ready";
 /// The file that names the version of the configuration.
 const FIRST_FILE: &str = "first";
 
-/// What the names of states begin with.
+/// The prefix of the folders of kept states.
 pub(super) const KEPT_PREFIX: &str = "kept-";
 
-/// What the names of unfinished versions begin with.
+/// The prefix of files and folders that are still being written.
 pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
 
-/// The versions that a replica has.
+/// The folder with a replica's versions of the program and its kept states.
 #[derive(Clone, Debug)]
 pub struct Versions(pub(super) PathBuf);
 
-/// What an instance can be started from.
+/// The point in the log from which an instance starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct StartPoint {
     /// Everything before this entry was executed.
     pub(crate) next: Index,
-    /// The version that goes on.
+    /// The version that executes the following requests.
     pub(crate) version: Digest,
-    /// The agreed time there; none at the beginning of the log.
+    /// The agreed time at this point, or `None` at genesis.
     time: Option<UnixMillis>,
-    /// What its predecessors left; none at the beginning of the log.
+    /// The state that earlier runs left, or `None` at genesis.
     kept: Option<KeptState>,
 }
 
-/// What an instance held before an entry.
+/// The instance's files before an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct KeptState {
     folder: PathBuf,
     shipped: Option<Digest>,
 }
 
-/// What makes a [`KeptState`] count.
+/// The record that describes and commits a [`KeptState`].
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub(super) struct Manifest {
     pub(super) next: Index,
     pub(super) time: UnixMillis,
     pub(super) version: Digest,
-    /// Whose files lie in the folder; none where there is no folder.
+    /// The version whose shipped files are in the folder, or `None` if no files were kept.
     pub(super) shipped: Option<Digest>,
 }
 
-/// What a program finds in its folder beside its files.
+/// The files that a program inherits from its earlier runs.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct InheritedFiles {
-    /// What was kept of its predecessors.
+    /// The folder of the kept state.
     kept: PathBuf,
-    /// The files that the last of them brought; none where nothing was kept.
+    /// The files that were shipped with the previous version, or `None` if no files were kept.
     shipped: Option<PathBuf>,
 }
 
 impl Versions {
-    /// Those beside the private folder of a program.
+    /// Returns the store next to a program's private folder.
     pub fn beside(home: &Path) -> Self {
         Self(home.with_file_name("versions"))
     }
 
-    /// Removes what a crash left of versions that were being taken in. For the replica's start.
+    /// Removes the partial versions that a crash left. The replica calls this when it starts.
     pub(crate) fn remove_unfinished(&self) {
         for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
-            // It only takes room.
+            // A leftover only wastes space.
             let _ = fs::remove_dir_all(self.0.join(name));
         }
     }
 
-    /// Takes in a copy of a version; tells its name, and whether it was not here before.
+    /// Stores a copy of a version. Returns its digest, and whether it is new.
     ///
     /// # Errors
     /// [`FilesError`].
@@ -149,8 +149,8 @@ impl Versions {
         Ok((version, true))
     }
 
-    /// Stores when a version is ready, in place of what the configuration says. Without any
-    /// setting, what was stored before stays.
+    /// Stores a version's readiness settings, which override the configuration. A setting that is
+    /// `None` keeps its stored value.
     ///
     /// # Errors
     /// [`FilesError`].
@@ -182,22 +182,18 @@ impl Versions {
         }
     }
 
-    /// Whether a version is here.
     pub(crate) fn contains(&self, version: &Digest) -> bool {
         self.folder(version).exists()
     }
 
-    /// What the instance is to be started from: the newest state that was kept, or the beginning of
-    /// the log with the version that the configuration names.
-    ///
-    /// # Errors
-    /// [`FilesError`].
+    /// Returns the point from which the instance starts: the newest kept state, or else genesis
+    /// with the version that the configuration names.
     pub(crate) fn start_point(&self, plan: &ProgramPlan) -> Result<StartPoint, FilesError> {
         match self.newest() {
             Some((manifest, folder)) => {
                 let Manifest { next, time, version, shipped } = manifest;
                 if !self.contains(&version) {
-                    // After a lost disk the configuration may name it.
+                    // After a lost disk, the configuration may name the missing version.
                     self.first_version(plan)?;
                 }
                 Ok(StartPoint {
@@ -216,7 +212,7 @@ impl Versions {
         }
     }
 
-    /// How to start a program from there; `None` if the version is not here.
+    /// Returns the plan to start the program from this point, or `None` if the version is missing.
     pub(crate) fn plan(&self, start_point: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
         let command = fs::read_to_string(self.folder(&start_point.version).join("line")).ok()?;
         let files = |version: &Digest| self.folder(version).join("files");
@@ -233,8 +229,8 @@ impl Versions {
         Some(ProgramPlan { line: command, files, inherits, agreed, readiness, ..plan.clone() })
     }
 
-    /// How to start the program as the beginning of the log was executed, as far as that is known
-    /// here. Writes nothing, since the replica may run.
+    /// Returns the plan of the version that executed the start of the log, as far as this replica
+    /// knows it. Writes nothing, because the replica may be running.
     pub fn first_known(&self, plan: &ProgramPlan) -> ProgramPlan {
         let others = self.stored_first().filter(|first| self.has_others(first));
         let start_point =
@@ -244,12 +240,12 @@ impl Versions {
             .unwrap_or_else(|| plan.clone())
     }
 
-    /// Has a version follow before an entry. `asked` tells whether the instance that was started
-    /// from `base` executed anything: a version that did not leaves nothing. The program must have
-    /// ended, and its folder is gone afterwards if it was kept.
+    /// Switches to `version` before the entry `next`. `has_executed` says whether the instance has
+    /// executed a request since `start_point`. If so, its folder is moved into the kept state.
+    /// Otherwise it leaves nothing. The program must have exited.
     ///
     /// # Errors
-    /// [`FilesError`]. Then `base` is still there.
+    /// [`FilesError`]. Then `start_point` is still valid.
     pub(crate) fn switch(
         &self,
         home: &Path,
@@ -287,8 +283,8 @@ impl Versions {
         Ok(())
     }
 
-    /// The version that the configuration names. As soon as there is another one, it is the one
-    /// that the instance was last started with: changes then go by deployments.
+    /// Returns the version that the configuration names. Once another version exists, the first one
+    /// is fixed, and only deployments change the program.
     fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
         let known = self.stored_first();
         if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
@@ -305,7 +301,7 @@ impl Versions {
         Ok(version)
     }
 
-    /// Those of a replica whose instance wrote `shop.db`, and was kept before an entry.
+    /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
     #[cfg(any(test, feature = "fixtures"))]
     pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
         let versions = Self::beside(home);
@@ -330,7 +326,7 @@ impl Versions {
         self.names().any(|name| name.len() == version.len() && name != version)
     }
 
-    /// The newest state that was kept.
+    /// Returns the manifest and the folder of the newest kept state.
     pub(super) fn newest(&self) -> Option<(Manifest, PathBuf)> {
         let with_manifest = self.all_kept().filter_map(|folder| {
             let bytes = fs::read(folder.join("note")).ok()?;
@@ -354,7 +350,7 @@ impl Versions {
 }
 
 impl InheritedFiles {
-    /// Fills a program's new folder with what was kept, and with its own files.
+    /// Fills a program's new folder with the kept files and the new version's files.
     pub(super) fn install(
         &self,
         home: &Path,
@@ -365,7 +361,7 @@ impl InheritedFiles {
         let Some(shipped) = &self.shipped else { return files::copy(new_files, &work, time) };
         copy_all(&self.kept.join("work"), &work).map_err(&to_error)?;
         copy_all(&self.kept.join("home"), &files::user_home(home)).map_err(&to_error)?;
-        // A state that came from another replica has none of these, whose version may not be here.
+        // A fetched state has no unchanged shipped files, and their version may be missing here.
         let shipped_paths =
             if shipped.exists() { list_files(shipped).map_err(&to_error)? } else { Vec::new() };
         for path in shipped_paths {
@@ -384,8 +380,8 @@ impl InheritedFiles {
     }
 }
 
-/// The name of a version: a hash over its command line and files. Where links lead out of the
-/// folder, and what is in folders that are linked, is each operator's own and does not count.
+/// Hashes a version's command line and files. The targets of absolute links, and so the linked
+/// folders, differ between operators and are not hashed.
 fn version_digest(command: &str, folder: &Path) -> io::Result<Digest> {
     let mut listed = Vec::new();
     for path in list_files(folder)? {
@@ -404,7 +400,7 @@ fn version_digest(command: &str, folder: &Path) -> io::Result<Digest> {
     borsh::to_vec(&("quorate-program/1", command, listed)).map(|bytes| sha256(&bytes))
 }
 
-/// Makes a state count, once everything that it consists of is durable.
+/// Commits a state, after making all its files durable.
 pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
     let to_error = FilesError::at(folder);
     let (new, path) = (folder.join("note.new"), folder.join("note"));
@@ -412,7 +408,7 @@ pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), F
     fs::rename(new, &path).and_then(|()| sync_parent(&path)).map_err(to_error)
 }
 
-/// The hash of a file, of which little is in memory at a time.
+/// Hashes a file without reading all of it into memory.
 pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
     let (mut file, mut hash, mut part) = (File::open(path)?, Sha256::new(), vec![0; 64 << 10]);
     loop {
@@ -423,7 +419,7 @@ pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
     }
 }
 
-/// The files and links below a folder, relative to it.
+/// Lists the files and links below a folder, relative to it.
 fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(parent) = folders.pop() {
@@ -440,7 +436,7 @@ fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Whether there are equal files, or links to the same place.
+/// Returns whether both paths are equal files, or links with the same target.
 pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
     let (Ok(a), Ok(b)) = (one.symlink_metadata(), other.symlink_metadata()) else {
         return Ok(false);
@@ -454,7 +450,7 @@ pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
     })
 }
 
-/// Copies everything below a folder, however much it is: it is the service's state.
+/// Copies everything below a folder. There is no size limit, because it is the service's state.
 fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     let mut folders = vec![(from.to_owned(), to.to_owned())];
     let mut created = Vec::new();
@@ -470,11 +466,11 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
         }
         created.push((to, from.metadata()?.permissions()));
     }
-    // Last of all, since a program may have closed a folder to itself.
+    // Permissions come last, because a program may have locked itself out of a folder.
     created.into_iter().rev().try_for_each(|(to, permissions)| fs::set_permissions(to, permissions))
 }
 
-/// Copies a file or a link; what is neither, such as a socket, is left out.
+/// Copies a file or a link. Anything else, such as a socket, is skipped.
 fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = from.symlink_metadata()?;
     if metadata.is_symlink() {
@@ -486,8 +482,8 @@ fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives everything in a folder one time, as files that are copied for a start have it: what the
-/// program wrote is of other times at each replica, and these show in answers.
+/// Gives everything below a folder the same modification time, as a fresh copy has. The times at
+/// which the program wrote files differ between replicas, and would show in responses.
 fn set_all_times(folder: &Path, time: SystemTime) -> io::Result<()> {
     let mut folders = vec![folder.to_owned()];
     let mut visited = Vec::new();
@@ -498,7 +494,7 @@ fn set_all_times(folder: &Path, time: SystemTime) -> io::Result<()> {
             if kind.is_dir() {
                 folders.push(path);
             } else if kind.is_file() && !files::is_python(&path) {
-                // One that its program closed to itself shows nowhere.
+                // A file that the program has made inaccessible cannot show in a response.
                 let _ = files::set_time(&path, time);
             }
         }

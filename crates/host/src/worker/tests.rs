@@ -20,10 +20,10 @@ mod snapshots;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
-/// Long enough for a machine that also compiles.
+/// Long enough for a machine that is also compiling.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A log and a host on it.
+/// A log, and a host that reads it.
 struct Fixture {
     log: Log<MemoryDisk>,
     host: Host,
@@ -51,7 +51,7 @@ fn replica_rules() -> quorate_replica::Rules {
     }
 }
 
-/// A POST, or a GET for `/read`.
+/// Returns a `POST`, or a `GET` for `/read`.
 fn request(path: &str) -> Arc<Request> {
     Arc::new(Request {
         method: if path == "/read" { "GET" } else { "POST" }.to_owned(),
@@ -89,12 +89,12 @@ fn call(index: u64, path: &str) -> Call {
 }
 
 impl Fixture {
-    /// A host of an instance at this address, on a log with genesis and these exchanges.
+    /// Starts a host for the instance at `address`, on a log with genesis and these exchanges.
     fn new(address: &str, reset: Option<Reset>, fresh: bool, history: &[(&str, Response)]) -> Self {
         Self::with_snapshots(address, reset, None, fresh, history)
     }
 
-    /// The same, with snapshots of the instance's state.
+    /// Like [`Self::new`], with snapshots of the instance's state.
     fn with_snapshots(
         address: &str,
         reset: Option<Reset>,
@@ -142,7 +142,7 @@ impl Fixture {
         self.log.append(&[item(index, Some((path, response)))]).unwrap();
     }
 
-    /// The bodies of the answers to these calls.
+    /// Sends these calls, and returns the bodies of their answers.
     async fn call(&mut self, slot: u64, calls: &[(u64, &str)]) -> Vec<Option<String>> {
         let calls = calls.iter().map(|(index, path)| self::call(*index, path)).collect();
         self.host.call(Slot(slot), Arc::new(calls));
@@ -165,7 +165,7 @@ impl Fixture {
     }
 }
 
-/// A program that counts its requests, and begins anew after a POST to /reset.
+/// Starts a program that counts its requests. `POST /reset` sets the count to zero.
 async fn counter() -> FakeInstance {
     let count = AtomicU32::new(0);
     FakeInstance::start(move |request, _| {
@@ -198,7 +198,7 @@ async fn a_slots_calls_are_executed_in_order_and_answered_together() {
     fixture.record("/a", text_response("1"));
     fixture.record("/b", text_response("2"));
     fixture.host.agreed(Slot(1), true);
-    // The entry between was no call: another answer to a key that was used before.
+    // The next entry is not a call: it refuses a reused idempotency key.
     let detail = "another request was made under this Idempotency-Key";
     fixture.record("/c", Response::problem(422, "idempotency-key-reused", detail));
     assert_eq!(fixture.call(2, &[(4, "/d")]).await, some(&["3"]));
@@ -214,7 +214,7 @@ async fn missed_requests_are_executed_from_the_log_first() {
     let silent = "too few of the service's instances answered; the request counts as not executed";
     fixture.record("/b", Response::problem(502, "copies-silent", silent));
     assert_eq!(fixture.call(9, &[(3, "/c")]).await, some(&["2"]));
-    // What it says of a request that was answered elsewhere is compared as well.
+    // The answers to missed requests are compared with the log too.
     fixture.record("/c", text_response("2"));
     fixture.record("/d", text_response("another"));
     assert_eq!(fixture.call(11, &[(5, "/e")]).await, [None]);
@@ -255,12 +255,12 @@ async fn a_request_that_only_reads_may_take_too_long() {
     let (_, answers) = fixture.answers.recv().await.unwrap();
     assert_eq!(answers.iter().map(Option::is_some).collect::<Vec<_>>(), [false, true]);
     assert_eq!(fixture.state(), InstanceState::InStep { next: Index(3) });
-    // Others had an answer in time.
+    // The other instances answered in time.
     fixture.record("/read", text_response("y"));
     fixture.record("/a", text_response("x"));
     fixture.host.agreed(Slot(1), false);
     assert_eq!(fixture.call(2, &[(3, "/b")]).await, some(&["x"]));
-    // The same holds for one that the instance missed, and executes from the log.
+    // A missed read may also time out when it is replayed.
     fixture.record("/b", text_response("x"));
     fixture.record("/read", text_response("y"));
     assert_eq!(fixture.call(4, &[(5, "/c")]).await, some(&["x"]));
@@ -296,7 +296,7 @@ async fn an_instance_that_differs_is_reset_and_replays_the_log() {
     assert_eq!(fake.request_lines()[1..], ["POST /reset HTTP/1.1", "POST /a HTTP/1.1"]);
     assert_eq!(fixture.call(2, &[(2, "/b")]).await, some(&["2"]));
     fixture.record("/b", text_response("2"));
-    // What is told of a slot before the restoration is no news.
+    // A report about a slot from before the restore is ignored.
     fixture.host.agreed(Slot(1), false);
     assert_eq!(fixture.call(3, &[(3, "/c")]).await, some(&["3"]));
 }
@@ -364,7 +364,7 @@ async fn a_restarted_replica_restores_its_instance_before_the_next_call() {
     assert_eq!(fixture.call(5, &[(3, "/c")]).await, some(&["3"]));
     assert_eq!(fixture.state(), InstanceState::InStep { next: Index(4) });
     assert_eq!(fake.request_lines()[0], "POST /reset HTTP/1.1");
-    // A call that the instance executed from the log meanwhile is not executed twice.
+    // A call that the instance has already replayed is not executed twice.
     fixture.record("/c", text_response("3"));
     assert_eq!(fixture.call(6, &[(3, "/c")]).await, [None]);
     assert_eq!(fixture.call(7, &[(4, "/d")]).await, some(&["4"]));

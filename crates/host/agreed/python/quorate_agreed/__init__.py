@@ -1,8 +1,8 @@
-"""An unchanged Python program sees the agreed clock and draws the agreed randomness.
+"""Gives an unmodified Python program the agreed clock and the agreed randomness.
 
-While a request with `Quorate-Time` and `Quorate-Seed` is handled, the ordinary functions give the
-same values in every instance that has the same secret. Everything else, and the clock of timers,
-stay real. Read the files in this order:
+While a request with `Quorate-Time` and `Quorate-Seed` is handled, the standard functions return the
+same values in every instance that has the same secret. Timers and everything else stay real.
+Programs can see names and line numbers of these files in tracebacks. Read the files in this order:
 
 | file | holds |
 |---|---|
@@ -10,17 +10,17 @@ stay real. Read the files in this order:
 | `replace` | how functions are replaced, now or when the program imports their module |
 | `clock` | `time` and `datetime` |
 | `randomness` | `os.urandom`, `random`, `secrets`, `uuid` |
-| `parallel` | what a request does at the same time: threads, tasks, jobs, processes |
+| `parallel` | a request's concurrent work: threads, tasks, jobs, processes |
 | `servers` | where each web server begins to handle a request |
 | `databases` | the clock and the randomness inside SQLite |
-| `folders` | what servers make of the folder of a file |
+| `folders` | response headers that depend on a file's folder |
 
 The replica sets these variables. Without the first, nothing is replaced.
 
 - `QUORATE_SECRET_FILE`: a file with the secret that all instances share.
-- `QUORATE_START_SEED`, `QUORATE_START_TIME`: seed and time (Unix ms) for what the program draws
-  before its first request. The seed is another one for each start, except for a start after which
-  every request is executed again: a program would else give the ids of its last run once more.
+- `QUORATE_START_SEED`, `QUORATE_START_TIME`: the seed and the time (Unix ms) before the first
+  request. The seed differs for each start, unless every request is replayed after that start.
+  Otherwise a program would give out the ids of its last run again.
 """
 
 import os
@@ -48,9 +48,9 @@ def install() -> None:
 
 
 def stop(reason: str) -> None:
-    """Ends the process. It would else run with values of its own, and disagree with the others.
+    """Exits the process, which would otherwise use its own values and disagree with the others.
 
-    An exception would not do: Python prints those of `sitecustomize`, and goes on.
+    An exception is not enough: Python prints exceptions from `sitecustomize`, and continues.
     """
     print(f"quorate: {reason}", file=sys.stderr, flush=True)
     os._exit(1)

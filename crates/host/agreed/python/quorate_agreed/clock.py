@@ -1,4 +1,4 @@
-"""The clock: `time` and `datetime`. `time.monotonic`, by which timers go, stays real."""
+"""Replaces the clock in `time` and `datetime`. `time.monotonic`, which timers use, stays real."""
 
 import time
 from time import perf_counter_ns
@@ -8,8 +8,8 @@ from .replace import Function, replace, when_imported
 from .request import agreed
 
 TICKS_PER_S = 1 << 20
-"""How finely `time.perf_counter` goes. Sums of powers of two are exact, so that its differences are
-the same in all instances, whatever it began with."""
+"""The resolution of `time.perf_counter`. Sums of powers of two are exact, so its differences are
+the same in all instances, whatever its starting value."""
 
 COUNTER_AGREED_NS = 5_000_000_000
 """How long a request has an agreed `time.perf_counter`. Some programs limit their work by it."""
@@ -54,7 +54,7 @@ def _of_local_now(real: Function, at: Any = None) -> Any:
 
 
 def _sleep(real: Function, seconds: float) -> None:
-    """Moves the clock, too: `while time.time() < end: time.sleep(1)` would not end otherwise."""
+    """Also advances the clock, or `while time.time() < end: time.sleep(1)` would never end."""
     real(seconds)
     _advance(seconds)
 
@@ -67,7 +67,7 @@ def _advance(seconds: float) -> None:
 
 
 def _count(real: Function, of_ticks: Callable[[int, int], Any]) -> Any:
-    """What a request took shows in answers. By this counter it took next to nothing."""
+    """Programs show a request's duration in responses, so this counter advances by one tick."""
     stream = agreed()
     if not stream or perf_counter_ns() - stream.lease.began_ns > COUNTER_AGREED_NS:
         return real()
@@ -96,11 +96,11 @@ def _change_asyncio_sleep(tasks: Any) -> None:
 
 
 def _change_datetime(module: Any) -> None:
-    """Replaces `now` and `utcnow` inside the class. `today` asks `time.time` by itself.
+    """Replaces `now` and `utcnow` inside the class. `today` already calls `time.time`.
 
-    With another class in its place, pickle, the adapters of sqlite3 and extensions written in C
-    would stumble. The class is written in C and refuses changes, so that its own dictionary is
-    taken, and Python told to forget what it looked up there.
+    Replacing the class would break pickle, the adapters of sqlite3, and C extensions. The class is
+    written in C and refuses changes, so this edits its dictionary directly, and then invalidates
+    Python's attribute cache.
     """
     import ctypes
     import gc

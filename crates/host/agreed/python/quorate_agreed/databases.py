@@ -1,7 +1,7 @@
-"""The clock and the randomness inside SQLite, which asks the system by itself.
+"""Replaces the clock and the randomness inside SQLite, which asks the system directly.
 
-Each connection gets functions of the same names: `CURRENT_TIMESTAMP`, `datetime('now')`,
-`random()` and so on, also in defaults of columns and in triggers.
+Each connection gets functions that override `CURRENT_TIMESTAMP`, `datetime('now')`, `random()`
+and so on. They also apply in column defaults and in triggers.
 """
 
 import os
@@ -27,7 +27,7 @@ def _change_connect(module: Any) -> None:
 
     def connect(real: Function, *args: Any, **named: Any) -> Any:
         connection = real(*args, **named)
-        # Where the schema may not use functions of the program, those in it must stay.
+        # An untrusted schema may not use a program's functions, so the built-in ones must stay.
         trusted = connection.execute("PRAGMA trusted_schema").fetchone()
         if trusted is None or trusted[0]:
             _add_functions(connection, dates)
@@ -37,8 +37,8 @@ def _change_connect(module: Any) -> None:
 
 
 def _add_functions(connection: Any, dates: "_Dates") -> None:
-    # An index may use the functions of dates, and only of those that always give the same. SQLite
-    # then asks at least once a statement, which is how often its own look at the clock.
+    # An index may use date functions, but only deterministic ones. SQLite still calls those at
+    # least once per statement, which is how often its built-in ones read the clock.
     for name in DATES:
         if dates.has(name):
             connection.create_function(name, -1, dates.function(name), deterministic=True)
@@ -57,20 +57,20 @@ def _random_blob(size: Any) -> bytes:
 
 
 class _Dates(threading.local):
-    """SQLite's own functions, on a connection of each thread that nobody else uses."""
+    """Calls SQLite's built-in date functions, on a private connection for each thread."""
 
     def __init__(self, connect: Callable[..., Any]) -> None:
         self._ask = connect(":memory:").execute
 
     def has(self, name: str) -> bool:
-        """Whether this version of SQLite has a function."""
+        """Returns whether this version of SQLite has a function."""
         try:
             return bool(self._ask(f"SELECT {name}('now')"))
         except Exception:  # noqa: BLE001 (the module's own error, which is not imported here)
             return False
 
     def function(self, name: str) -> Function:
-        """The function, with the agreed time in place of `now`."""
+        """Returns a function that uses the agreed time in place of `now`."""
         at = 1 if name == "strftime" else 0  # Its format comes first.
 
         def call(*args: Any) -> Any:

@@ -1,4 +1,4 @@
-"""What servers make of the folder of a file, which is another one in each instance."""
+"""Keeps a file's folder, which differs between instances, out of response headers."""
 
 import os
 from typing import Any
@@ -12,5 +12,5 @@ def install() -> None:
 
 
 def _of_name(real: Function, path: bytes, *args: Any) -> Any:
-    """Werkzeug, and so Flask, adds a sum over the path to the `ETag` of a file."""
+    """Hashes only the file name. Werkzeug (and so Flask) puts a path's checksum in the `ETag`."""
     return real(os.path.basename(path), *args)

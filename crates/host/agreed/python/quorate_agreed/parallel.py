@@ -1,6 +1,6 @@
-"""What a request does at the same time: threads, tasks, jobs, processes.
+"""Gives each thread, task, job and process of a request its own stream, as any may draw first.
 
-Each gets a stream of its own when it is started, since nobody knows which of them draws first.
+A stream's key depends on the `__qualname__` of the function, so renaming one of ours changes it.
 """
 
 import functools
@@ -13,7 +13,7 @@ from .request import NONE, Stream, agreed, current, renew_start
 
 
 def install() -> None:
-    """Wraps what starts threads, tasks, jobs and processes."""
+    """Wraps the functions that start threads, tasks, jobs and processes."""
     wrap_when_imported("threading", {"Thread.start": _start_thread})
     wrap_when_imported("concurrent.futures.thread", {"ThreadPoolExecutor.submit": _submit})
     wrap_when_imported("asyncio.base_events", {"BaseEventLoop.create_task": _create_task})
@@ -23,13 +23,13 @@ def install() -> None:
 
 
 def _fork(kind: str, name: str) -> Optional[Stream]:
-    """A stream for something new; `None` where values are real."""
+    """Returns a stream for new concurrent work, or `None` if real values apply."""
     stream = agreed()
     return stream.fork(f"{kind} {name}") if stream else None
 
 
 def _carried(function: Function, stream: Optional[Stream]) -> Function:
-    """The function, which another thread calls for this stream."""
+    """Wraps a function so that it uses this stream when another thread calls it."""
 
     def call(*args: Any, **named: Any) -> Any:
         token = current.set(stream)
@@ -71,12 +71,12 @@ def _submit(real: Function) -> Function:
 def _create_task(real: Function) -> Function:
     @functools.wraps(real)
     def create_task(self: Any, coro: Any, **named: Any) -> Any:
-        # A context that the program chose (since Python 3.11) brings a stream along.
+        # An explicit context (since Python 3.11) already has a stream.
         is_chosen = named.get("context") is not None
         stream = None if is_chosen else _fork("task", getattr(coro, "__qualname__", ""))
         if not stream:
             return real(self, coro, **named)
-        token = current.set(stream)  # The task copies the context in which it is made.
+        token = current.set(stream)  # The task copies the context in which it is created.
         try:
             return real(self, coro, **named)
         finally:
@@ -89,7 +89,7 @@ _in_child: "ContextVar[Callable[[], Any]]" = ContextVar("quorate_in_child", defa
 
 
 def _before_fork() -> None:
-    """A forked process would draw the same as this one: both get the same streams."""
+    """Prepares a new stream for the child, which would otherwise draw the parent's values."""
     stream = _fork("process", "") if current.get() else None
     _in_child.set(functools.partial(current.set, stream) if stream else renew_start("process"))
 

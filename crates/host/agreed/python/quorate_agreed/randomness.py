@@ -1,4 +1,4 @@
-"""Randomness: `os.urandom`, and what draws from it: `random`, `secrets`, `uuid`."""
+"""Replaces `os.urandom`, and the randomness of `random`, `secrets` and `uuid`."""
 
 import functools
 import os
@@ -18,18 +18,18 @@ def install() -> None:
 
 def _draw(real: Function, size: int, *flags: int) -> Any:
     stream = agreed()
-    # A size that is none is the real function's to refuse.
+    # The real function refuses an invalid size.
     is_size = isinstance(size, int) and size >= 0
     return stream.draw(size) if stream and is_size else real(size, *flags)
 
 
 def _change_random(module: Any) -> None:
-    # `SystemRandom` asks this one, and by it all of `secrets`.
+    # `SystemRandom` calls this function, and all of `secrets` uses `SystemRandom`.
     module._urandom = os.urandom
     shared = module._inst
 
     def generator() -> Any:
-        """What `random.random()` and the like work on: one generator for each stream."""
+        """Returns the generator behind `random.random()` and its siblings: one per stream."""
         stream = agreed()
         if not stream:
             return shared
@@ -55,7 +55,7 @@ def _change_random(module: Any) -> None:
 
 
 def _change_uuid(module: Any) -> None:
-    """`uuid4` asks `os.urandom`. `uuid1` takes the machine's address, and a clock of its own."""
+    """Replaces `uuid1`, which has its own clock and uses the MAC address. `uuid4` uses urandom."""
     real = module.uuid1
 
     @functools.wraps(real)
@@ -63,10 +63,10 @@ def _change_uuid(module: Any) -> None:
         stream = agreed()
         if not stream:
             return real(node, clock_seq)
-        # Several may be made in one agreed millisecond, so that this number keeps them apart.
+        # Several may be created in one agreed millisecond, so this number keeps them apart.
         drawn = int.from_bytes(stream.draw(8), "big")
         if node is None:
-            node = drawn >> 16 | 1 << 40  # The bit says that this is no machine's address.
+            node = drawn >> 16 | 1 << 40  # The bit marks this as not a real MAC address.
         if clock_seq is None:
             clock_seq = drawn & 0x3FFF
         ticks = stream.time_ms * 10_000 + 0x01B21DD213814000
@@ -86,7 +86,7 @@ def _change_uuid(module: Any) -> None:
 
 
 def _without_past(module: Any, real: Function) -> Function:
-    """The last time is kept in the module, and may be later than this request's."""
+    """Clears the module's last timestamp, which may be later than this request's time."""
 
     @functools.wraps(real)
     def uuid7() -> Any:

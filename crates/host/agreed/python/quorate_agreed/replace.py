@@ -1,4 +1,4 @@
-"""How functions are replaced, now or when the program imports their module."""
+"""Replaces functions, either now or when the program imports their module."""
 
 import functools
 import importlib.abc
@@ -11,11 +11,11 @@ Function = Callable[..., Any]
 
 
 class Replaced:
-    """Stands in place of a built-in function, and behaves like one.
+    """Replaces a built-in function, and behaves like one.
 
-    A built-in function does not become a method of a class that keeps it, as in
-    `logging.Formatter.converter = time.localtime`, and it is copied and pickled by its name. A
-    plain Python function in its place would break the first, and a closure the second.
+    A built-in function does not become a method when a class stores it, as in
+    `logging.Formatter.converter = time.localtime`, and it is copied and pickled by name. A plain
+    Python function would break the first property, and a closure the second.
     """
 
     def __init__(self, module: ModuleType, name: str, function: Function) -> None:
@@ -36,13 +36,13 @@ class Replaced:
 
 
 def replace(module: ModuleType, name: str, function: Function) -> None:
-    """Replaces a function of a module, if it has it. The new one gets the real one first."""
+    """Replaces a module's function, if it exists. `function` gets the real one as argument 1."""
     if hasattr(module, name):
         setattr(module, name, Replaced(module, name, function))
 
 
 def when_imported(name: str, change: Callable[[Any], None]) -> None:
-    """Changes a module as soon as it is imported; at once if it is."""
+    """Changes a module as soon as it is imported, or now if it is imported already."""
     module = sys.modules.get(name)
     if module is not None:
         change(module)
@@ -51,7 +51,7 @@ def when_imported(name: str, change: Callable[[Any], None]) -> None:
 
 
 def wrap_when_imported(name: str, wraps: Mapping[str, Callable[[Any], Any]]) -> None:
-    """Wraps functions of a module as soon as it is imported. `wraps` has their dotted names."""
+    """Wraps a module's functions when it is imported. The keys of `wraps` are dotted names."""
 
     def change(module: Any) -> None:
         for path, wrap in wraps.items():
@@ -60,14 +60,14 @@ def wrap_when_imported(name: str, wraps: Mapping[str, Callable[[Any], Any]]) -> 
                 owner = functools.reduce(getattr, owners, module)
                 setattr(owner, last, wrap(getattr(owner, last)))
             except AttributeError:
-                # The program runs on, in a version of the library that we do not know.
+                # This version of the library is unknown. The program continues without the wrapper.
                 print(f"quorate: {name} has no {path}: nothing is agreed there", file=sys.stderr)
 
     when_imported(name, change)
 
 
 class _Finder(importlib.abc.MetaPathFinder):
-    """Finds nothing by itself; sees to it that modules are changed after they ran."""
+    """Delegates to the other finders, and changes modules after they have been executed."""
 
     def __init__(self) -> None:
         self.changes: Dict[str, List[Callable[[Any], None]]] = {}
@@ -91,7 +91,7 @@ class _Finder(importlib.abc.MetaPathFinder):
     def _follow(self, spec: importlib.machinery.ModuleSpec) -> None:
         loader: Any = spec.loader
         if loader is None or isinstance(loader, type):
-            return  # A class serves all modules of its kind, and must stay as it is.
+            return  # A loader class is shared by many modules, so it must not change.
         execute = loader.exec_module
 
         def execute_and_change(module: ModuleType) -> None:

@@ -1,8 +1,8 @@
-"""The request that is handled: its clock, and its streams of randomness.
+"""The clock and the streams of randomness of the current request.
 
-One stream a request would not be enough. Where a request does several things at once, chance
-decides which of them draws first. So each thread, task and job gets a stream of its own (`fork`),
-named by who started it and in which order.
+One stream per request is not enough: if a request does several things concurrently, it is
+unpredictable which draws first. So each thread, task and job gets its own stream (`fork`), which
+is identified by its parent and by the order in which it was started.
 """
 
 import collections
@@ -16,15 +16,15 @@ from time import monotonic, perf_counter_ns
 from typing import Any, Callable, DefaultDict, Iterable, Iterator, Optional, Tuple, Union
 
 LEASE_S = 30.0
-"""How long a request's clock holds. A loop that waits for a time ends then, and what a request
-leaves running goes on with the real clock."""
+"""How long a request's clock applies. After that the real clock applies, so a loop that waits for
+a time ends, and work that the request left running continues."""
 
 FIELD = re.compile("(?:HTTP_)?QUORATE[-_](SEED|TIME)", re.IGNORECASE)
-"""The fields as servers name them: `Quorate-Seed`, or `HTTP_QUORATE_SEED` in WSGI."""
+"""Matches the headers as servers name them: `Quorate-Seed`, or `HTTP_QUORATE_SEED` in WSGI."""
 
 
 class Lease:
-    """How long the values of one request hold. All of its streams share it."""
+    """The period in which one request's values apply. All of its streams share it."""
 
     def __init__(self, seconds: float) -> None:
         self.began_ns = perf_counter_ns()
@@ -38,9 +38,9 @@ class Stream:
         self.time_ms = time_ms
         self.lease = lease
         self.ticks = 0
-        """How far `time.perf_counter` went."""
+        """How far `time.perf_counter` has advanced."""
         self.generator: Any = None
-        """What `random.random()` draws from; `randomness` makes it."""
+        """The generator for `random.random()`. The module `randomness` creates it."""
         self._key = key
         # `next` of a count is atomic: two threads never get the same number.
         self._counts: DefaultDict[str, Iterator[int]] = collections.defaultdict(itertools.count)
@@ -49,14 +49,14 @@ class Stream:
         return hmac.digest(self._key, f"{use} {next(self._counts[use])}".encode(), "sha256")
 
     def draw(self, size: int) -> bytes:
-        """The stream's next bytes."""
+        """Returns the stream's next bytes."""
         return b"".join(self._derive("block") for _ in range(0, size, 32))[:size]
 
     def fork(self, name: str) -> "Stream":
-        """A stream for something that runs at the same time.
+        """Returns a stream for concurrent work.
 
-        Things are counted by name. Pools start threads when it suits them, and must not change
-        the numbers of what the program itself starts.
+        Forks are counted by name, so that threads which a pool starts at unpredictable times do
+        not change the numbers of the work that the program starts.
         """
         stream = Stream(self.time_ms, self._derive(f"fork {name}"), self.lease)
         stream.ticks = self.ticks
@@ -64,34 +64,34 @@ class Stream:
 
 
 NONE = Stream(0, b"none", Lease(0))
-"""Stands for a request without the fields: its clock and its randomness are real."""
+"""Represents a request without the agreed headers. Its clock and its randomness are real."""
 
 current: "ContextVar[Optional[Stream]]" = ContextVar("quorate_agreed", default=None)
-"""The stream of the request that this code works for; `None` outside of requests."""
+"""The stream of the current request, or `None` outside of requests."""
 
 _secret = b""
 _start: Optional[Stream] = None
 
 
 def agreed() -> Optional[Stream]:
-    """The stream to draw from; `None` where values are real."""
+    """Returns the stream to draw from, or `None` if real values apply."""
     stream = current.get() or _start
     return stream if stream and monotonic() < stream.lease.ends else None
 
 
 def begin(secret: bytes) -> None:
-    """Has this process share a secret, and draw agreed values until its first request."""
+    """Sets the shared secret, and makes this process draw agreed values until its first request."""
     global _secret, _start
     _secret = secret
     seed, time = os.environ.get("QUORATE_START_SEED"), os.environ.get("QUORATE_START_TIME", "")
     if seed and time.isdecimal():
-        # Programs that are started one after the other must not draw the same.
+        # Different programs must not draw the same values.
         key = hmac.digest(secret, f"start {seed} {_command()}".encode(), "sha256")
         _start = Stream(int(time), key, Lease(LEASE_S))
 
 
 def _command() -> str:
-    """What this process runs, without what differs between instances: folders, ports, values."""
+    """Returns the command line without folders, ports and values, which vary between instances."""
     words = getattr(sys, "orig_argv", None)
     if words is None:  # Before Python 3.10.
         try:
@@ -104,19 +104,19 @@ def _command() -> str:
 
 
 def _end_start() -> None:
-    """The first request is there: from now on only requests have agreed values."""
+    """Ends the start-up stream. After the first request, only requests have agreed values."""
     global _start
     if _start:
         _start.lease.ends = 0.0
         _start = None
-        # A program that a request starts would draw the same each time.
+        # Otherwise a child process that a request starts would draw the same values each time.
         os.environ.pop("QUORATE_START_SEED", None)
 
 
 def renew_start(name: str) -> Callable[[], None]:
-    """Prepares the start of a process that this one is about to fork, such as a server's worker.
+    """Prepares the start-up stream of a process that is about to be forked, such as a worker.
 
-    A worker may be replaced long after the start, and imports the program once more.
+    A server may replace a worker long after its start, and the worker imports the program again.
     """
     if not _start:
         return lambda: None
@@ -134,7 +134,7 @@ Text = Union[str, bytes]
 
 
 def of_fields(fields: Iterable[Tuple[Text, Text]]) -> Stream:
-    """The stream of a request with these fields."""
+    """Returns the stream for a request with these headers."""
     found = {}
     for name, value in fields:
         match = FIELD.fullmatch(_text(name))

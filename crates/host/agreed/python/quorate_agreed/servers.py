@@ -1,7 +1,7 @@
-"""Where each web server begins to handle a request.
+"""Hooks into the start of each request, for each supported web server.
 
-The agreed values hold for the handling alone. Before and after it, servers need the real clock to
-close connections in time.
+The agreed values apply only while a request is handled. Before and after that, servers need the
+real clock to close connections in time.
 """
 
 import functools
@@ -11,15 +11,15 @@ from .replace import Function, wrap_when_imported
 from .request import NONE, Stream, current, of_fields
 
 OTHERS_MAX_S = 1.0
-"""How long a request waits for earlier ones whose answers are there."""
+"""How long a request waits for earlier ones that still run after sending their responses."""
 
 _running: Set[Any] = set()
 """The tasks of requests to ASGI applications."""
 
 
 def install() -> None:
-    """Wraps the functions, each when its server is imported."""
-    # `http.server` is below wsgiref, werkzeug (Flask) and Django's runserver.
+    """Wraps each server's functions when that server is imported."""
+    # wsgiref, werkzeug (Flask) and Django's runserver build on `http.server`.
     wrap_when_imported("http.server", {"BaseHTTPRequestHandler.parse_request": _parse_request})
     wrap_when_imported("socketserver", {"BaseServer.finish_request": _within(lambda *_: NONE)})
 
@@ -32,7 +32,7 @@ def install() -> None:
     for module, worker in workers.items():
         wrap_when_imported(module, {f"{worker}.handle_request": gunicorn})
 
-    # Its own ASGI worker; with uvicorn's, uvicorn is the server.
+    # This is gunicorn's own ASGI worker. With uvicorn's worker, uvicorn is the server.
     protocol = {"ASGIProtocol._build_http_scope": _build_scope}
     wrap_when_imported("gunicorn.asgi.protocol", protocol)
 
@@ -74,7 +74,7 @@ def _within(stream_of: Callable[..., Stream]) -> Callable[[Function], Function]:
 
 
 def _of_one_with_headers(args: Iterable[Any]) -> Stream:
-    """Workers of gunicorn have the request at different places."""
+    """Finds the request, which gunicorn's workers pass in different arguments."""
     return of_fields(next(arg.headers for arg in args if hasattr(arg, "headers")))
 
 
@@ -93,7 +93,7 @@ def _handle(real: Function) -> Function:
 
 
 def _set_up(real: Function) -> Function:
-    """Wraps what prepares a connection. Sanic compiles the method that it refers to anew."""
+    """Wraps the setup of a connection, because Sanic recompiles the handler method itself."""
 
     @functools.wraps(real)
     def set_up(self: Any) -> None:
@@ -105,7 +105,7 @@ def _set_up(real: Function) -> Function:
 
 
 def _parse_request(real: Function) -> Function:
-    """Wraps what reads a request; its connection's thread handles it next."""
+    """Wraps the request parser. The same thread then handles the request."""
 
     @functools.wraps(real)
     def parse_request(self: Any) -> Any:
@@ -119,7 +119,7 @@ def _parse_request(real: Function) -> Function:
 
 
 def _build_scope(real: Function) -> Function:
-    """Wraps what describes a request to the application, in the task that then calls it."""
+    """Wraps the function that builds the ASGI scope. The same task then calls the application."""
 
     @functools.wraps(real)
     def build_scope(*args: Any, **named: Any) -> Any:
@@ -131,7 +131,7 @@ def _build_scope(real: Function) -> Function:
 
 
 def _load(real: Function) -> Function:
-    """uvicorn loads the program's application once."""
+    """Wraps the application, which uvicorn loads once."""
 
     @functools.wraps(real)
     def load(self: Any) -> None:
@@ -142,13 +142,13 @@ def _load(real: Function) -> Function:
 
 
 def _asgi(real: Function) -> Function:
-    """Wraps an ASGI application. Servers call it for each request in a task of its own."""
+    """Wraps an ASGI application. Servers call it in a separate task for each request."""
     import asyncio
 
     @functools.wraps(real, updated=())
     async def call(*args: Any, **named: Any) -> Any:
         scope = next(arg for arg in args if isinstance(arg, dict))
-        if "headers" not in scope:  # The start and the end of the program have none.
+        if "headers" not in scope:  # Lifespan events have none.
             return await real(*args, **named)
         stream = of_fields(scope["headers"])
         if stream is not NONE:
@@ -165,9 +165,9 @@ def _asgi(real: Function) -> Function:
 
 
 async def _end_of_others() -> None:
-    """Waits for what earlier requests do after their answers, such as FastAPI's background tasks.
+    """Waits for work that earlier requests do after responding, such as FastAPI's background tasks.
 
-    The next request would else see what they did, or not, by chance.
+    Otherwise it would be unpredictable whether the next request sees its effects.
     """
     import asyncio
 

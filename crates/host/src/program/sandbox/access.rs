@@ -1,8 +1,8 @@
-//! The short list of what a program may read: the system's software and settings, the tools that
-//! it needs, and what its operator named. `needs` finds the last two.
+//! Builds the list of paths that a program may read: the system's software and settings, the tools
+//! that it needs, and the paths that its operator named. `needs` finds the last two.
 //!
-//! Landlock knows permissions and no prohibitions. So where a listed folder holds something that is
-//! closed, its entries are opened one by one, and the way to the closed one is not.
+//! Landlock can only allow, not deny. So if a listed folder contains a closed path, its other
+//! entries are opened one by one, and the ancestors of the closed path stay closed.
 
 mod needs;
 #[cfg(test)]
@@ -18,7 +18,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// Software and settings of the system, and what the C library asks for names and logs to.
+/// The system's software and settings, and the C library's name services and log socket.
 const SYSTEM: &[&str] = &[
     "/bin",
     "/dev/log",
@@ -41,47 +41,47 @@ const SYSTEM: &[&str] = &[
     "/var/lib/sss/mc",
     "/var/lib/sss/pipes",
     "/var/run/nscd",
-    // These may be links to elsewhere.
+    // These may be links to other places.
     "/etc/localtime",
     "/etc/resolv.conf",
     "/etc/ssl/certs",
     "/usr/local",
 ];
 
-/// Where clients look for the socket of PostgreSQL. A program may connect to it.
+/// The usual locations of PostgreSQL's socket. A program may connect to them.
 pub const POSTGRES_SOCKETS: [&str; 3] =
     ["/run/postgresql", "/var/run/postgresql", "/tmp/.s.PGSQL.5432"];
 
-/// The same for other database servers.
+/// The usual locations of other database servers' sockets.
 const DATABASE_SOCKETS: [&str; 5] =
     ["/run/mysqld", "/var/run/mysqld", "/tmp/mysql.sock", "/run/redis", "/var/run/redis"];
 
-/// What makes a folder that of a replica or a sequencer.
+/// The files that mark the folder of a replica or a sequencer.
 const CONFIGS: [&str; 2] = ["quorate.toml", "sequencer.toml"];
 
-/// How Quorate's keys, and its logs, snapshots and archives begin.
+/// The first bytes of Quorate's keys, logs, snapshots and archives.
 const MAGIC: [&[u8]; 4] = [b"quorate-key/", b"quorate-share/", b"quorate-common/", b"QRTE"];
 
-/// The most files and folders that are opened one by one.
+/// The maximum number of files and folders that are opened one by one.
 const OPEN_MAX: usize = 20_000;
 
-/// The most entries of a folder, at any depth, among which Quorate's files are looked for.
+/// The maximum number of entries below a folder that are searched for Quorate's files.
 const SEARCH_MAX: usize = 20_000;
 
-/// The most links in one path, as in Linux.
+/// The maximum number of links in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// What a program may read.
+/// The paths that a program may read.
 #[derive(Debug, Default)]
 pub(super) struct AccessList {
-    /// Files and folders, by paths without links. None lies in another.
+    /// The files and folders, with all links resolved. None is inside another.
     pub(super) open: Vec<PathBuf>,
-    /// The links outside them that lead to them, with their targets.
+    /// The links that lead to those paths from outside, with their targets.
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl AccessList {
-    /// The list of a program with this command line and these variables.
+    /// Builds the list for a program with this command line and these environment variables.
     pub(super) fn of(
         sandbox: &Sandbox,
         line: &str,
@@ -96,7 +96,7 @@ impl AccessList {
         let installed = access.follow_all(fixed.chain(needs.installed));
         let named = needs.named.into_iter().chain(sandbox.exceptions.open.iter().cloned());
         let named = access.follow_all(named);
-        // Backups and archives lie wherever an operator put them, often in the replica's folder.
+        // Backups and archives are wherever an operator put them, often in the replica's folder.
         let parents = closed.iter().filter_map(|path| path.parent());
         let mut found: BTreeSet<_> = parents.filter(|it| has_config(it)).map(Into::into).collect();
         named.iter().for_each(|path| find_quorate_files(path, &mut found));
@@ -108,7 +108,7 @@ impl AccessList {
         Ok(access)
     }
 
-    /// The part of the list that every program has.
+    /// Builds the part of the list that every program gets.
     pub(super) fn of_system() -> io::Result<Self> {
         let mut access = Self::default();
         let roots = access.follow_all(SYSTEM.iter().map(PathBuf::from));
@@ -116,7 +116,7 @@ impl AccessList {
         Ok(access)
     }
 
-    /// Opens the roots, except for what is left out below them.
+    /// Opens the paths in `pending`, except for the `excluded` paths below them.
     fn open_except(
         &mut self,
         mut pending: Vec<PathBuf>,
@@ -157,7 +157,7 @@ impl AccessList {
         paths.filter_map(|path| self.follow(&path)).collect()
     }
 
-    /// Where a path leads, if it exists. The links on the way are noted.
+    /// Resolves a path if it exists, and records the links on the way.
     fn follow(&mut self, path: &Path) -> Option<PathBuf> {
         let resolved = path.canonicalize().ok()?;
         let mut path = path.to_owned();
@@ -165,7 +165,7 @@ impl AccessList {
             let Some((link, target, rest)) = first_link(&path) else { break };
             path = link.with_file_name("").join(&target).join(&rest);
             match rest.iter().next().filter(|_| SHARED.iter().any(|it| link == Path::new(it))) {
-                // The program has its own folder in the place of this link.
+                // The program's private folder replaces this link.
                 Some(next) => self.links.insert(link.join(next), resolve(&link).join(next)),
                 None => self.links.insert(link, target),
             };
@@ -174,7 +174,7 @@ impl AccessList {
     }
 }
 
-/// The first link in an absolute path, its target, and the rest of the path.
+/// Returns the first link in an absolute path, its target, and the rest of the path.
 fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
     let (mut walked, mut rest) = (PathBuf::new(), path.components());
     while let Some(component) = rest.next() {
@@ -189,7 +189,7 @@ fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
     None
 }
 
-/// Finds replicas, keys, backups and archives below a folder, the nearest ones first.
+/// Finds replicas, keys, backups and archives below a folder, breadth first.
 fn find_quorate_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
     let (mut folders, mut seen) = (VecDeque::from([folder.to_owned()]), 0);
     while let Some(folder) = folders.pop_front() {
@@ -212,7 +212,7 @@ fn has_config(folder: &Path) -> bool {
     CONFIGS.iter().any(|name| folder.join(name).exists())
 }
 
-/// Whether this is one of Quorate's keys, or a file with requests or state.
+/// Returns whether this is one of Quorate's keys, or one of its files with requests or state.
 fn is_quorate_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_candidate = name.ends_with(".key")
@@ -220,11 +220,11 @@ fn is_quorate_file(path: &Path) -> bool {
     is_candidate && MAGIC.iter().any(|magic| read_prefix(path, 16).starts_with(magic))
 }
 
-/// The first bytes of a regular file; none of anything else.
+/// Returns the first bytes of a regular file, and no bytes for anything else.
 fn read_prefix(path: &Path, bytes_max: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if path.is_file() {
-        // What cannot be read here, the program cannot read either.
+        // If this process cannot read the file, the program cannot either.
         let _ = File::open(path).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes));
     }
     bytes
@@ -234,7 +234,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path()).take(OPEN_MAX + 1)
 }
 
-/// A path without links. Its last parts need not exist yet.
+/// Resolves the links in a path. Its last components need not exist yet.
 fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let resolved = path.ancestors().find_map(|ancestor| {

@@ -1,12 +1,12 @@
-//! What an operator opens to a program beside the usual list.
+//! The operator's exceptions from the sandbox.
 
 use serde::{Deserialize, Serialize, de::IntoDeserializer as _};
 use std::{env, io, path::PathBuf};
 
-/// More paths, with colons between them. It serves commands that read no `quorate.toml`, too.
+/// The variable with more paths, separated by colons. It also works without a `quorate.toml`.
 const OPEN: &str = "QUORATE_PROGRAM_OPEN";
 
-/// More allowances, with commas between them.
+/// The variable with more allowances, separated by commas.
 const ALLOW: &str = "QUORATE_PROGRAM_ALLOW";
 
 /// The operator's exceptions from the sandbox.
@@ -14,7 +14,7 @@ const ALLOW: &str = "QUORATE_PROGRAM_ALLOW";
 pub struct Exceptions {
     /// Files and folders that the program may read, and sockets that it may connect to.
     pub open: Vec<PathBuf>,
-    /// What it may do even where the system cannot limit that to its own folder.
+    /// What the program may do even if the system cannot limit that to the program's folder.
     pub allow: Vec<Allowance>,
 }
 
@@ -29,7 +29,7 @@ pub enum Allowance {
 }
 
 impl Exceptions {
-    /// These, and those that the environment of this process names.
+    /// Returns these exceptions together with those in the environment of this process.
     pub fn with_environment(&self) -> io::Result<Self> {
         let text = |name| env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
         self.with(&text(OPEN), &text(ALLOW)).map_err(io::Error::other)

@@ -1,8 +1,8 @@
 //! The seccomp filters of a program.
 //!
 //! Some rules always apply, because they close ways around Landlock. The [`Fallbacks`] apply where
-//! neither Landlock nor namespaces cover something. A filter sees no paths, so each of them takes
-//! something from the program's own folder too.
+//! neither Landlock nor namespaces cover an operation. A filter cannot see paths, so each fallback
+//! also restricts the program in its own folder.
 
 use super::{
     super::descendants::{group_of, parent_of},
@@ -17,13 +17,13 @@ use seccompiler::{
 };
 use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _};
 
-/// The "error" with which a call succeeds without any effect.
+/// The errno that makes a system call succeed without any effect.
 const NO_EFFECT: i32 = 0;
 
-/// The most processes and threads that are protected from signals by their ids.
+/// The maximum number of process and thread ids that are protected from signals.
 const PROTECTED_MAX: usize = 96;
 
-/// Calls and constants that `libc` does not name everywhere. They are equal on all architectures.
+/// System calls and constants that `libc` lacks on some targets. They are equal on all of them.
 const SYS_FCHMODAT2: c_long = 452;
 const SYS_SETXATTRAT: c_long = 463;
 const SYS_REMOVEXATTRAT: c_long = 466;
@@ -36,7 +36,7 @@ const FS_IOC_FSSETXATTR: i32 = 0x401c_5820;
 const TIOCSTI: i32 = 0x5412;
 const TIOCLINUX: i32 = 0x541c;
 
-/// Calls that only the oldest of the supported architectures has.
+/// System calls that only the oldest supported architecture has.
 #[cfg(target_arch = "x86_64")]
 mod legacy {
     pub(super) const MODES: &[libc::c_long] = &[libc::SYS_chmod, libc::SYS_chown, libc::SYS_lchown];
@@ -48,7 +48,7 @@ mod legacy {
     pub(super) const OPEN: Option<libc::c_long> = None;
 }
 
-/// What seccomp must close on a system.
+/// The operations that seccomp must restrict, because nothing else does on this system.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Fallbacks {
     pub(super) truncation: bool,
@@ -70,15 +70,15 @@ impl Fallbacks {
     }
 }
 
-/// A test of one argument of a call.
+/// A test of one argument of a system call: its index, its width, an operator and a value.
 type ArgumentTest = (u8, Length, Operator, u64);
 
-/// For each error and call, the cases in which the call gets that error. All tests of a case must
-/// hold, so a case without tests is every call.
+/// For each errno and system call, the cases in which the call fails with that errno. All tests of
+/// a case must hold, so a case without tests matches every call.
 #[derive(Default)]
 struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<ArgumentTest>>>>);
 
-/// The filters for a process that is about to start a program.
+/// Compiles the filters for a process that is about to start a program.
 pub(super) fn compile(fallbacks: Fallbacks) -> io::Result<Vec<BpfProgram>> {
     let mut denials = Denials::default();
     denials.deny_landlock_bypasses();
@@ -121,14 +121,14 @@ impl Denials {
         {
             self.deny(EOPNOTSUPP, call, [masked(flags, libc::MSG_FASTOPEN, libc::MSG_FASTOPEN)]);
         }
-        // The operations of io_uring pass no filter, and the kernel's keyrings are no files.
+        // The operations of io_uring bypass filters, and the kernel's keyrings are not files.
         let keyrings = [libc::SYS_add_key, libc::SYS_keyctl, libc::SYS_request_key];
         self.deny_all(ENOSYS, &[&keyrings[..], &[libc::SYS_io_uring_setup]].concat());
-        // These type into a terminal.
+        // These inject input into a terminal.
         for request in [TIOCSTI, TIOCLINUX] {
             self.deny(EPERM, libc::SYS_ioctl, [is(1, request)]);
         }
-        // A new limit ends another process as well as a signal does.
+        // Lowering another process's limits can kill it, like a signal.
         self.deny(EPERM, libc::SYS_prlimit64, [is_not(0, 0), (2, Length::Qword, Operator::Ne, 0)]);
     }
 
@@ -141,16 +141,16 @@ impl Denials {
                 self.deny(EPERM, call, [masked(flags, 3 | libc::O_TRUNC, mode | libc::O_TRUNC)]);
             }
         }
-        // Its flags lie in memory, where a filter cannot see them.
+        // Its flags are in memory, where a filter cannot see them.
         self.deny_all(ENOSYS, &[libc::SYS_openat2]);
     }
 
     fn deny_file_modes(&mut self) {
-        // An error would stop git and most functions that copy a file.
+        // An error would break Git and most functions that copy a file.
         let modes = [libc::SYS_fchmod, libc::SYS_fchmodat, SYS_FCHMODAT2];
         let owners = [libc::SYS_fchown, libc::SYS_fchownat];
         self.deny_all(NO_EFFECT, &[legacy::MODES, &modes, &owners].concat());
-        // An access control list is a mode, too.
+        // Extended attributes hold access control lists, which act like modes.
         let set = [libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr, SYS_SETXATTRAT];
         let remove = [libc::SYS_removexattr, libc::SYS_lremovexattr, libc::SYS_fremovexattr];
         let newer = [SYS_REMOVEXATTRAT, SYS_FILE_SETATTR];
@@ -168,8 +168,8 @@ impl Denials {
         }
     }
 
-    /// A filter cannot tell the program's children from other new processes, and programs must be
-    /// able to end their children. So it names the targets that are there already.
+    /// Denies signals to processes that exist already. A filter cannot tell the program's children
+    /// from other new processes, and programs must be able to stop their children.
     fn deny_signals(&mut self, protected: &[i32]) {
         let by_id = [libc::SYS_kill, libc::SYS_tkill, libc::SYS_tgkill];
         let queued = [libc::SYS_rt_sigqueueinfo, libc::SYS_rt_tgsigqueueinfo];
@@ -198,7 +198,7 @@ impl Denials {
         calls.iter().for_each(|call| self.deny(error, *call, []));
     }
 
-    /// One filter for each error.
+    /// Compiles one filter for each errno.
     fn compile(self) -> Result<Vec<BpfProgram>, BackendError> {
         let rule = |case: Vec<ArgumentTest>| {
             let condition = |(at, length, is, value)| SeccompCondition::new(at, length, is, value);
@@ -235,7 +235,7 @@ fn masked(argument: u8, mask: i32, value: i32) -> ArgumentTest {
     (argument, Length::Dword, operator, value.cast_unsigned().into())
 }
 
-/// The x32 ABI has the architecture of x86-64 and other numbers, which would pass every rule.
+/// Denies the x32 ABI. It has x86-64's architecture but other call numbers, which no rule matches.
 fn deny_x32() -> BpfProgram {
     let step = |code: u32, jf, k| sock_filter { code: code as u16, jt: 0, jf, k };
     vec![
@@ -246,8 +246,8 @@ fn deny_x32() -> BpfProgram {
     ]
 }
 
-/// The targets that a program may not signal, as `kill` names them: all processes at once, the
-/// guard, the replica and its threads, then the user's newest other processes, each with its group.
+/// Returns the targets that a program may not signal, as arguments of `kill`: all processes, the
+/// guard, the replica and its threads, then the user's newest other processes with their groups.
 fn protected_targets() -> Vec<i32> {
     let numbers = |folder: String| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();

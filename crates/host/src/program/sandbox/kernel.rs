@@ -1,7 +1,7 @@
-//! Which mechanisms this system offers.
+//! Detects which sandbox mechanisms this system offers.
 //!
-//! Versions say little, because containers, service managers and security modules forbid what the
-//! kernel has, and some kill a process for asking. So a child process tries each mechanism once.
+//! Versions are unreliable: containers, service managers and security modules forbid what the
+//! kernel has, and some kill a process for trying. So a child process probes each mechanism once.
 
 use super::{
     super::guard::ProcessRole,
@@ -21,7 +21,7 @@ use std::{
     sync::{Mutex, OnceLock, PoisonError},
 };
 
-/// Makes the sandbox use less than the system offers, to try how a program runs on another one.
+/// The variable that makes the sandbox use fewer mechanisms, to test a program for another system.
 const LIMIT: &str = "QUORATE_SANDBOX_LIMIT";
 
 /// The first Landlock ABIs that cover truncation, TCP ports, signals with abstract sockets, and
@@ -31,20 +31,20 @@ pub(super) const ABI_PORTS: u8 = 4;
 pub(super) const ABI_SCOPES: u8 = 6;
 pub(super) const ABI_SOCKETS: u8 = 9;
 
-/// What this system offers.
+/// The sandbox mechanisms that this system offers.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Kernel {
-    /// The Landlock ABI; 0 without Landlock.
+    /// The Landlock ABI, or 0 without Landlock.
     pub(super) landlock: u8,
     /// Whether a process may filter its system calls.
     pub(super) seccomp: bool,
     /// Why a program gets no mount namespace, if it gets none.
     pub(super) no_mounts: Option<String>,
-    /// Whether it gets a PID namespace. It needs one only where Landlock does not cover signals.
+    /// Whether a program gets a PID namespace. It needs one only if Landlock cannot limit signals.
     pub(super) pids: bool,
 }
 
-/// What a child process tries.
+/// A mechanism that a child process tries.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(in crate::program) enum Probe {
     Landlock,
@@ -58,7 +58,7 @@ pub(in crate::program) enum Probe {
     },
 }
 
-/// What [`LIMIT`] leaves.
+/// The mechanisms that [`LIMIT`] allows.
 #[derive(Debug, Eq, PartialEq)]
 struct Limit {
     landlock: u8,
@@ -66,10 +66,10 @@ struct Limit {
 }
 
 impl Kernel {
-    /// What this system offers. The first call takes a few milliseconds.
+    /// Detects the mechanisms once. The first call takes a few milliseconds.
     ///
     /// # Errors
-    /// When a trial could not run. That is never taken for a missing mechanism.
+    /// If a probe could not run. That never counts as a missing mechanism.
     pub fn get() -> io::Result<&'static Self> {
         static FOUND: OnceLock<Kernel> = OnceLock::new();
         static PROBING: Mutex<()> = Mutex::new(());
@@ -98,7 +98,7 @@ impl Kernel {
         Ok(Self { landlock, seccomp, no_mounts, pids })
     }
 
-    /// Whether a program can be kept away from files at all.
+    /// Returns whether a program's access to files can be restricted at all.
     pub(super) fn has_landlock(&self) -> bool {
         self.landlock > 0
     }
@@ -109,7 +109,7 @@ impl Kernel {
 }
 
 impl Probe {
-    /// What the child found, or why the system refused.
+    /// Runs the probe in a child. The inner result is its output, or why the system refused.
     fn run_in_child(self) -> io::Result<Result<String, String>> {
         let output = ProcessRole::Try(self).command()?.stdin(Stdio::null()).output()?;
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -123,7 +123,7 @@ impl Probe {
         }
     }
 
-    /// Tries it in this process, which is of no other use afterwards.
+    /// Runs the probe in this process, which is unusable afterwards.
     pub(in crate::program) fn run(self) -> io::Result<String> {
         match self {
             Self::Landlock => landlock_abi().map(|abi| abi.to_string()),

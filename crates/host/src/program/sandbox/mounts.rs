@@ -1,10 +1,10 @@
-//! A root of the program's own. It holds what the program may read, mounted read-only, and the
-//! program's folder. Nothing else has a path, so nothing else can be changed or connected to,
-//! whatever Landlock covers on this kernel.
+//! Builds a private root for the program. It holds the paths that the program may read, mounted
+//! read-only, and the program's folder. Nothing else has a path, so nothing else can be changed or
+//! connected to, whatever Landlock covers on this kernel.
 //!
 //! `/tmp`, `/var/tmp` and `/dev/shm` are private. Landlock gives a folder's rights to everything
-//! that is mounted below it, so nothing is mounted there: what the program needs from the shared
-//! `/tmp/x` lies in `/.host/tmp/x`, and `/tmp/x` is a link to it.
+//! that is mounted below it, so nothing is mounted there. If the program needs the shared `/tmp/x`,
+//! that is mounted at `/.host/tmp/x`, and `/tmp/x` links to it.
 
 use super::{super::files, AccessList, SHARED};
 use rustix::{
@@ -32,7 +32,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Devices that a program may use. Others hold the very disks and memory that files lie on.
+/// The devices that a program may use. Others would give raw access to disks and memory.
 pub(super) const DEVICES: [&str; 6] =
     ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
 
@@ -44,11 +44,11 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("/dev/ptmx", "pts/ptmx"),
 ];
 
-/// Where the system's root and the program's lie while the second is built.
+/// The paths of the system's root and of the program's root while the latter is built.
 const OLD: &str = "/old";
 const NEW: &str = "/new";
 
-/// Where things from the shared folders appear.
+/// The folder in which entries of the shared folders are mounted.
 const HOST: &str = "/.host";
 
 /// Gives the next child of this process the right to mount, and with `pids` the process id 1.
@@ -75,14 +75,14 @@ pub(super) fn prepare(pids: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves this process into a new root. `home` is the program's folder; a trial has none.
+/// Moves this process into a new root. `home` is the program's folder, and a probe has none.
 pub(super) fn enter(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()> {
     let home = home.map(Path::canonicalize).transpose()?;
     unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).map_err(context("a mount namespace"))?;
-    // Mounts of the system still come and go here, and none of ours goes there.
+    // The system's mounts and unmounts propagate into this namespace, but ours do not leave it.
     let propagation = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
     mount_change("/", propagation).map_err(context("a mount namespace"))?;
-    // Any folder that surely exists will do: it is uncovered again when it becomes the root.
+    // Any folder that always exists will do, because `pivot_root` uncovers it again.
     mount_tmpfs(Path::new("/dev"), c"mode=755")?;
     env::set_current_dir("/dev")?;
     fs::create_dir("old")?;
@@ -102,7 +102,7 @@ fn build(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()>
     for name in SHARED {
         let target = below(NEW, Path::new(name));
         match home.filter(|_| name != "/dev/shm") {
-            // On disk, where a large file costs no memory.
+            // These folders are on disk, where a large file costs no memory.
             Some(home) => {
                 let source = below(OLD, &below(files::private(home), Path::new(name)));
                 fs::create_dir_all(&source)?;
@@ -114,7 +114,7 @@ fn build(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()>
         writable.push(target);
     }
     mount_devices()?;
-    // Links come first: later their folders may be the system's.
+    // Links come first, because the system's folders may later be mounted over theirs.
     for (path, target) in &access.links {
         link(target, &path_in_new_root(path)?)?;
     }
@@ -122,7 +122,7 @@ fn build(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()>
     let open = access.open.iter().filter(|path| !pids || *path != Path::new("/proc"));
     for path in open.map(PathBuf::as_path).chain(home).chain(agreed.as_deref()) {
         match bind(&below(OLD, path), &path_in_new_root(path)?) {
-            // It was removed a moment ago.
+            // The path was removed after the list was built.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             bound => bound?,
         }
@@ -146,12 +146,13 @@ fn mount_devices() -> io::Result<()> {
     }
     let terminals = below(NEW, Path::new("/dev/pts"));
     fs::create_dir_all(&terminals)?;
-    // Few programs need terminals, so the others run without them where this fails.
+    // Few programs need terminals, so a failure here does not stop the start.
     let _ = mount("devpts", &terminals, "devpts", MountFlags::NOSUID, c"newinstance,ptmxmode=666");
     Ok(())
 }
 
-/// Where a path of the system lies in the new root. It links a shared folder's entry to there.
+/// Returns where a path of the system is mounted in the new root. For a path in a shared folder,
+/// also creates the link to there.
 fn path_in_new_root(path: &Path) -> io::Result<PathBuf> {
     for shared in SHARED.map(Path::new) {
         if let Some(first) = path.strip_prefix(shared).ok().and_then(|rest| rest.iter().next()) {
@@ -178,7 +179,7 @@ fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// The mount point on a line of `mountinfo`, and the flags that a remount must repeat.
+/// Parses a line of `mountinfo` into the mount point and the flags that a remount must repeat.
 fn parse_mount(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
     let mut columns = line.split(|byte| *byte == b' ').skip(4);
     let (mut escaped, options) = (columns.next()?, columns.next()?);

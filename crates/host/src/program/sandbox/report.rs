@@ -1,4 +1,4 @@
-//! What the sandbox enforces on this system, and what it does not.
+//! Reports what the sandbox enforces on this system, and what it does not.
 
 use super::{
     Exceptions, Kernel,
@@ -10,7 +10,7 @@ use std::sync::Once;
 use tracing::warn;
 
 impl Kernel {
-    /// What a program with these exceptions is held to.
+    /// Returns the protections that apply to a program with these exceptions.
     pub fn status(&self, exceptions: &Exceptions) -> SandboxStatus {
         let fallbacks = Fallbacks::of(self, exceptions);
         let (mut enforced, mut not_enforced) = (Vec::new(), Vec::new());
@@ -39,7 +39,7 @@ impl Kernel {
         }
     }
 
-    /// Each protection, whether it holds, and what follows if it does not.
+    /// Returns each protection's name, whether it is enforced, and the consequence if it is not.
     fn protections(&self, fallbacks: Fallbacks) -> [(&'static str, bool, &'static str); 8] {
         let (abi, mounts) = (self.landlock, self.has_mounts());
         let signals = if fallbacks.signals {

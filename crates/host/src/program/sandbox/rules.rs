@@ -1,5 +1,5 @@
-//! The Landlock rules of a program: it reads its list, writes to its own folders, connects to no
-//! port of a replica, and signals only its own processes.
+//! The Landlock rules of a program. It may read its access list, write to its own folders, and
+//! signal its own processes. It may not connect to the closed ports or to other instances.
 
 use super::{super::files, AccessList, SHARED, Sandbox, kernel::ABI_SOCKETS, mounts::DEVICES};
 use landlock::{
@@ -8,16 +8,16 @@ use landlock::{
 };
 use std::{fs, ops::RangeInclusive, path::PathBuf};
 
-/// The newest rules that this code was written for.
+/// The newest Landlock ABI that this code supports.
 const ABI_KNOWN: u8 = ABI_SOCKETS;
 
 /// Pseudo-terminals.
 const TERMINALS: [&str; 2] = ["/dev/ptmx", "/dev/pts"];
 
-/// Where the processes of one program keep their locks and queues.
+/// The folders in which a program's processes keep their shared locks and queues.
 const SHARED_MEMORY: [&str; 2] = ["/dev/shm", "/dev/mqueue"];
 
-/// The ports that the system picks from. Instances listen there.
+/// The kernel's range of ephemeral ports, and its default. Instances listen on these ports.
 const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const PORT_RANGE_DEFAULT: RangeInclusive<u16> = 32_768..=60_999;
 
@@ -41,7 +41,7 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
         .add_rules(path_beneath_rules(writable(sandbox), all))?;
     if !network.is_empty() {
         let connect = open_ports(sandbox).map(|port| NetPort::new(port, AccessNet::ConnectTcp));
-        // Port 0 is whichever is free.
+        // Binding port 0 picks any free port.
         let bind = [0, sandbox.port].map(|port| NetPort::new(port, AccessNet::BindTcp));
         rules = rules.add_rules(connect.chain(bind).map(Ok::<_, RulesetError>))?;
     }
@@ -52,7 +52,7 @@ fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
     let mut paths: Vec<_> = DEVICES.iter().chain(&TERMINALS).map(PathBuf::from).collect();
     paths.extend(files::writable(&sandbox.home));
     if sandbox.kernel.has_mounts() {
-        // These are the program's own by now.
+        // In the mount namespace, these are private to the program.
         paths.extend(SHARED.map(PathBuf::from));
     } else {
         let closed = sandbox.closed.iter().chain([&sandbox.home]);
@@ -71,7 +71,7 @@ fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
     })
 }
 
-/// The ports that the system hands out. Instances listen there, so the sandbox closes them.
+/// Returns the ephemeral ports. Instances listen on them, so the sandbox closes them.
 #[must_use]
 pub fn port_range() -> RangeInclusive<u16> {
     let text = fs::read_to_string(PORT_RANGE).unwrap_or_default();

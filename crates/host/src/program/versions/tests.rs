@@ -2,7 +2,7 @@ use super::*;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
-/// A replica's data folder, and a program whose files a person changes.
+/// A replica's data folder, and a program whose files the test changes.
 struct Fixture {
     folder: tempfile::TempDir,
     plan: ProgramPlan,
@@ -41,12 +41,12 @@ impl Fixture {
         }
     }
 
-    /// The version that the folder holds now.
+    /// Adds the source folder's current files as a version.
     fn add(&self, line: &str) -> Digest {
         self.versions.add(line, self.plan.files.as_deref()).unwrap().0
     }
 
-    /// Makes the program's folder as it is at a start; tells from where, and the command line.
+    /// Prepares the program's folder for a start. Returns the start point and the command line.
     fn start(&self) -> (StartPoint, String) {
         let base = self.versions.start_point(&self.plan).unwrap();
         let plan = self.versions.plan(&base, &self.plan).unwrap();
@@ -54,7 +54,7 @@ impl Fixture {
         (base, plan.line)
     }
 
-    /// What the program's folder holds, name by name.
+    /// Returns the name and the text of each file in the working directory.
     fn work(&self) -> Vec<(String, String)> {
         let work = files::work(&self.plan.home);
         let mut all: Vec<_> = list_files(&work)
@@ -85,7 +85,7 @@ fn a_version_is_identified_by_its_command_and_files_but_not_their_location() {
     let version = one.add("run");
     assert_eq!(version, other.add("run"));
     assert_ne!(version, other.add("run it"));
-    // What Python makes anew, and where links lead that leave the folder, is each machine's own.
+    // Python's cache and the targets of absolute links differ between machines.
     let shop = other.folder.path().join("shop");
     fs::create_dir(shop.join(PYTHON_CACHE)).unwrap();
     other.write(&[("__pycache__/a.pyc", "x")]);
@@ -132,12 +132,12 @@ fn a_version_that_executed_no_request_leaves_no_state() {
     fixture.versions.switch(home, &first, true, Index(5), TIME, broken).unwrap();
     let (base, _) = fixture.start();
     fixture.program_writes("data", "spoilt at the start");
-    // The way back: the first version once more.
+    // The operators roll back to the first version.
     fixture.versions.switch(home, &base, false, Index(7), TIME, first.version).unwrap();
     let (base, line) = fixture.start();
     assert_eq!((base.next, &line[..]), (Index(7), "run"));
     assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
-    // Where nothing was ever asked, there is nothing to keep either.
+    // If no request was ever executed, no files are kept.
     let fixture = Fixture::new(&[("app", "one")]);
     let first = fixture.start().0;
     fixture.program_writes("data", "1");
@@ -167,7 +167,7 @@ fn a_crash_between_two_versions_leaves_one_of_them() {
     let base = fixture.start().0;
     fixture.program_writes("data", "1");
     let new = fixture.add("two");
-    // The folder was moved, and the note was not written.
+    // The folder was moved, but the manifest was not written.
     let unfinished = fixture.versions.0.join("kept-4");
     fs::create_dir(&unfinished).unwrap();
     fs::rename(files::work(&fixture.plan.home), unfinished.join("work")).unwrap();

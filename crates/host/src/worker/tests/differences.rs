@@ -65,7 +65,7 @@ impl Fixture {
     }
 }
 
-/// Counts writes. A read shows a number that no other read shows, as a clock does.
+/// Starts a program that counts writes. Each read shows a different number, as a clock does.
 async fn counter_with_clock() -> FakeInstance {
     let count = AtomicU32::new(0);
     FakeInstance::start(move |request, before| match request.split(' ').nth(1).unwrap() {

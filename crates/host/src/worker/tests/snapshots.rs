@@ -1,8 +1,8 @@
-//! Instances whose state is saved and put back.
+//! Instances whose state is saved and loaded.
 
 use super::*;
 
-/// The way to a saved state, in a folder that outlives the host.
+/// An instance with snapshots, and a disk that outlives the host.
 struct SnapshotSetup {
     disk: MemoryDisk,
     fake: FakeInstance,
@@ -36,7 +36,7 @@ impl SnapshotSetup {
         Fixture::with_snapshots(&self.fake.address, reset, self.snapshots(), fresh, history)
     }
 
-    /// Three calls, and the host is gone. The state before the third was saved.
+    /// Runs three calls, and drops the host. The snapshot holds the state before the third.
     async fn fill(&self) {
         let mut fixture = self.start_host(true, true, &[]);
         for (slot, path) in (1..).zip(["/a", "/b", "/c"]) {
@@ -50,7 +50,7 @@ impl SnapshotSetup {
         self.expect_requests(0, &saved).await;
     }
 
-    /// Waits for these first lines, and no others, after some.
+    /// Waits for exactly these request lines, after skipping the first `from` requests.
     async fn expect_requests(&self, from: usize, lines: &[&str]) {
         let deadline = Instant::now() + TIMEOUT;
         while self.fake.request_lines().len() < from + lines.len() {
@@ -59,17 +59,17 @@ impl SnapshotSetup {
         }
         let received = self.fake.request_lines();
         let expected: Vec<_> = lines.iter().map(|line| format!("{line} HTTP/1.1")).collect();
-        // The next ones may be there already.
+        // Later requests may have arrived already.
         assert_eq!(received[from..from + lines.len()], expected);
     }
 }
 
-/// A program that counts, and gives its count away and takes one back, which it answers so.
+/// Starts a counter that can save and load its count. It answers a load with `load_status`.
 async fn saving_counter(load_status: u16) -> FakeInstance {
     saving_counter_with_failing_reads(load_status, Vec::new()).await
 }
 
-/// The same program, which does these things with its first reads.
+/// Like [`saving_counter`], and its first reads fail in these ways.
 async fn saving_counter_with_failing_reads(
     load_status: u16,
     failures: Vec<Behaviour>,
@@ -113,7 +113,7 @@ async fn a_restart_with_a_snapshot_executes_only_what_came_after_it() {
     assert_eq!(fixture.call(9, &[(4, "/d")]).await, some(&["4"]));
     setup.expect_requests(5, &["PUT /load", "POST /c", "POST /d"]).await;
     assert_eq!(fixture.state(), InstanceState::InStep { next: Index(5) });
-    // Without another way back it is as good.
+    // The snapshot also works without a reset.
     drop(fixture);
     let mut fixture =
         setup.start_host(false, false, &[&history()[..], &[("/d", text_response("4"))]].concat());
@@ -190,7 +190,7 @@ async fn without_a_reset_a_snapshot_is_kept_until_its_difference_is_accepted() {
     fixture.wait_for(InstanceState::InStep { next: Index(7) }).await;
 }
 
-/// A restart without a reset, on a log with a read after the snapshot.
+/// Restarts without a reset, on a log with a read after the snapshot.
 async fn restart_before_a_read(failures: Vec<Behaviour>) -> (SnapshotSetup, Fixture) {
     let setup = SnapshotSetup::of(saving_counter_with_failing_reads(204, failures).await);
     setup.fill().await;
@@ -234,7 +234,7 @@ async fn a_snapshot_beyond_the_logs_end_waits_for_the_log() {
     fixture.record("/b", text_response("2"));
     fixture.wait_for(InstanceState::InStep { next: Index(3) }).await;
     setup.expect_requests(5, &["PUT /load"]).await;
-    // It holds what this call did.
+    // The snapshot includes the effect of that call.
     assert_eq!(fixture.call(9, &[(3, "/c")]).await, some(&["3"]));
 }
 
@@ -249,7 +249,7 @@ async fn nothing_is_saved_before_it_is_known_that_the_instance_kept_up() {
     history().into_iter().for_each(|(path, response)| fixture.record(path, response));
     fixture.host.agreed(Slot(1), true);
     setup.expect_requests(4, &["GET /save"]).await;
-    // What came of the next is another's word, so nothing of it is kept.
+    // The log has another answer for the next slot, so that state is not saved.
     assert_eq!(fixture.call(2, &[(4, "/d"), (5, "/e")]).await, some(&["4", "5"]));
     fixture.record("/d", text_response("4"));
     fixture.record("/e", text_response("another"));
@@ -265,7 +265,7 @@ async fn a_state_that_is_too_long_is_not_kept() {
     assert_eq!(fixture.call(1, &[(1, "/a")]).await, some(&["1"]));
     assert_eq!(setup.disk.list().unwrap(), []);
     setup.expect_requests(0, &["GET /save", "POST /a"]).await;
-    // So there is no way back.
+    // Without a snapshot, the instance cannot be restored.
     fixture.record("/a", text_response("another"));
     fixture.host.agreed(Slot(1), false);
     fixture.wait_for(InstanceState::Fenced).await;

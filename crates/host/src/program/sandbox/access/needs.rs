@@ -1,5 +1,5 @@
-//! What a program needs beside the system, found from what its operator gave: the command line, the
-//! program's files, and `PATH` with the other variables that say where tools are installed.
+//! Finds the paths that a program needs besides the system's. The search starts from what the
+//! operator gave: the command line, the program's files, `PATH` and similar variables.
 
 use super::{super::super::files, SHARED, Sandbox, entries, read_prefix, resolve};
 use std::{
@@ -13,8 +13,8 @@ use std::{
 /// Variables that name folders of tools or libraries.
 const VARIABLES: [&str; 4] = ["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
-/// Where version and package managers keep interpreters in a home folder. Their shims find these
-/// by themselves, so no link or variable leads there.
+/// The places in a home folder where version and package managers keep interpreters. Their shims
+/// find these by themselves, so no link or variable leads there.
 const MANAGED: &[&str] = &[
     ".asdf",
     ".gem",
@@ -32,37 +32,37 @@ const MANAGED: &[&str] = &[
     ".volta",
 ];
 
-/// Folders in a home folder that have a `bin`, and credentials beside it.
+/// Folders in a home folder that hold both a `bin` and credentials.
 const WITH_CREDENTIALS: [&str; 3] = [".cargo", ".config", ".local/share"];
 
-/// Folders that hold the files of many. None is opened just because something in it is needed.
+/// Folders that hold many unrelated files. None is opened just because something in it is needed.
 const TOO_BROAD: [&str; 9] =
     ["/home", "/media", "/mnt", "/opt", "/root", "/run", "/srv", "/var/backups", "/var/lib"];
 
-/// What is opened of an installation whose folder is too wide.
+/// The parts of an installation that are opened if its folder is too broad.
 const INSTALLATION_PARTS: [&str; 5] = ["bin", "lib", "lib64", "libexec", "pyvenv.cfg"];
 
-/// What interpreters look for in all folders above a program.
+/// The names that interpreters look for in all folders above a program.
 const SEARCHED_UPWARDS: [&str; 4] =
     ["node_modules", "package.json", ".python-version", ".tool-versions"];
 
-/// Endings of files that load other files from beside them.
+/// The extensions of files that load other files from their folder.
 const SCRIPT_EXTENSIONS: [&str; 11] =
     ["cjs", "dll", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh", "ts"];
 
-/// What marks the top folder of a project, which holds templates and the like.
+/// The files that mark the root of a project, which holds templates and similar files.
 const PROJECT_MARKERS: [&str; 2] = ["package.json", "pyproject.toml"];
 
-/// The most paths that are looked at, and the most bytes that are read of a script.
+/// The maximum numbers of paths to visit, and of bytes to read of a script.
 const PATHS_MAX: usize = 40_000;
 const SCRIPT_BYTES_MAX: u64 = 16 << 10;
 
-/// The paths that a program needs, as it would spell them.
+/// The paths that a program needs, with links unresolved.
 #[derive(Debug, Default)]
 pub(super) struct NeededPaths {
-    /// Software.
+    /// Installed software.
     pub(super) installed: BTreeSet<PathBuf>,
-    /// Anything else, which may hold files of Quorate.
+    /// All other paths. They may hold Quorate's files.
     pub(super) named: BTreeSet<PathBuf>,
 }
 
@@ -71,9 +71,9 @@ struct PathSearch {
     too_broad: Vec<PathBuf>,
     commands: Vec<PathBuf>,
     files: Option<PathBuf>,
-    /// What is needed, and was not looked at yet.
+    /// The needed paths that have not been visited yet.
     pending: Vec<PathBuf>,
-    /// What may be a script, and was not read yet.
+    /// The possible scripts that have not been read yet.
     scripts: Vec<PathBuf>,
 }
 
@@ -130,7 +130,7 @@ impl NeededPaths {
 }
 
 impl PathSearch {
-    /// Notes the absolute paths in a command line, and the commands and scripts that it names.
+    /// Queues the absolute paths in a command line, and the commands and scripts that it names.
     fn scan_command_line(&mut self, line: &str) {
         self.pending.extend(paths_in(line));
         for word in words(line).filter(|word| !word.starts_with(['/', '-'])) {
@@ -141,7 +141,7 @@ impl PathSearch {
         }
     }
 
-    /// Notes what the copy of the program's files links to.
+    /// Queues the paths that the copy of the program's files links to.
     fn scan_program_files(&mut self) {
         let (mut folders, mut remaining) = (Vec::from_iter(self.files.clone()), PATHS_MAX);
         while let Some(folder) = folders.pop() {
@@ -158,7 +158,7 @@ impl PathSearch {
         }
     }
 
-    /// Notes the target of a link, as the link spells it.
+    /// Queues the target of a link, without resolving it further.
     fn add_link_target(&mut self, path: &Path) {
         let folder = resolve(path.with_file_name(""));
         let Ok(target) = path.read_link().map(|target| folder.join(target)) else { return };
@@ -197,13 +197,13 @@ impl PathSearch {
         if is_bin {
             self.add_installation(&resolved.with_file_name(""));
         }
-        // The system's own commands lead nowhere else, and there are thousands of them.
+        // The system's commands link only within the system, and there are thousands of them.
         if is_operators(resolved) && (is_bin || self.commands.iter().any(|it| it == path)) {
             entries(resolved).filter(|it| it.is_symlink()).for_each(|it| self.add_link_target(&it));
         }
         if resolved.ends_with("node_modules") {
             self.add_from_ancestors(resolved);
-            // Workspaces and `npm link` make links to packages elsewhere.
+            // Workspaces and `npm link` create links to packages in other places.
             let is_scope = |it: &PathBuf| file_name(it).starts_with('@');
             let scoped = entries(resolved).filter(is_scope).flat_map(|scope| entries(&scope));
             entries(resolved)
@@ -216,10 +216,10 @@ impl PathSearch {
         }
     }
 
-    /// Opens the folder that holds a `bin`.
+    /// Adds the folder that holds a `bin`.
     fn add_installation(&mut self, prefix: &Path) {
         let prefix = resolve(prefix);
-        // Many tools keep their tokens beside their `bin`, in a hidden folder.
+        // Many tools keep their tokens next to their `bin`, in a hidden folder.
         let is_software = ["lib", "libexec", "shims"].iter().any(|it| prefix.join(it).exists());
         if self.is_too_broad(&prefix) || file_name(&prefix).starts_with('.') && !is_software {
             self.needs.installed.extend(INSTALLATION_PARTS.map(|part| prefix.join(part)));
@@ -234,7 +234,7 @@ impl PathSearch {
         self.add_editable_packages(&prefix);
     }
 
-    /// Notes the sources of Python packages that were installed as editable.
+    /// Queues the sources of Python packages that were installed as editable.
     fn add_editable_packages(&mut self, prefix: &Path) {
         let pythons =
             entries(&prefix.join("lib")).filter(|path| file_name(path).starts_with("python"));
@@ -269,7 +269,7 @@ impl PathSearch {
         }
     }
 
-    /// Notes a script's interpreter. An operator's own shell script continues the command line.
+    /// Queues a script's interpreter. An operator's shell script is scanned like the command line.
     fn scan_script(&mut self, path: &Path) {
         let text = read_text(path);
         let first = text.lines().next().and_then(|line| line.strip_prefix("#!"));
@@ -294,7 +294,7 @@ impl PathSearch {
     }
 }
 
-/// Whether a folder holds installed packages or a repository, and nothing of an operator's.
+/// Returns whether a folder holds only installed packages or a repository.
 pub(super) fn is_packages(folder: &Path) -> bool {
     let is_part =
         ["include", "lib", "pkg", "pkgs", "share", "versions"].contains(&&file_name(folder)[..]);
@@ -305,7 +305,7 @@ fn is_bin(folder: &Path) -> bool {
     ["bin", "sbin", "shims"].iter().any(|name| folder.ends_with(name))
 }
 
-/// Whether an operator put something there, and not the system's package manager.
+/// Returns whether an operator manages a path, and not the system's package manager.
 fn is_operators(path: &Path) -> bool {
     !is_system(path) || path.starts_with("/usr/local")
 }
@@ -327,12 +327,12 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// What may be an absolute path in a text: a word, or all between quotes or on one line.
+/// Returns the possible absolute paths in a text: words, quoted strings and whole lines.
 pub(super) fn paths_in(text: &str) -> impl Iterator<Item = PathBuf> {
     let quoted = text.split(['\'', '"', ':', '=', '\n']).map(str::trim);
     let all = words(text).chain(quoted).map(|it| it.trim_start_matches("-I"));
     all.filter(|it| it.starts_with('/')).map(|it| {
-        // A pattern stands for its folder.
+        // A glob pattern is replaced by its folder.
         Path::new(it).iter().take_while(|part| !part.as_encoded_bytes().contains(&b'*')).collect()
     })
 }
