@@ -76,10 +76,10 @@ pub struct PreparedCommand {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum AgreedError {
     /// The replicas are still generating the secret.
-    #[error("the service's program waits for a secret that all replicas make, and some never ran")]
+    #[error("the service's program waits for the common secret: start every replica at least once")]
     NoSecretYet,
     /// The secret cannot be read.
-    #[error("the secret that all instances have in common cannot be read: {0}")]
+    #[error("cannot read the common secret of the instances: {0}")]
     Secret(String),
     /// The modules cannot be written.
     #[error("{}: {reason}", path.display())]
@@ -164,7 +164,7 @@ impl Agreed {
 fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
     if folder.to_string_lossy().contains(':') {
         // `PYTHONPATH` is separated by colons, and cannot escape one.
-        return Err(io::Error::other("Python takes no folder with a colon in its path"));
+        return Err(io::Error::other("Python cannot load modules from a path with a colon"));
     }
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

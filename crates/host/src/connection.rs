@@ -46,7 +46,7 @@ impl Connection {
         }
         timeout_at(deadline, Self::open(endpoint))
             .await
-            .unwrap_or_else(|_| Err("it takes no connection in time".to_owned()))
+            .unwrap_or_else(|_| Err("connecting timed out".to_owned()))
     }
 
     /// Returns whether the next call would use this connection.
@@ -147,7 +147,7 @@ async fn send(
     let mut connection = Connection::open(&url.endpoint).await.map_err(NoAnswer::Unreachable)?;
     match connection.send(request).await? {
         Ok(response) => Ok((connection, response)),
-        Err(_) => Err(NoAnswer::Unreachable("the connection was closed at once".to_owned())),
+        Err(_) => Err(NoAnswer::Unreachable("it closed the connection immediately".to_owned())),
     }
 }
 

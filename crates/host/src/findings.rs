@@ -116,7 +116,7 @@ impl fmt::Display for ReplayFindings {
         }
         match self.is_stopped {
             true => write!(f, "It does not serve, and stopped after {} attempts", self.attempts)?,
-            false => write!(f, "It does not serve, and tries again")?,
+            false => write!(f, "It does not serve, and the replica retries")?,
         }
         writeln!(f, "; {DETAILS_FILE} in the replica's data folder shows both answers.")?;
         writeln!(

@@ -24,7 +24,7 @@ impl<D: Disk> Past<D> {
     /// Returns the item at a position before the end of the log.
     pub(super) fn item(&self, index: Index) -> Result<LogItem, StateLoss> {
         let item = self.reader.item(index).map_err(|error| StateLoss::Log(error.to_string()))?;
-        let item = item.ok_or_else(|| StateLoss::Log("the entry is not there".to_owned()))?;
+        let item = item.ok_or_else(|| StateLoss::Log("the entry is missing".to_owned()))?;
         if lacks_exchange(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
     }
 

@@ -57,7 +57,10 @@ mod tests {
         other.back_off();
         other.back_off();
         assert!(one.must_wait(at(10)) && one.must_wait(at(249)) && other.must_wait(at(260)));
-        assert!(!one.must_wait(at(250)) && !one.must_wait(at(251)), "it goes on once it began");
+        assert!(
+            !one.must_wait(at(250)) && !one.must_wait(at(251)),
+            "it does not wait after resuming"
+        );
         one.back_off();
         one.restart_wait();
         assert!(one.must_wait(at(270)) && one.must_wait(at(499)) && other.must_wait(at(499)));

@@ -81,7 +81,7 @@ impl InFlightRequest {
                     let fresh = Connection::reuse_or_open(None, &endpoint, deadline).await;
                     connection = fresh.map_err(NoAnswer::Unreachable)?;
                     connection.send(unsent).await?.map_err(|_| {
-                        NoAnswer::Unreachable("the connection was closed at once".to_owned())
+                        NoAnswer::Unreachable("it closed the connection immediately".to_owned())
                     })?
                 }
             };

@@ -81,7 +81,7 @@ pub enum NoAnswer {
     #[error("the instance gave no answer within {} ms", .0.as_millis())]
     TimedOut(Duration),
     /// The connection ended before the response was complete.
-    #[error("the instance broke the connection off: {0}")]
+    #[error("the instance closed the connection early: {0}")]
     Broken(String),
     /// The response is not HTTP.
     #[error("the instance answered with something that is not HTTP: {0}")]

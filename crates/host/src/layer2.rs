@@ -146,7 +146,7 @@ async fn start(program: &mut Program, rules: &Rules) -> ServiceInstance {
         match program.start_anew().await {
             Ok(endpoint) => return ServiceInstance::new(endpoint, rules.clone()),
             Err(reason) => {
-                warn!(%reason, code = reason.code(), "the service's program does not run")
+                warn!(%reason, code = reason.code(), "the service's program did not start")
             }
         }
         sleep(pause).await;

@@ -204,8 +204,8 @@ impl InstanceFigures {
     pub fn unready(&self) -> Option<Refusal> {
         let findings = self.findings().filter(|it| !it.others_answer)?;
         Some(codes::TOO_FEW_INSTANCES.refusal(format!(
-            "no instance has answered since this replica started, and its own answers {} \
-             (replay-differs); `quorate status` names the way out",
+            "no instance has answered since this replica started, and its own instance answers {} \
+             (replay-differs); run `quorate status` for the fix",
             findings.first
         )))
     }

@@ -172,7 +172,7 @@ pub enum ProgramError {
     },
     /// It runs, but does not listen on its port.
     #[error(
-        "`{command}` does not listen at 127.0.0.1:{port} after {} s{}",
+        "`{command}` does not listen on 127.0.0.1:{port} after {} s{}",
         .after.as_secs(),
         quote_output(.output)
     )]
@@ -187,7 +187,11 @@ pub enum ProgramError {
         output: String,
     },
     /// It listens, but has not reported that it is ready.
-    #[error("`{command}` has not printed {text:?} after {} s{}", .after.as_secs(), quote_output(.output))]
+    #[error(
+        "`{command}` has not printed {text:?} after {} s{}",
+        .after.as_secs(),
+        quote_output(.output)
+    )]
     NotReady {
         /// The command line.
         command: String,
@@ -202,9 +206,9 @@ pub enum ProgramError {
 
 fn quote_output(output: &str) -> String {
     if output.is_empty() {
-        ", and said nothing".to_owned()
+        " (no output)".to_owned()
     } else {
-        format!("; it said:\n{output}")
+        format!("; its last output:\n{output}")
     }
 }
 
@@ -338,8 +342,9 @@ impl Program {
         let role = ProcessRole::Guard(job, Sandbox::of(plan, port)?);
         let start = plan.agreed.as_ref().map(Agreed::start_time);
         let file_times = FileTimes::watch(&plan.home, start);
-        let file_times =
-            file_times.inspect_err(|error| info!(%error, "files keep their own times")).ok();
+        let file_times = file_times
+            .inspect_err(|error| info!(%error, "written files keep their real times"))
+            .ok();
         let (reader, writer) = io::pipe()?;
         let mut guard = Command::from(role.command()?)
             .env_clear()
@@ -448,7 +453,7 @@ mod tests {
                 ProgramError::Ended { command: "flask run".to_owned(), output: output.to_owned() };
             error.to_string()
         };
-        assert_eq!(ended("No module shop"), "`flask run` ended; it said:\nNo module shop");
-        assert_eq!(ended(""), "`flask run` ended, and said nothing");
+        assert_eq!(ended("No module shop"), "`flask run` ended; its last output:\nNo module shop");
+        assert_eq!(ended(""), "`flask run` ended (no output)");
     }
 }

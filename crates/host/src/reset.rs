@@ -29,7 +29,7 @@ impl Reset {
     pub(super) async fn run(&self) -> Result<(), StateLoss> {
         timeout(RESET_TIMEOUT, run(self))
             .await
-            .unwrap_or_else(|_| Err(format!("not within {} s", RESET_TIMEOUT.as_secs())))
+            .unwrap_or_else(|_| Err(format!("timed out after {} s", RESET_TIMEOUT.as_secs())))
             .map_err(StateLoss::Reset)
     }
 }

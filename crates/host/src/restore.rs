@@ -145,7 +145,7 @@ impl<D: Disk> Restorer<D> {
         if let Some(snapshots) =
             self.snapshots.as_mut().filter(|snapshots| snapshots.has_snapshot())
         {
-            snapshots.discard("the replica is at its beginning");
+            snapshots.discard("the replica's log is empty");
         }
     }
 
@@ -335,7 +335,7 @@ impl<D: Disk> Restorer<D> {
         } else if self.can_restore() {
             warn!(%reason, code, "the instance of the service is to be restored");
         } else if first {
-            warn!(%reason, code, "it is not known what the instance of the service holds");
+            warn!(%reason, code, "the state of the service's instance is unknown");
             warn!(
                 code = "copy-fenced",
                 "the instance of the service is fenced: this replica orders and records, and \
@@ -350,7 +350,7 @@ impl<D: Disk> Restorer<D> {
             self.mark_lost(loss);
         } else {
             let code = loss.code();
-            warn!(reason = %loss, code, "the instance of the service misses requests");
+            warn!(reason = %loss, code, "the instance of the service has missed requests");
         }
     }
 
@@ -387,9 +387,9 @@ impl<D: Disk> Restorer<D> {
             let before = schedule.version();
             schedule.switch(self.has_executed).await?;
             if schedule.version() == before {
-                info!(next = self.next.0, "a checkpoint: the service's program is started anew");
+                info!(next = self.next.0, "restarting the service's program at a checkpoint");
             } else {
-                info!(next = self.next.0, "a new version of the service's program goes on");
+                info!(next = self.next.0, "switching to a new version of the service's program");
             }
         }
     }
@@ -418,7 +418,7 @@ impl<D: Disk> Restorer<D> {
         self.publish();
         let next = self.next.0;
         if origin == ReplayOrigin::Lagging {
-            debug!(from, next, "the instance of the service executed what it had missed");
+            debug!(from, next, "the instance of the service executed the missed requests");
         } else {
             info!(from, next, "the instance of the service was restored");
         }
@@ -585,7 +585,7 @@ impl<D: Disk> Restorer<D> {
             return Ok(true);
         }
         let Some(reset) = &self.reset else {
-            return Err(StateLoss::Reset("the configuration says no way".to_owned()));
+            return Err(StateLoss::Reset("no reset is configured".to_owned()));
         };
         let mut next = FIRST_INDEX;
         self.layer2.iter_mut().for_each(Unbatcher::reset);

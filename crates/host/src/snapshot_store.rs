@@ -30,7 +30,7 @@ pub(super) struct Snapshot {
 #[derive(Debug, Error)]
 pub(super) enum SnapshotError {
     /// The file is corrupt.
-    #[error("its bytes are not those that were written")]
+    #[error("the file is corrupt")]
     Damaged,
     /// The file belongs to another replica, and no signature vouches for it.
     #[error("it was taken by another replica")]

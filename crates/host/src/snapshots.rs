@@ -130,7 +130,7 @@ impl<D: Disk> Saves<D> {
         let Some(Snapshot { next, content_type, state }) = self.read() else { return Ok(None) };
         if next > log_end {
             // Entries lost in a crash will return, from other replicas or from the vote log.
-            let reason = format!("the snapshot stands before entry {}, which it lacks", next.0);
+            let reason = format!("it ends before the snapshot at entry {}", next.0);
             return Err(StateLoss::Log(reason));
         }
         let result = timeout(LOAD_TIMEOUT, put(&self.plan.load, &content_type, state))
@@ -140,7 +140,7 @@ impl<D: Disk> Saves<D> {
         match result {
             Ok(status) if status.is_success() => {
                 self.attempts += 1;
-                info!(next = next.0, "the instance's saved state was put back");
+                info!(next = next.0, "the instance's saved state was loaded");
                 Ok(Some(next))
             }
             Ok(StatusCode::SERVICE_UNAVAILABLE) => failed("it is not available yet".to_owned()),
@@ -162,7 +162,7 @@ impl<D: Disk> Saves<D> {
 
     /// Removes an unusable snapshot.
     pub(super) fn discard(&mut self, reason: &str) {
-        warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is thrown away");
+        warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is discarded");
         (self.newest, self.tried, self.attempts) = (None, None, 0);
         if let Err(error) = self.store.remove() {
             warn!(reason = %error, code = error.code(), "the instance's snapshot could not be \

@@ -15,25 +15,25 @@ pub(super) const REPLAY_DIFFERS: &str = "replay-differs";
 #[derive(Clone, Debug, Error)]
 pub(super) enum StateLoss {
     /// The program has not been started yet.
-    #[error("the service's program is to be started")]
+    #[error("the service's program has not been started yet")]
     NotStarted,
     /// The program exited, or does not start.
     #[error(transparent)]
     Program(#[from] ProgramError),
     /// The log switches to a version of the program that this replica does not have.
     #[error(
-        "version {0} of the service's program goes on, and is not here: `quorate deploy --config` \
-         with its command line and files brings it"
+        "the log switches to version {0} of the service's program, which this replica lacks: run \
+         `quorate deploy --config` with its command line and files"
     )]
     MissingVersion(Digest),
     /// The replica restarted or lost its disk, so it does not know what the instance executed.
-    #[error("the replica was started again, and the instance may have executed more than is known")]
+    #[error("the replica restarted, and does not know what the instance has executed")]
     ReplicaRestarted,
     /// The process that listens is not the one that executed the earlier requests.
     #[error("the instance was restarted")]
     Replaced,
     /// The replicas agreed on an answer, and the instance gave another one or none.
-    #[error("the instance's answers are not those that were agreed on")]
+    #[error("the instance's answers differ from the agreed ones")]
     Differs,
     /// The instance lagged, and answered a missed request differently from the log.
     #[error("the instance differs from the log: it answers {0}")]
@@ -42,10 +42,10 @@ pub(super) enum StateLoss {
     #[error("the instance's replay differs from the log: it answers {0}")]
     ReplayDiffers(Box<Difference>),
     /// The replay would skip an entry, but the instance may not have been ready.
-    #[error("passing over entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
+    #[error("skipping entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
     MaybeUnready(Index),
     /// The instance executed a request that counts as not executed.
-    #[error("it executed a request that too few other instances answered")]
+    #[error("the instance executed a request that too few other instances answered")]
     ExecutedAlone,
     /// A call failed.
     #[error("entry {}: {error}", .index.0)]
@@ -54,23 +54,23 @@ pub(super) enum StateLoss {
     #[error("entry {}: {error}", .index.0)]
     Crashed { index: Index, error: ProgramError },
     /// The reset failed.
-    #[error("the instance was not reset: {0}")]
+    #[error("the reset of the instance failed: {0}")]
     Reset(String),
     /// The snapshot could not be loaded.
-    #[error("the instance did not take its saved state back: {0}")]
+    #[error("the instance did not load its saved state: {0}")]
     Load(String),
     /// After loading the snapshot, the instance answered differently from the log.
     #[error("entry {}: with its saved state the instance answers differently from the log", .0.0)]
     SnapshotDiffers(Index),
     /// A request that the replay needs was pruned from the log.
     #[error(
-        "the log lacks the request of entry {}, and no later state of the instance is here yet: \
-         the other replicas have one",
+        "the log lacks the request of entry {}, and this replica has no later state of the \
+         instance yet: the other replicas have one",
         .0.0
     )]
     Pruned(Index),
     /// The log cannot be read, or is too short.
-    #[error("the log cannot be read here: {0}")]
+    #[error("cannot read this replica's log: {0}")]
     Log(String),
 }
 

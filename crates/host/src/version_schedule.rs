@@ -83,7 +83,7 @@ impl VersionSchedule {
 
     /// Scans the next entry of the log.
     pub(super) fn scan_entry(&mut self, chain: ChainRules, item: &LogItem) {
-        debug_assert!(self.due.is_none(), "nothing is looked at before the version is there");
+        debug_assert!(self.due.is_none(), "no entry is scanned while a switch is due");
         let decided = item.exchange.as_ref().and_then(|it| deploy::decided(chain, it));
         self.decided = decided.or(self.decided);
         self.scanned = self.scanned.next();
@@ -118,8 +118,7 @@ impl VersionSchedule {
         self.scanned = start_point.next;
         if start_point.next > history.end() && start_point.next > Index(1) {
             // Entries lost in a crash will return, from other replicas or from the vote log.
-            let reason =
-                format!("the instance was kept before entry {}, which it lacks", start_point.next);
+            let reason = format!("it ends before the kept state at entry {}", start_point.next);
             return Err(StateLoss::Log(reason));
         }
         self.start_point = Some(start_point);

@@ -60,7 +60,7 @@ async fn an_instance_sees_only_the_covered_parts_and_the_agreed_values() {
     );
     assert!(received.requests[1].starts_with("GET / HTTP/1.1\r\n"));
     assert!(!received.requests[1].contains("content-length"));
-    assert_eq!(received.connections, 1, "the connection is used again");
+    assert_eq!(received.connections, 1, "the connection is reused");
 }
 
 fn rules_v2() -> Rules {
@@ -137,7 +137,7 @@ async fn a_response_that_no_proof_can_cover_still_counts_as_an_answer() {
     let endless = format!("HTTP/1.1 200 OK\r\n\r\n{}", "y".repeat(5000));
     let (long, endless) =
         (answer_to(long, rules()).await.unwrap(), answer_to(endless, rules()).await.unwrap());
-    assert_eq!(long, endless, "whatever it held, it is one byte too long");
+    assert_eq!(long, endless, "every long body becomes the same one");
     assert_eq!(long.body.len(), 1001);
     let whole = format!("HTTP/1.1 200 OK\r\n\r\n{}", "y".repeat(1000));
     assert_eq!(answer_to(whole, rules()).await.unwrap().body.len(), 1000);
@@ -148,7 +148,7 @@ async fn a_response_that_no_proof_can_cover_still_counts_as_an_answer() {
         assert_eq!(answer_to(text, rules()).await, Ok(Response::new(UNCOVERABLE)), "{text}");
     }
     let odd = answer_to("HTTP/1.1 799 Odd\r\nContent-Length: 0\r\n\r\n", rules()).await;
-    assert_eq!(odd.map(|answer| answer.status), Ok(799), "left to the replica to refuse");
+    assert_eq!(odd.map(|answer| answer.status), Ok(799), "the replica refuses it later");
 }
 
 #[tokio::test]

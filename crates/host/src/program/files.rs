@@ -58,7 +58,7 @@ pub enum FilesError {
     )]
     TooLarge(PathBuf),
     /// The previous run of the program does not exit.
-    #[error("what was started before in {} still runs", .0.display())]
+    #[error("the previous program in {} is still running", .0.display())]
     Busy(PathBuf),
 }
 

@@ -150,7 +150,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic)?;
     if magic != *MAGIC {
-        return Err(malformed("this is no state of an instance"));
+        return Err(malformed("the file is not a packed state"));
     }
     let manifest = Manifest::deserialize_reader(from)?;
     for root in ROOTS {
@@ -177,7 +177,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
         match kind {
             EntryKind::Folder => fs::create_dir(&full_path)?,
             EntryKind::Link if length > PATH_BYTES_MAX as u64 => {
-                return Err(malformed("a long link"));
+                return Err(malformed("a link is too long"));
             }
             EntryKind::Link => {
                 let mut target = Vec::new();
@@ -187,7 +187,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
             EntryKind::File | EntryKind::Executable => {
                 let mut file = File::create_new(&full_path)?;
                 if io::copy(&mut from.take(length), &mut file)? != length {
-                    return Err(malformed("it ends early"));
+                    return Err(malformed("the file is truncated"));
                 }
                 let mode = if kind == EntryKind::Executable { 0o755 } else { 0o644 };
                 file.set_permissions(fs::Permissions::from_mode(mode))?;

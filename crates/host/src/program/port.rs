@@ -39,7 +39,7 @@ impl Port {
                 claim => return Ok(Self { number, _claim: claim.ok() }),
             }
         }
-        Err(io::Error::other("other programs are about to listen at all free ports"))
+        Err(io::Error::other("other programs have claimed all free ports"))
     }
 
     /// Returns the port number.

@@ -161,7 +161,7 @@ mod tests {
         let another = State { digest: Digest([0; 32]), ..state };
         assert!(!target.adopt(&another).unwrap());
         assert!(target.adopt(&state).unwrap());
-        assert_eq!(target.states(), [state], "which it can pass on");
+        assert_eq!(target.states(), [state], "it can serve the file to others");
         let (manifest, kept) = target.newest().unwrap();
         assert_eq!(manifest.next, Index(9));
         assert_eq!(fs::read_to_string(kept.join("work/shop.db")).unwrap(), "tea");

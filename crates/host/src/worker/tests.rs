@@ -159,7 +159,7 @@ impl Fixture {
     async fn wait_for(&self, state: InstanceState) {
         let deadline = Instant::now() + TIMEOUT;
         while self.state() != state {
-            assert!(Instant::now() < deadline, "it is {:?}", self.state());
+            assert!(Instant::now() < deadline, "the state is {:?}", self.state());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -237,7 +237,7 @@ async fn an_instance_that_cannot_be_restored_is_fenced_after_an_unanswered_call(
     assert_eq!(fixture.call(1, &calls).await, [Some("1".to_owned()), None, None]);
     assert_eq!(fixture.state(), InstanceState::Fenced);
     assert_eq!(fixture.call(2, &[(4, "/c")]).await, [None]);
-    assert_eq!(fake.request_lines().len(), 2, "nothing after the one that failed");
+    assert_eq!(fake.request_lines().len(), 2, "no call follows the failed one");
     let restarted = Fixture::new(&fake.address, None, false, &[("/a", text_response("1"))]);
     assert_eq!(restarted.state(), InstanceState::Fenced);
 }
@@ -273,7 +273,7 @@ fn an_instance_that_keeps_failing_by_itself_is_restored_less_often() {
     relapses.restored = Some(Instant::now());
     let pauses = [(); 3].map(|()| relapses.next_pause(true).as_millis());
     assert_eq!(pauses, [250, 500, 1000]);
-    assert!(relapses.next_pause(false).is_zero(), "a request's doing");
+    assert!(relapses.next_pause(false).is_zero(), "a request caused the failure");
 }
 
 #[tokio::test]
@@ -321,7 +321,11 @@ async fn an_unreported_difference_is_found_in_the_log() {
     let detail =
         "the service's instances executed the request, and too few of them gave the same answer";
     fixture.record("/a", Response::problem(502, "copies-disagree", detail));
-    assert_eq!(fixture.call(2, &[(2, "/b")]).await, some(&["2"]), "it executed it as all did");
+    assert_eq!(
+        fixture.call(2, &[(2, "/b")]).await,
+        some(&["2"]),
+        "it executed the request like the others"
+    );
     fixture.host.grown();
     fixture.record("/b", text_response("another"));
     fixture.host.grown();

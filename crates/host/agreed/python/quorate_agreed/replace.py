@@ -61,7 +61,7 @@ def wrap_when_imported(name: str, wraps: Mapping[str, Callable[[Any], Any]]) -> 
                 setattr(owner, last, wrap(getattr(owner, last)))
             except AttributeError:
                 # This version of the library is unknown. The program continues without the wrapper.
-                print(f"quorate: {name} has no {path}: nothing is agreed there", file=sys.stderr)
+                print(f"quorate: {name} has no {path}: values are not agreed", file=sys.stderr)
 
     when_imported(name, change)
 

@@ -132,7 +132,7 @@ impl AccessList {
             if open.len() + pending.len() + self.links.len() > OPEN_MAX {
                 let at = path.parent().unwrap_or(&path).display();
                 return Err(io::Error::other(format!(
-                    "more than {OPEN_MAX} files lie beside keys or data of a replica, as in {at}"
+                    "more than {OPEN_MAX} files are next to a replica's keys or data, as in {at}"
                 )));
             }
             if !ancestors.contains(path.as_path()) {

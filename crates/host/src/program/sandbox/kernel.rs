@@ -119,7 +119,9 @@ impl Probe {
             Some(signal) if signal == Signal::SYS.as_raw() => {
                 Ok(Err("a system call filter forbids them".to_owned()))
             }
-            Some(_) => Err(io::Error::other(format!("a trial ended with {}", output.status))),
+            Some(_) => {
+                Err(io::Error::other(format!("a sandbox probe ended with {}", output.status)))
+            }
         }
     }
 

@@ -97,7 +97,7 @@ fn a_version_is_identified_by_its_command_and_files_but_not_their_location() {
     assert_ne!(version, linked);
     assert_eq!(linked, other.add("run"));
     fs::set_permissions(shop.join("a"), fs::Permissions::from_mode(0o755)).unwrap();
-    assert_ne!(linked, other.add("run"), "a program and a file");
+    assert_ne!(linked, other.add("run"), "the executable bit counts");
     other.write(&[("a", "3")]);
     assert_ne!(version, other.add("run"));
 }
@@ -154,10 +154,10 @@ fn the_configured_version_applies_until_another_version_exists() {
     fixture.write(&[("app", "one and a half")]);
     let second = fixture.start().0;
     assert_ne!(first.version, second.version);
-    assert!(!fixture.versions.contains(&first.version), "nobody can ask for it any more");
+    assert!(!fixture.versions.contains(&first.version), "the replaced version is removed");
     fixture.write(&[("app", "two")]);
     fixture.add("run");
-    assert_eq!(fixture.start().0, second, "old requests are for old code");
+    assert_eq!(fixture.start().0, second, "the first version is fixed now");
     assert_eq!(fixture.work(), owned(&[("app", "one and a half")]));
 }
 

@@ -58,7 +58,7 @@ impl Fixture {
             let difference = self.host.sight().difference();
             match difference.filter(|it| it.checked == self.log.size()) {
                 Some(it) if self.state() == InstanceState::Stopped => return it,
-                _ => assert!(Instant::now() < deadline, "it is {:?}", self.state()),
+                _ => assert!(Instant::now() < deadline, "the state is {:?}", self.state()),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -143,7 +143,7 @@ async fn one_acceptance_per_operator_covers_many_clocks_and_takes_effect_with_a_
     assert_eq!(fixture.call(9, &[(305, "/b")]).await, some(&["2"]));
     assert!(
         fake.request_lines().iter().all(|line| !line.contains("accept")),
-        "no instance sees one"
+        "no instance sees an acceptance"
     );
     assert!(!fixture.data.path().join("differences.txt").exists());
 }
