@@ -5,8 +5,9 @@
 //! values. These derive from `Quorate-Time`, `Quorate-Seed` and a secret that the instances share,
 //! so no client can predict a token. The modules are in `crates/host/agreed`.
 
+use crate::program::remove_all;
 use quorate_crypto::{CommonSecret, KeyError};
-use quorate_types::{Index, UnixMillis};
+use quorate_types::{Digest, Index, UnixMillis};
 use sha2::{Digest as _, Sha256};
 use std::{
     fs::{self, OpenOptions},
@@ -166,17 +167,13 @@ fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
         // `PYTHONPATH` is separated by colons, and cannot escape one.
         return Err(io::Error::other("Python cannot load modules from a path with a colon"));
     }
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => fs::create_dir_all(folder)?,
-    }
+    remove_all(folder)?;
     for (path, text) in MODULES {
         let path = folder.join(path);
         fs::create_dir_all(path.parent().unwrap_or(folder))?;
         fs::write(path, text)?;
     }
-    let secret: String =
-        derive(secret, "programs").iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = Digest(derive(secret, "programs")).to_string();
     let path = folder.join(SECRET);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(secret.as_bytes())

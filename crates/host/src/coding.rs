@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
-use http::{HeaderMap, header::CONTENT_ENCODING};
+use http::{HeaderMap, StatusCode, header::CONTENT_ENCODING, response::Parts};
 use quorate_gateway::unpack;
 use quorate_proof::ChainRules;
 use std::io;
@@ -17,9 +17,14 @@ pub(super) enum ContentCoding {
 }
 
 impl ContentCoding {
-    /// Returns the coding of a response, or `None` if it is not supported. Under rules V1, only
+    /// Returns the coding of a response, or `None` if no proof can cover its body.
+    pub(super) fn of_response(head: &Parts, chain: ChainRules) -> Option<Self> {
+        Self::of(&head.headers, chain).filter(|_| head.status != StatusCode::SWITCHING_PROTOCOLS)
+    }
+
+    /// Returns the coding that headers name, or `None` if it is not supported. Under rules V1, only
     /// `identity` is supported.
-    pub(super) fn of(headers: &HeaderMap, chain: ChainRules) -> Option<Self> {
+    fn of(headers: &HeaderMap, chain: ChainRules) -> Option<Self> {
         let mut coding = Self::Identity;
         let values = headers.get_all(CONTENT_ENCODING);
         for value in values.iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b',')) {

@@ -24,6 +24,9 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 /// The maximum size of a response head. No exchange can hold that much.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 
+pub(super) type Request = http::Request<Full<Bytes>>;
+type Response = http::Response<Incoming>;
+
 /// A connection to the instance. Dropping it closes it.
 #[derive(Debug)]
 pub(super) struct Connection {
@@ -38,15 +41,14 @@ impl Connection {
         old: Option<Self>,
         endpoint: &Endpoint,
         deadline: Instant,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, NoAnswer> {
         // Lets the connection's task notice whether the instance has closed it.
         yield_now().await;
         if let Some(connection) = old.filter(|connection| connection.is_reusable()) {
             return Ok(connection);
         }
-        timeout_at(deadline, Self::open(endpoint))
-            .await
-            .unwrap_or_else(|_| Err("connecting timed out".to_owned()))
+        let opened = timeout_at(deadline, Self::open(endpoint)).await;
+        opened.unwrap_or_else(|_| Err("connecting timed out".into())).map_err(NoAnswer::Unreachable)
     }
 
     /// Returns whether the next call would use this connection.
@@ -72,11 +74,17 @@ impl Connection {
         Ok(Self { sender, last_used: Instant::now(), _task: task })
     }
 
+    /// Sends the first request of a new connection.
+    pub(super) async fn send_first(&mut self, request: Request) -> Result<Response, NoAnswer> {
+        let closed = |_| NoAnswer::Unreachable("it closed the connection immediately".to_owned());
+        self.send(request).await?.map_err(closed)
+    }
+
     /// Sends a request. Returns it as the inner error if none of it was written.
     pub(super) async fn send(
         &mut self,
-        request: http::Request<Full<Bytes>>,
-    ) -> Result<Result<http::Response<Incoming>, http::Request<Full<Bytes>>>, hyper::Error> {
+        request: Request,
+    ) -> hyper::Result<Result<Response, Request>> {
         let sent = self.sender.try_send_request(request).await;
         self.last_used = Instant::now();
         match sent {
@@ -99,12 +107,6 @@ pub(super) struct Fetched {
     pub(super) body: Option<Bytes>,
 }
 
-/// Sends a `POST` without a body on a new connection, and returns the status.
-pub(super) async fn post(url: &Url) -> Result<StatusCode, NoAnswer> {
-    let (_connection, response) = send(Method::POST, url, "", Bytes::new()).await?;
-    Ok(response.status())
-}
-
 /// Sends a `GET` on a new connection.
 pub(super) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnswer> {
     let (_connection, response) = send(Method::GET, url, "", Bytes::new()).await?;
@@ -115,22 +117,13 @@ pub(super) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnsw
     Ok(Fetched { status: head.status, content_type: content_type.to_owned(), body })
 }
 
-/// Sends a `PUT` on a new connection, and returns the status.
-pub(super) async fn put(
-    url: &Url,
-    content_type: &str,
-    body: Bytes,
-) -> Result<StatusCode, NoAnswer> {
-    let (_connection, response) = send(Method::PUT, url, content_type, body).await?;
-    Ok(response.status())
-}
-
-async fn send(
+/// Sends a request on a new connection, which must live until the response has been read.
+pub(super) async fn send(
     method: Method,
     url: &Url,
     content_type: &str,
     body: Bytes,
-) -> Result<(Connection, http::Response<Incoming>), NoAnswer> {
+) -> Result<(Connection, Response), NoAnswer> {
     let query = if url.query == "?" { "" } else { &url.query };
     let mut request = http::Request::builder()
         .uri(format!("{}{query}", url.path))
@@ -145,10 +138,8 @@ async fn send(
     let to_error = |error: http::Error| NoAnswer::Unreachable(error.to_string());
     let request = request.method(method).body(Full::new(body)).map_err(to_error)?;
     let mut connection = Connection::open(&url.endpoint).await.map_err(NoAnswer::Unreachable)?;
-    match connection.send(request).await? {
-        Ok(response) => Ok((connection, response)),
-        Err(_) => Err(NoAnswer::Unreachable("it closed the connection immediately".to_owned())),
-    }
+    let response = connection.send_first(request).await?;
+    Ok((connection, response))
 }
 
 /// Reads a whole body. Returns `None` if it is longer than `bytes_max`.

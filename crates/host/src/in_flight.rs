@@ -5,13 +5,14 @@
 //! knows that the program is free.
 
 use super::{
-    connection::{Connection, read_body},
+    coding::ContentCoding,
+    connection::{Connection, Request, read_body},
     instance::NoAnswer,
 };
 use bytes::Bytes;
 use http::response::Parts;
-use http_body_util::Full;
 use quorate_client::Endpoint;
+use quorate_proof::ChainRules;
 use std::{
     pin::Pin,
     sync::{
@@ -39,7 +40,7 @@ const OVERDUE_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct RawResponse {
     pub(super) head: Parts,
-    /// `None` if the body is too long or was not wanted.
+    /// `None` if the body is too long or cannot be covered.
     pub(super) body: Option<Bytes>,
     /// The connection, if the response was read completely so that it can be reused.
     pub(super) connection: Option<Connection>,
@@ -52,45 +53,33 @@ pub(super) struct InFlightRequest {
     has_begun: Arc<AtomicBool>,
 }
 
-/// How to read a response.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReadOptions {
-    /// Decides from the head whether to read the body.
-    pub(super) wants_body: fn(&Parts) -> bool,
-    /// The maximum size of the body.
-    pub(super) bytes_max: usize,
-}
-
 impl InFlightRequest {
     /// Sends a request. Reconnects if the connection was closed before anything was written.
     pub(super) fn start(
-        connection: Connection,
+        mut connection: Connection,
         endpoint: Endpoint,
-        request: http::Request<Full<Bytes>>,
-        options: ReadOptions,
+        request: Request,
+        chain: ChainRules,
+        bytes_max: usize,
         deadline: Instant,
     ) -> Self {
         let has_begun = Arc::new(AtomicBool::new(false));
         let begun_flag = Arc::clone(&has_begun);
         let answer = Box::pin(async move {
-            let mut connection = connection;
             let response = match connection.send(request).await? {
                 Ok(response) => response,
                 // Nothing was written, so the instance cannot get the request twice.
                 Err(unsent) => {
-                    let fresh = Connection::reuse_or_open(None, &endpoint, deadline).await;
-                    connection = fresh.map_err(NoAnswer::Unreachable)?;
-                    connection.send(unsent).await?.map_err(|_| {
-                        NoAnswer::Unreachable("it closed the connection immediately".to_owned())
-                    })?
+                    connection = Connection::reuse_or_open(None, &endpoint, deadline).await?;
+                    connection.send_first(unsent).await?
                 }
             };
             begun_flag.store(true, Relaxed);
             let (head, incoming) = response.into_parts();
-            if !(options.wants_body)(&head) {
+            if ContentCoding::of_response(&head, chain).is_none() {
                 return Ok(RawResponse { head, body: None, connection: None });
             }
-            let body = read_body(incoming, options.bytes_max).await?;
+            let body = read_body(incoming, bytes_max).await?;
             // The rest of a body that is too long is not worth reading.
             let connection = body.is_some().then_some(connection);
             Ok(RawResponse { head, body, connection })
@@ -117,7 +106,7 @@ impl OverdueRequests {
         request: &mut InFlightRequest,
         timeout: Duration,
     ) -> Result<RawResponse, NoAnswer> {
-        let deadline_max = Instant::now() + timeout + DELAY_MAX;
+        let latest = Instant::now() + timeout + DELAY_MAX;
         let mut deadline = Instant::now() + timeout;
         loop {
             let has_others = !self.requests.is_empty();
@@ -138,7 +127,7 @@ impl OverdueRequests {
                     self.is_concurrent |= has_others && result.is_ok();
                     return result;
                 }
-                () = sleep_until(if is_free { deadline.min(deadline_max) } else { deadline_max }) => {
+                () = sleep_until(if is_free { deadline.min(latest) } else { latest }) => {
                     self.silent_since.get_or_insert_with(Instant::now);
                     return Err(NoAnswer::TimedOut(timeout));
                 }

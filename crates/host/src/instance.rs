@@ -12,12 +12,12 @@ use super::{
     coding::ContentCoding,
     connection::Connection,
     git,
-    in_flight::{InFlightRequest, OverdueRequests, RawResponse, ReadOptions},
+    in_flight::{InFlightRequest, OverdueRequests, RawResponse},
     json,
     listener::listeners,
 };
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header, response::Parts};
+use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
 use quorate_client::Endpoint;
 use quorate_gateway::leads_to;
@@ -30,7 +30,8 @@ use tokio::time::Instant;
 /// A status that no exchange can hold, so the replica replaces the response with its own error.
 const UNCOVERABLE: u16 = 0;
 
-/// How many times the call timeout a replayed request may take.
+/// How many times the call timeout a replayed request may take. No client waits for it, and all
+/// instances on a machine may replay at the same time.
 pub(super) const REPLAY_TIMEOUT_FACTOR: u32 = 10;
 
 /// The rules for calling an instance. Except for the timeout, they are equal at all replicas.
@@ -137,34 +138,27 @@ impl ServiceInstance {
     /// # Errors
     /// [`NoAnswer`]. The instance's state may be unknown then.
     pub async fn call(&mut self, call: &Call) -> Result<Response, NoAnswer> {
-        self.call_with_timeout(call, self.rules.call_timeout).await
-    }
-
-    /// Replays a request of the log. The timeout is longer, because no client waits, and all
-    /// instances on a machine may replay at the same time.
-    pub(super) async fn replay(&mut self, call: &Call) -> Result<Response, NoAnswer> {
-        self.call_with_timeout(call, self.rules.call_timeout.saturating_mul(REPLAY_TIMEOUT_FACTOR))
-            .await
+        self.call_scaled(call, 1).await
     }
 
     /// Makes the instance execute a request of layer 2, within a multiple of the call timeout.
     pub(super) async fn call_for_layer2(
         &mut self,
         call: &Call,
-        timeout_factor: u32,
+        factor: u32,
     ) -> Result<Response, NoAnswer> {
-        let response = self
-            .call_with_timeout(call, self.rules.call_timeout.saturating_mul(timeout_factor))
-            .await?;
+        let response = self.call_scaled(call, factor).await?;
         let fits = response.body.len() <= self.rules.body_max;
         Ok(if fits { response } else { Response::new(UNCOVERABLE) })
     }
 
-    async fn call_with_timeout(
+    /// Makes the instance execute a request within `factor` times the call timeout.
+    pub(super) async fn call_scaled(
         &mut self,
         call: &Call,
-        timeout: Duration,
+        factor: u32,
     ) -> Result<Response, NoAnswer> {
+        let timeout = self.rules.call_timeout.saturating_mul(factor);
         if leads_to(&self.rules.own_paths, &call.request.path) {
             let detail = "the path is the replica's own way to its instance of the service";
             return Ok(Response::problem(403, "copy-own-path", detail));
@@ -173,27 +167,22 @@ impl ServiceInstance {
             let detail = "the request cannot be written in HTTP/1.1 to the service's copies";
             return Ok(Response::problem(400, "copy-request-unwritable", detail));
         };
-        let only_reads = matches!(*message.method(), Method::GET | Method::HEAD);
+        let is_read = matches!(*message.method(), Method::GET | Method::HEAD);
         let is_head = message.method() == Method::HEAD;
         // The connection is closed unless it is put back, so a timeout closes it too.
         let connection = self.connection.take();
         let deadline = Instant::now() + timeout;
-        let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline)
-            .await
-            .map_err(NoAnswer::Unreachable)?;
-        let wants_body = match self.rules.chain {
-            ChainRules::V1 => |head: &Parts| coding_of(head, ChainRules::V1).is_some(),
-            ChainRules::V2 => |head: &Parts| coding_of(head, ChainRules::V2).is_some(),
-        };
-        let options = ReadOptions { wants_body, bytes_max: self.rules.body_max };
+        let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline).await?;
+        let (endpoint, chain, body_max) =
+            (self.endpoint.clone(), self.rules.chain, self.rules.body_max);
         let mut in_flight =
-            InFlightRequest::start(connection, self.endpoint.clone(), message, options, deadline);
+            InFlightRequest::start(connection, endpoint, message, chain, body_max, deadline);
         let result = self.overdue.wait(&mut in_flight, timeout).await;
-        if only_reads && matches!(result, Err(NoAnswer::TimedOut(_))) {
+        if is_read && matches!(result, Err(NoAnswer::TimedOut(_))) {
             self.overdue.let_finish(in_flight);
         }
         let RawResponse { mut head, body, connection } = result?;
-        let Some(coding) = coding_of(&head, self.rules.chain) else {
+        let Some(coding) = ContentCoding::of_response(&head, chain) else {
             return Ok(Response::new(UNCOVERABLE));
         };
         self.connection = connection;
@@ -203,7 +192,7 @@ impl ServiceInstance {
         }
         let has_body = !is_head && !matches!(head.status.as_u16(), 204 | 304);
         let body = match body {
-            Some(body) if has_body => coding.decode(body, self.rules.body_max),
+            Some(body) if has_body => coding.decode(body, body_max),
             body => Ok(body.map(|_| Bytes::new())),
         };
         Ok(match body {
@@ -316,12 +305,9 @@ impl ServiceInstance {
         }
         let message = builder.body(Full::new(body.clone())).ok()?;
         // The instance must see the target byte for byte, and only in origin form.
-        let target_sent = message
-            .uri()
-            .path_and_query()
-            .is_some_and(|target_sent| target_sent.as_str() == target);
-        (target_sent && message.uri().authority().is_none() && *method != "CONNECT")
-            .then_some(message)
+        let uri = message.uri();
+        let is_intact = uri.path_and_query().is_some_and(|sent| sent.as_str() == target);
+        (is_intact && uri.authority().is_none() && *method != "CONNECT").then_some(message)
     }
 }
 
@@ -353,12 +339,6 @@ fn push_header(response: &mut Response, name: &str, headers: &HeaderMap) {
         let joined = values.fold(first, |joined, value| joined + ", " + &value);
         response.fields.push((name.to_owned(), joined));
     }
-}
-
-/// How an answer's content is packed; `None` where it has none that can be covered.
-fn coding_of(head: &Parts, chain: ChainRules) -> Option<ContentCoding> {
-    let is_http = head.status != StatusCode::SWITCHING_PROTOCOLS;
-    is_http.then(|| ContentCoding::of(&head.headers, chain)).flatten()
 }
 
 fn is_json(content_type: &HeaderValue) -> bool {

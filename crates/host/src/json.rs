@@ -62,12 +62,7 @@ impl<'a> Scanner<'a> {
         }
         self.skip(1)?;
         out.push(b'{');
-        for (position, member) in members.values().enumerate() {
-            if position > 0 {
-                out.push(b',');
-            }
-            out.extend_from_slice(member);
-        }
+        out.extend(members.into_values().collect::<Vec<_>>().join(&b','));
         out.push(b'}');
         Some(())
     }
@@ -119,9 +114,7 @@ fn string_length(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().skip(1);
     while let Some((at, byte)) = bytes.next() {
         match byte {
-            b'\\' => {
-                bytes.next()?;
-            }
+            b'\\' => _ = bytes.next()?,
             b'"' => return Some(at + 1),
             _ => {}
         }

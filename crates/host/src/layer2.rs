@@ -1,6 +1,7 @@
 //! Runs instances on a chain with a layer 2, both for a replica and for a sequencer.
 
 use super::{
+    FIRST_INDEX,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, Rules, ServiceInstance},
     program::{Program, ProgramPlan},
     worker::{PAUSE_MAX, PAUSE_MIN},
@@ -47,13 +48,13 @@ impl Unbatcher {
     pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
         let hosted = Hosted::new(coverage.clone(), sequencers, policy.clone().into());
-        Some(Self { hosted, next: Index(1), unanswered: 0 })
+        Some(Self { hosted, next: FIRST_INDEX, unanswered: 0 })
     }
 
     /// Returns to genesis, when the instance does.
     pub(super) fn reset(&mut self) {
         self.hosted.reset();
-        (self.next, self.unanswered) = (Index(1), 0);
+        (self.next, self.unanswered) = (FIRST_INDEX, 0);
     }
 
     /// Returns the entries between the last call and `before`.

@@ -26,7 +26,7 @@
 //! | `restore` | tracks the instance's state, and restores it from the log |
 //! | `history`, `reset` | read the log as calls; reset an instance |
 //! | `state_loss` | lists the reasons why an instance's state is unknown |
-//! | `snapshots`, `snapshot_store` | take snapshots of the instance's state, store them and load them |
+//! | `snapshots`, `snapshot_store` | take, store and load snapshots of the instance's state |
 //! | `version_schedule` | knows which version of the program executes which entries |
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `holdback` | holds back an instance that returns while too few others answer |
@@ -76,3 +76,14 @@ pub use review::ReviewPlan;
 pub use snapshots::{SavePlan, Saves};
 pub use state_loss::DEPLOY_MISSING;
 pub use worker::{AnswerCallback, Host, Parts};
+
+use quorate_types::Index;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The position of the first request. Entry 0 is genesis.
+const FIRST_INDEX: Index = Index(1);
+
+/// Locks a mutex, even if a thread panicked while it held it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -27,12 +27,10 @@ const RESPONSE_PARTS_MAX: usize = 64;
 pub(super) fn listeners(endpoint: &Endpoint) -> Option<Vec<u64>> {
     let mut addresses = endpoint.address().to_socket_addrs().ok()?;
     let address = addresses.find(|address| address.ip().is_loopback())?;
-    if let Ok(found) = query_kernel(address.port()) {
-        return if found.is_empty() { None } else { Some(found) };
-    }
-    let tables = TABLES.iter().filter_map(|table| fs::read_to_string(table).ok());
-    let mut found: Vec<u64> =
-        tables.flat_map(|table| parse_table(&table, address.port()).collect::<Vec<_>>()).collect();
+    let mut found = query_kernel(address.port()).unwrap_or_else(|_| {
+        let tables = TABLES.iter().filter_map(|table| fs::read_to_string(table).ok());
+        tables.flat_map(|table| parse_table(&table, address.port()).collect::<Vec<_>>()).collect()
+    });
     found.sort_unstable();
     if found.is_empty() { None } else { Some(found) }
 }
@@ -56,7 +54,6 @@ fn query_kernel(port: u16) -> io::Result<Vec<u64>> {
             }
         }
     }
-    found.sort_unstable();
     Ok(found)
 }
 

@@ -1,13 +1,13 @@
 //! Publishes the instance's state for status pages and metrics.
 
-use super::{findings::ReplayFindings, state_loss::REPLAY_DIFFERS};
+use super::{FIRST_INDEX, findings::ReplayFindings, lock, state_loss::REPLAY_DIFFERS};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_gateway::{DifferenceStatus, codes};
 use quorate_replica::answers::is_unanswered;
 use quorate_system::metrics::Exposition;
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// The state of an instance. The crate's documentation describes each state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -26,6 +26,12 @@ pub enum InstanceState {
     Stopped,
     /// The instance's state is unknown, and the host cannot restore it.
     Fenced,
+}
+
+impl Default for InstanceState {
+    fn default() -> Self {
+        Self::InStep { next: FIRST_INDEX }
+    }
 }
 
 impl InstanceState {
@@ -50,52 +56,40 @@ pub struct InstanceProblem {
 }
 
 /// The status and the counters that the host publishes to other threads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct InstanceFigures {
-    state: Mutex<InstanceState>,
-    problem: Mutex<Option<InstanceProblem>>,
-    /// How the instance's replay differs from the log.
-    findings: Mutex<Option<ReplayFindings>>,
-    /// The entry whose request the replay needs and the log lacks.
-    missing_entry: Mutex<Option<Index>>,
-    /// The URL of the program, if this replica runs it.
-    address: Mutex<Option<String>>,
-    /// The version of that program.
-    version: Mutex<Option<Digest>>,
-    /// The last slot in which a read timed out without harm to the instance.
-    late_slot: Mutex<Option<Slot>>,
+    published: Mutex<Published>,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.
     pub failures: Counter,
 }
 
-impl Default for InstanceFigures {
-    fn default() -> Self {
-        let state = Mutex::new(InstanceState::InStep { next: Index(1) });
-        Self {
-            state,
-            problem: Mutex::default(),
-            findings: Mutex::default(),
-            missing_entry: Mutex::default(),
-            address: Mutex::default(),
-            version: Mutex::default(),
-            late_slot: Mutex::default(),
-            calls: Counter::default(),
-            failures: Counter::default(),
-        }
-    }
+#[derive(Debug, Default)]
+struct Published {
+    state: InstanceState,
+    problem: Option<InstanceProblem>,
+    /// How the instance's replay differs from the log.
+    findings: Option<ReplayFindings>,
+    /// The entry whose request the replay needs and the log lacks.
+    missing_entry: Option<Index>,
+    /// The URL of the program, if this replica runs it.
+    address: Option<String>,
+    /// The version of that program.
+    version: Option<Digest>,
+    /// The last slot in which a read timed out without harm to the instance.
+    late_slot: Option<Slot>,
 }
 
 impl InstanceFigures {
     /// Returns the instance's state.
     pub fn standing(&self) -> InstanceState {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.published).state
     }
 
     /// Returns why the instance is out of step, if it is.
     pub fn trouble(&self) -> Option<InstanceProblem> {
-        let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let problem = lock(&self.published).problem.clone();
         // Findings have more detail than the failed attempt, and an acceptance clears them.
         problem.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
             self.findings()
@@ -105,81 +99,81 @@ impl InstanceFigures {
 
     /// Returns how the replay differs from the log, until that is accepted or a replay matches.
     pub(super) fn findings(&self) -> Option<ReplayFindings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.published).findings.clone()
     }
 
     /// Returns the entry that the replay cannot get past. A later checkpoint would replace it.
     pub fn blocked_at(&self) -> Option<Index> {
         let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
-        stopped.max(*self.missing_entry.lock().unwrap_or_else(PoisonError::into_inner))
+        stopped.max(lock(&self.published).missing_entry)
     }
 
     pub(super) fn publish_missing(&self, entry: Index) {
-        *self.missing_entry.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
+        lock(&self.published).missing_entry = Some(entry);
     }
 
     pub(super) fn has_findings(&self) -> bool {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        lock(&self.published).findings.is_some()
     }
 
     /// Publishes findings. They replace the reason for which the replay began.
     pub(super) fn publish_findings(&self, findings: Option<ReplayFindings>) {
+        let mut published = lock(&self.published);
         if findings.is_some() {
-            *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            published.problem = None;
         }
-        *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
+        published.findings = findings;
     }
 
     /// Returns the last slot in which a read timed out and the instance stayed in step. The request
     /// was at fault then, not the instance.
     pub fn late(&self) -> Option<Slot> {
-        *self.late_slot.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.published).late_slot
     }
 
     pub(super) fn publish_late(&self, slot: Slot) {
-        *self.late_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(slot);
+        lock(&self.published).late_slot = Some(slot);
     }
 
     /// Returns the URL of the program that this replica runs, once it listens.
     pub fn address(&self) -> Option<String> {
-        self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.published).address.clone()
     }
 
     pub(super) fn publish_address(&self, endpoint: &Endpoint) {
-        let address = Some(format!("http://{}", endpoint.authority()));
-        *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        lock(&self.published).address = Some(format!("http://{}", endpoint.authority()));
     }
 
     /// Returns the version of the program that this replica runs or is about to run.
     pub fn version(&self) -> Option<Digest> {
-        *self.version.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.published).version
     }
 
     /// Publishes which version is to run. A change clears the problem of the previous version.
     pub(super) fn publish_version(&self, version: Option<Digest>) {
-        let mut published = self.version.lock().unwrap_or_else(PoisonError::into_inner);
-        if *published != version {
-            *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        let mut published = lock(&self.published);
+        if published.version != version {
+            published.problem = None;
         }
-        *published = version;
+        published.version = version;
     }
 
     /// Publishes why the instance is out of step. With `is_final`, an earlier reason stays, because
     /// later ones only follow from it.
     pub(super) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
-        let mut published = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
-        if !is_final || published.is_none() {
-            *published = Some(problem);
+        let mut published = lock(&self.published);
+        if !is_final || published.problem.is_none() {
+            published.problem = Some(problem);
         }
     }
 
     /// Publishes the instance's state. Returns whether the name of the state changed.
     pub(super) fn publish_state(&self, state: InstanceState) -> bool {
-        let mut published = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = published.word() != state.word();
-        *published = state;
+        let mut published = lock(&self.published);
+        let changed = published.state.word() != state.word();
+        published.state = state;
         if matches!(state, InstanceState::InStep { .. }) {
-            *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            published.problem = None;
         }
         changed
     }

@@ -35,17 +35,15 @@ mod sandbox;
 pub mod states;
 pub mod versions;
 
+pub use descendants::parent_of;
+pub(crate) use files::remove_all;
 pub use files::{FilesError, copy_files};
-pub use guard::run_program;
+pub use guard::{guarded, run_program};
+pub use output::Output;
 pub use port::Port;
 pub use readiness::Readiness;
-pub use sandbox::{Allowance, Exceptions, POSTGRES_SOCKETS, port_range};
+pub use sandbox::{Allowance, Exceptions, Kernel, POSTGRES_SOCKETS, port_range};
 pub use versions::InheritedFiles;
-
-pub use descendants::parent_of;
-pub use guard::guarded;
-pub use output::Output;
-pub use sandbox::Kernel;
 
 use super::agreed::{Agreed, AgreedError, PreparedCommand};
 use file_times::FileTimes;
@@ -205,10 +203,9 @@ pub enum ProgramError {
 }
 
 fn quote_output(output: &str) -> String {
-    if output.is_empty() {
-        " (no output)".to_owned()
-    } else {
-        format!("; its last output:\n{output}")
+    match output {
+        "" => " (no output)".to_owned(),
+        _ => format!("; its last output:\n{output}"),
     }
 }
 
@@ -325,7 +322,9 @@ impl Program {
         running.lifeline = None;
         let _ = timeout(limit, running.guard.wait()).await;
         // This kills a guard that hangs. The sandbox's init then stops the program.
-        running.kill();
+        if let Some(group) = running.group {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 
     fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {
@@ -334,11 +333,8 @@ impl Program {
 
     fn spawn(&self, prepared: &PreparedCommand, claimed: Port) -> io::Result<RunningProgram> {
         let (plan, port) = (&self.plan, claimed.number());
-        let work = files::work(&plan.home);
-        let job = GuardedJob {
-            line: plan.expand(&prepared.command, port),
-            lock: files::lock(&plan.home),
-        };
+        let line = plan.expand(&prepared.command, port);
+        let job = GuardedJob { line, lock: files::lock(&plan.home) };
         let role = ProcessRole::Guard(job, Sandbox::of(plan, port)?);
         let start = plan.agreed.as_ref().map(Agreed::start_time);
         let file_times = FileTimes::watch(&plan.home, start);
@@ -351,7 +347,7 @@ impl Program {
             .envs(environment::variables(&plan.home, port))
             .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
-            .current_dir(&work)
+            .current_dir(files::work(&plan.home))
             .stdout(writer.try_clone()?)
             .stderr(writer)
             .process_group(0)
@@ -415,13 +411,6 @@ impl Program {
 impl RunningProgram {
     fn exit_error(&self) -> ProgramError {
         ProgramError::Ended { command: self.command.clone(), output: self.output.all_last_words() }
-    }
-
-    /// Kills whatever is left of the guard's group.
-    fn kill(&self) {
-        if let Some(group) = self.group {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
     }
 }
 

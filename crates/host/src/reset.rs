@@ -1,6 +1,8 @@
 //! Resets an instance to its initial state.
 
-use super::{connection::post, program::ProgramPlan, state_loss::StateLoss};
+use super::{connection::send, program::ProgramPlan, state_loss::StateLoss};
+use bytes::Bytes;
+use http::Method;
 use quorate_client::Url;
 use std::{path::PathBuf, process::Stdio, time::Duration};
 use tokio::{process::Command, time::timeout};
@@ -39,7 +41,8 @@ async fn run(reset: &Reset) -> Result<(), String> {
         // Starting the program resets it.
         Reset::Program(_) => Ok(()),
         Reset::Url(url) => {
-            let status = post(url).await.map_err(|error| error.to_string())?;
+            let sent = send(Method::POST, url, "", Bytes::new()).await;
+            let status = sent.map_err(|error| error.to_string())?.1.status();
             if status.is_success() { Ok(()) } else { Err(format!("{url} answered {status}")) }
         }
         Reset::Command { argv, folder } => {

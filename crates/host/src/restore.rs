@@ -2,6 +2,7 @@
 //! replaying every later request of the log in order.
 
 use super::{
+    FIRST_INDEX,
     crashing_requests::CrashingRequests,
     history::{Past, is_read_only},
     holdback::Holdback,
@@ -29,9 +30,6 @@ use tracing::{debug, info, warn};
 
 /// How long a crashed process may take to exit after its connections broke.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// The position of the first request. Entry 0 is genesis.
-const FIRST_INDEX: Index = Index(1);
 
 /// Tracks a service instance's state and restores it from the log.
 pub(super) struct Restorer<D> {
@@ -63,13 +61,6 @@ pub(super) struct Restorer<D> {
     holdback: Holdback,
     /// Whether the instance itself caused the last loss, and not a request.
     failed_by_itself: bool,
-}
-
-/// Whether a request is executed for a waiting client, or replayed from the log.
-#[derive(Clone, Copy)]
-enum Execution {
-    Live,
-    Replay,
 }
 
 /// The state from which an instance replays requests of the log.
@@ -142,9 +133,7 @@ impl<D: Disk> Restorer<D> {
         if self.program.is_some() {
             self.mark_lost(&StateLoss::NotStarted);
         }
-        if let Some(snapshots) =
-            self.snapshots.as_mut().filter(|snapshots| snapshots.has_snapshot())
-        {
+        if let Some(snapshots) = self.snapshots.as_mut().filter(|it| it.has_snapshot()) {
             snapshots.discard("the replica's log is empty");
         }
     }
@@ -216,11 +205,8 @@ impl<D: Disk> Restorer<D> {
     pub(super) fn misses_request(&mut self) -> bool {
         // With a version schedule, `scan` skips the entries that are not requests.
         while self.schedule.is_none() && self.next < self.history.end() {
-            match self
-                .history
-                .item(self.next)
-                .and_then(|item| self.history.call_at(self.next, &item))
-            {
+            let item = self.history.item(self.next);
+            match item.and_then(|item| self.history.call_at(self.next, &item)) {
                 Ok(None) => self.next = self.next.next(),
                 _ => return true,
             }
@@ -233,11 +219,7 @@ impl<D: Disk> Restorer<D> {
     /// Returns whether the program must switch versions or take a checkpoint now. The log announces
     /// a new version in entries that no instance executes.
     pub(super) fn is_switch_due(&mut self) -> bool {
-        if self.is_lost {
-            return false;
-        }
-        let scanned = self.scan();
-        scanned.inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
+        !self.is_lost && self.scan().inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
     }
 
     /// Returns whether a lost instance can try another version than in the last attempt.
@@ -346,20 +328,13 @@ impl<D: Disk> Restorer<D> {
 
     /// Handles a failed call or a failed attempt to catch up.
     pub(super) fn fail(&mut self, loss: &StateLoss) {
-        if self.is_lost || self.makes_state_unknown(loss) {
+        // An unreachable instance that has executed nothing is still in its initial state.
+        let is_unsent = matches!(loss, StateLoss::Call { error: NoAnswer::Unreachable(_), .. });
+        if self.is_lost || self.has_executed || !is_unsent {
             self.mark_lost(loss);
         } else {
             let code = loss.code();
             warn!(reason = %loss, code, "the instance of the service has missed requests");
-        }
-    }
-
-    /// Returns whether a failure makes the instance's state unknown. An unreachable instance that
-    /// has executed nothing is still in its initial state.
-    fn makes_state_unknown(&self, loss: &StateLoss) -> bool {
-        match loss {
-            StateLoss::Call { error, .. } => self.has_executed || error.may_have_arrived(),
-            _ => true,
         }
     }
 
@@ -398,11 +373,7 @@ impl<D: Disk> Restorer<D> {
     /// the log, or differs in a way that a quorum of operators has accepted.
     async fn catch_up_in_version(&mut self) -> Result<(), StateLoss> {
         let was_lost = self.is_lost;
-        let origin = match was_lost {
-            false => self.replay_origin,
-            true if self.restore_base().await? => ReplayOrigin::Snapshot,
-            true => ReplayOrigin::Reset,
-        };
+        let origin = if was_lost { self.restore_base().await? } else { self.replay_origin };
         self.served = None;
         let from = self.next.0;
         if let Some((difference, logged)) = self.next_difference(origin).await? {
@@ -467,7 +438,7 @@ impl<D: Disk> Restorer<D> {
                 return Ok(None);
             }
         }
-        let mut difference = match self.execute(call, Execution::Replay).await {
+        let mut difference = match self.execute(call, REPLAY_TIMEOUT_FACTOR).await {
             Ok(answer) => match departure(&self.history.rules, answer, logged) {
                 Some(answer) => Difference::between(index, logged, &answer),
                 None => return Ok(None),
@@ -535,8 +506,10 @@ impl<D: Disk> Restorer<D> {
     ) -> StateLoss {
         match (origin, &mut self.snapshots) {
             (ReplayOrigin::Lagging, _) => return StateLoss::DiffersAfterLag(Box::new(first)),
-            (ReplayOrigin::Snapshot, _) if self.reset.is_some() => {
-                return self.discard_snapshot(first.entry);
+            (ReplayOrigin::Snapshot, Some(snapshots)) if self.reset.is_some() => {
+                let loss = StateLoss::SnapshotDiffers(first.entry);
+                snapshots.discard(&loss.to_string());
+                return loss;
             }
             // There is no other way to restore, and operators may yet accept the difference.
             (ReplayOrigin::Snapshot, Some(snapshots)) => snapshots.reset_attempts(),
@@ -562,27 +535,18 @@ impl<D: Disk> Restorer<D> {
         loss
     }
 
-    /// Discards a snapshot whose state does not match the log.
-    fn discard_snapshot(&mut self, index: Index) -> StateLoss {
-        let loss = StateLoss::SnapshotDiffers(index);
-        if let Some(snapshots) = &mut self.snapshots {
-            snapshots.discard(&loss.to_string());
-        }
-        loss
-    }
-
-    /// Loads the instance's snapshot, or else resets it. Returns whether it loaded the snapshot.
-    async fn restore_base(&mut self) -> Result<bool, StateLoss> {
+    /// Loads the instance's snapshot, or else resets it. Returns which of the two it did.
+    async fn restore_base(&mut self) -> Result<ReplayOrigin, StateLoss> {
         self.instance.disconnect();
         self.review.begin_attempt(&self.history).await;
         // If another process listens at the first call, it lacks the state that is loaded now.
         let listeners = if self.program.is_none() { self.instance.listeners() } else { None };
         if let Some(snapshots) = &mut self.snapshots
-            && let Some(next) = snapshots.load_into_instance(self.history.end()).await?
+            && let Some(next) = snapshots.load(self.history.end()).await?
         {
             (self.is_lost, self.has_executed, self.next) = (false, true, next);
             self.listeners = listeners;
-            return Ok(true);
+            return Ok(ReplayOrigin::Snapshot);
         }
         let Some(reset) = &self.reset else {
             return Err(StateLoss::Reset("no reset is configured".to_owned()));
@@ -603,7 +567,7 @@ impl<D: Disk> Restorer<D> {
         }
         (self.is_lost, self.has_executed, self.next) = (false, false, next);
         self.listeners = None;
-        Ok(false)
+        Ok(ReplayOrigin::Reset)
     }
 
     /// Returns whether to take a snapshot now. The instance must be in step, and everything that it
@@ -635,6 +599,8 @@ impl<D: Disk> Restorer<D> {
         let mut answers = Vec::with_capacity(calls.len());
         let end = calls.last().map_or(self.next, |call| call.index.next());
         let mut served = ServedSlot { slot, answers: Vec::new(), calls: calls.len(), end };
+        let factor = if self.layer2.is_some() { LAYER2_TIMEOUT_FACTOR } else { 1 };
+        let bytes_max = slot_bytes_max(self.history.rules.version);
         let mut bytes = 0_usize;
         for call in calls {
             // The instance has already replayed this request from the log.
@@ -650,7 +616,7 @@ impl<D: Disk> Restorer<D> {
                 self.next = call.index.next();
                 continue;
             }
-            match self.execute(call, Execution::Live).await {
+            match self.execute(call, factor).await {
                 // The request is a read, so the instance's state is the same with and without it.
                 Err(late) if self.is_harmless(call, &late) => {
                     debug!(reason = %late, code = late.code(), "the instance may finish late");
@@ -661,8 +627,7 @@ impl<D: Disk> Restorer<D> {
                 }
                 Ok(mut answer) => {
                     bytes = bytes.saturating_add(answer.body.len());
-                    if bytes > slot_bytes_max(self.history.rules.version) && !answer.body.is_empty()
-                    {
+                    if bytes > bytes_max && !answer.body.is_empty() {
                         answer.body = self.instance.too_long_body();
                     }
                     served.answers.push((call.index, answer.clone()));
@@ -695,7 +660,8 @@ impl<D: Disk> Restorer<D> {
         self.has_executed && known.is_some_and(|known| known != listeners)
     }
 
-    async fn execute(&mut self, call: &Call, execution: Execution) -> Result<Response, StateLoss> {
+    /// Sends a call to the instance. `factor` multiplies the call timeout.
+    async fn execute(&mut self, call: &Call, factor: u32) -> Result<Response, StateLoss> {
         if let Some(exit) = self.program.as_mut().and_then(Program::try_wait) {
             return Err(StateLoss::Program(exit));
         }
@@ -706,20 +672,14 @@ impl<D: Disk> Restorer<D> {
         if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
             program.begin(call.time);
         }
-        let result = match (&mut self.layer2, execution) {
-            (None, Execution::Live) => self.instance.call(call).await,
-            (None, Execution::Replay) => self.instance.replay(call).await,
-            (Some(layer2), _) => {
+        let result = match &mut self.layer2 {
+            None => self.instance.call_scaled(call, factor).await,
+            Some(layer2) => {
                 self.has_executed = true;
                 for index in layer2.missed(call.index.min(self.history.end())) {
                     self.history.item(index)?.exchange.iter().for_each(|it| layer2.pass(it));
                 }
-                let timeout_factor = if matches!(execution, Execution::Live) {
-                    LAYER2_TIMEOUT_FACTOR
-                } else {
-                    REPLAY_TIMEOUT_FACTOR
-                };
-                layer2.call(call, (&mut self.instance, self.program.as_mut()), timeout_factor).await
+                layer2.call(call, (&mut self.instance, self.program.as_mut()), factor).await
             }
         };
         match result {

@@ -1,16 +1,15 @@
 //! Takes snapshots of the instance's state, and loads them back into it.
 //!
 //! Only the instance vouches for a snapshot. So a snapshot never goes to another replica, and a
-//! loaded one is trusted only after the instance has replayed the rest of the log with the agreed
-//! answers.
+//! loaded one is trusted only after the rest of the log has been replayed with the agreed answers.
 
 use super::{
-    connection::{fetch, put},
+    connection::{Fetched, fetch, send},
     instance::NoAnswer,
     snapshot_store::{Snapshot, SnapshotStore},
     state_loss::StateLoss,
 };
-use http::StatusCode;
+use http::{Method, StatusCode};
 use quorate_client::Url;
 use quorate_ledger::{Disk, Owner};
 use quorate_types::Index;
@@ -79,23 +78,18 @@ impl<D: Disk> Saves<D> {
     /// Fetches the state of an instance that has executed everything before `next`.
     pub(super) async fn fetch(&mut self, next: Index) -> Option<Snapshot> {
         let bytes_max = self.plan.bytes_max;
-        let fetched = timeout(SAVE_TIMEOUT, fetch(&self.plan.save, bytes_max))
-            .await
-            .unwrap_or(Err(NoAnswer::TimedOut(SAVE_TIMEOUT)));
+        let fetched = within(SAVE_TIMEOUT, fetch(&self.plan.save, bytes_max)).await;
         // An instance that is not up yet is asked again soon.
         let is_up = !matches!(fetched, Err(NoAnswer::Unreachable(_)));
         self.tried = if is_up { Some(next) } else { self.tried };
         let reason = match fetched {
-            Ok(fetched) if fetched.status != StatusCode::OK => {
-                format!("it answered {}", fetched.status)
+            Ok(Fetched { status: StatusCode::OK, content_type, body: Some(state) }) => {
+                return Some(Snapshot { next, content_type, state });
             }
-            Ok(fetched) => match fetched.body {
-                Some(state) => {
-                    let content_type = fetched.content_type;
-                    return Some(Snapshot { next, content_type, state });
-                }
-                None => format!("the state has more than {bytes_max} bytes"),
-            },
+            Ok(Fetched { status: StatusCode::OK, .. }) => {
+                format!("the state exceeds {bytes_max} bytes")
+            }
+            Ok(Fetched { status, .. }) => format!("it answered {status}"),
             Err(error) => error.to_string(),
         };
         warn!(reason, code = "copy-snapshot-failed", "the instance's state was not saved");
@@ -120,10 +114,7 @@ impl<D: Disk> Saves<D> {
     ///
     /// # Errors
     /// [`StateLoss`] if loading should be retried.
-    pub(super) async fn load_into_instance(
-        &mut self,
-        log_end: Index,
-    ) -> Result<Option<Index>, StateLoss> {
+    pub(super) async fn load(&mut self, log_end: Index) -> Result<Option<Index>, StateLoss> {
         if self.attempts >= ATTEMPTS_MAX {
             self.discard("it did not bring the instance in step");
         }
@@ -133,9 +124,8 @@ impl<D: Disk> Saves<D> {
             let reason = format!("it ends before the snapshot at entry {}", next.0);
             return Err(StateLoss::Log(reason));
         }
-        let result = timeout(LOAD_TIMEOUT, put(&self.plan.load, &content_type, state))
-            .await
-            .unwrap_or(Err(NoAnswer::TimedOut(LOAD_TIMEOUT)));
+        let sent = within(LOAD_TIMEOUT, send(Method::PUT, &self.plan.load, &content_type, state));
+        let result = sent.await.map(|(_, response)| response.status());
         let failed = |reason: String| Err(StateLoss::Load(reason));
         match result {
             Ok(status) if status.is_success() => {
@@ -171,12 +161,13 @@ impl<D: Disk> Saves<D> {
     }
 
     fn read(&mut self) -> Option<Snapshot> {
-        match self.store.load() {
-            Ok(snapshot) => snapshot,
-            Err(error) => {
-                self.discard(&error.to_string());
-                None
-            }
-        }
+        self.store.load().inspect_err(|error| self.discard(&error.to_string())).ok()?
     }
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, NoAnswer>>,
+) -> Result<T, NoAnswer> {
+    timeout(limit, call).await.unwrap_or(Err(NoAnswer::TimedOut(limit)))
 }

@@ -9,9 +9,11 @@
 //! entries, at the end of that slot, it switches to its own version.
 
 use super::{
+    FIRST_INDEX,
     history::Past,
     program::{
-        FilesError, Program, ProgramError, ProgramPlan, versions::StartPoint, versions::Versions,
+        FilesError, Program, ProgramError, ProgramPlan,
+        versions::{StartPoint, Versions},
     },
     state_loss::StateLoss,
 };
@@ -28,7 +30,7 @@ pub(super) struct VersionSchedule {
     plan: ProgramPlan,
     versions: Versions,
     /// The point from which the instance was started.
-    start_point: Option<StartPoint>,
+    start: Option<StartPoint>,
     /// Every entry before this one has been scanned.
     scanned: Index,
     /// The version that the slot being scanned has approved.
@@ -41,12 +43,12 @@ impl VersionSchedule {
     pub(super) fn new(plan: ProgramPlan) -> Self {
         let versions = Versions::beside(&plan.home);
         versions.remove_unfinished();
-        Self { plan, versions, start_point: None, scanned: Index(1), decided: None, due: None }
+        Self { plan, versions, start: None, scanned: FIRST_INDEX, decided: None, due: None }
     }
 
     /// Returns the version that the instance runs.
     pub(super) fn version(&self) -> Option<Digest> {
-        self.start_point.as_ref().map(|start_point| start_point.version)
+        self.start.as_ref().map(|start| start.version)
     }
 
     /// Returns the first entry that has not been scanned.
@@ -66,14 +68,13 @@ impl VersionSchedule {
 
     /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
-        let since = self.start_point.as_ref().map_or(Index(1), |start_point| start_point.next);
+        let since = self.start.as_ref().map_or(FIRST_INDEX, |start| start.next);
         let period = |at: Index| self.plan.checkpoint_entries.map(|every| at.0 / every.max(1));
         period(at) > period(since)
     }
 
-    /// Skips an entry that the instance executes before it is in the log. Such an entry approves no
-    /// version. It is not skipped if a checkpoint is due, because only the log shows the slot's
-    /// end.
+    /// Skips an entry that the instance executes before it is logged. Such an entry approves no
+    /// version. It is not skipped if a checkpoint is due, as only the log shows the slot's end.
     pub(super) fn skip(&mut self, index: Index) {
         let is_due = self.is_checkpoint(index.next());
         if index == self.scanned && self.decided.is_none() && !is_due {
@@ -108,43 +109,40 @@ impl VersionSchedule {
         Ok(())
     }
 
-    /// Returns the program of the newest version that the log reaches, without starting it. A
-    /// version that was replaced before it executed anything is skipped, so a broken one cannot
-    /// block the next.
+    /// Returns the program of the newest version that the log reaches. A version that was replaced
+    /// before it executed anything is skipped, so a broken one cannot block the next.
     pub(super) async fn start<D: Disk>(&mut self, history: &Past<D>) -> Result<Program, StateLoss> {
         (self.decided, self.due) = (None, None);
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
-        let start_point = run_blocking(move || versions.start_point(&plan)).await?;
-        self.scanned = start_point.next;
-        if start_point.next > history.end() && start_point.next > Index(1) {
+        let start = run_blocking(move || versions.start_point(&plan)).await?;
+        self.scanned = start.next;
+        if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
-            let reason = format!("it ends before the kept state at entry {}", start_point.next);
+            let reason = format!("it ends before the kept state at entry {}", start.next);
             return Err(StateLoss::Log(reason));
         }
-        self.start_point = Some(start_point);
+        self.start = Some(start);
         self.scan_ahead(history)?;
         while self.is_switch_due() {
             self.switch(false).await?;
             self.scan_ahead(history)?;
         }
-        let start_point = self.start_point.as_ref().ok_or(StateLoss::NotStarted)?;
-        let plan = self.versions.plan(start_point, &self.plan);
-        plan.map(Program::new).ok_or(StateLoss::MissingVersion(start_point.version))
+        let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
+        let plan = self.versions.plan(start, &self.plan);
+        plan.map(Program::new).ok_or(StateLoss::MissingVersion(start.version))
     }
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the
     /// program has executed a request.
     pub(super) async fn switch(&mut self, has_executed: bool) -> Result<(), StateLoss> {
-        let (Some(start_point), Some((version, time))) =
-            (self.start_point.clone(), self.due.take())
-        else {
+        let (Some(start), Some((version, time))) = (self.start.clone(), self.due.take()) else {
             return Ok(());
         };
         let (versions, home, at) = (self.versions.clone(), self.plan.home.clone(), self.scanned);
-        run_blocking(move || versions.switch(&home, &start_point, has_executed, at, time, version))
+        run_blocking(move || versions.switch(&home, &start, has_executed, at, time, version))
             .await?;
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
-        self.start_point = Some(run_blocking(move || versions.start_point(&plan)).await?);
+        self.start = Some(run_blocking(move || versions.start_point(&plan)).await?);
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use quorate_types::{Call, Response, Slot};
 use std::{io, sync::Arc, thread, time::Duration};
 use tokio::{
     runtime::Builder,
-    sync::mpsc::{self, Sender, error::TrySendError},
+    sync::mpsc::{self, Sender},
     time::{Instant, timeout_at},
 };
 use tracing::warn;
@@ -65,28 +65,18 @@ impl Host {
     pub fn start<D: Disk>(parts: Parts<D>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, receiver) = mpsc::channel(WORK_MAX);
-        let Parts {
-            instance,
-            layer2,
-            past: history,
-            reset,
-            saves: snapshots,
-            review,
-            fresh: is_at_genesis,
-            answered: on_answers,
-        } = parts;
         let metrics = Arc::new(InstanceFigures::default());
-        let queue = CallQueue::new(receiver, Arc::clone(&on_answers));
+        let queue = CallQueue::new(receiver, Arc::clone(&parts.answered));
         let mut restorer = Restorer::new(
-            instance,
-            layer2,
-            history,
-            reset,
-            snapshots,
-            review,
+            parts.instance,
+            parts.layer2,
+            parts.past,
+            parts.reset,
+            parts.saves,
+            parts.review,
             Arc::clone(&metrics),
         );
-        if is_at_genesis {
+        if parts.fresh {
             restorer.begin_at_genesis();
         } else {
             restorer.mark_lost(&StateLoss::ReplicaRestarted);
@@ -94,7 +84,7 @@ impl Host {
         let backoff = RestoreBackoff::default();
         let worker = Worker { queue, restorer, backoff, metrics: Arc::clone(&metrics) };
         thread::Builder::new().name("copy".into()).spawn(move || runtime.block_on(worker.run()))?;
-        Ok(Self { work, on_answers, metrics })
+        Ok(Self { work, on_answers: parts.answered, metrics })
     }
 
     /// Queues a slot's calls for the instance. If the queue is full, they get no answers.
@@ -104,13 +94,9 @@ impl Host {
         if recorded.iter().all(Option::is_some) {
             return (self.on_answers)(slot, recorded);
         }
-        match self.work.try_send(Work::Call { slot, calls }) {
-            Ok(()) => {}
-            Err(TrySendError::Full(work) | TrySendError::Closed(work)) => {
-                if let Work::Call { slot, calls } = work {
-                    (self.on_answers)(slot, vec![None; calls.len()]);
-                }
-            }
+        let count = calls.len();
+        if self.work.try_send(Work::Call { slot, calls }).is_err() {
+            (self.on_answers)(slot, vec![None; count]);
         }
     }
 
@@ -253,11 +239,8 @@ impl<D: Disk> Worker<D> {
                 pause = PAUSE_MIN;
             }
             self.pause(pause).await?;
-            pause = (pause * 2).min(if loss.is_waiting_for_secret() {
-                SECRET_PAUSE_MAX
-            } else {
-                PAUSE_MAX
-            });
+            let longest = if loss.is_waiting_for_secret() { SECRET_PAUSE_MAX } else { PAUSE_MAX };
+            pause = (pause * 2).min(longest);
         }
         if was_lost {
             self.backoff.restored = Some(Instant::now());

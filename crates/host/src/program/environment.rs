@@ -32,7 +32,7 @@ const FIXED: &[(&str, &str)] = &[
 ];
 
 /// The variables that locate installed tools. They are copied from the replica's environment.
-const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
+pub(super) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
 /// The search path if the replica has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";

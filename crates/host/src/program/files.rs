@@ -73,48 +73,37 @@ impl FilesError {
         }
     }
 
-    pub(super) fn system(path: &Path, error: &io::Error) -> Self {
-        Self::System { path: path.to_owned(), reason: error.to_string() }
-    }
-
     /// Returns a function that adds this path to an I/O error.
-    pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
+    pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_owned();
-        move |error| Self::system(&path, &error)
+        move |error| Self::System { path: path.clone(), reason: error.to_string() }
     }
 }
 
-/// Returns the program's working directory.
 pub(super) fn work(home: &Path) -> PathBuf {
     home.join("work")
 }
 
-/// Returns the program's `$HOME`.
 pub(super) fn user_home(home: &Path) -> PathBuf {
     home.join("home")
 }
 
-/// Returns the program's `$TMPDIR`.
 pub(super) fn temporary(home: &Path) -> PathBuf {
     home.join("tmp")
 }
 
-/// Returns the folder that replaces the shared temporary folders in the sandbox.
 pub(super) fn private(home: &Path) -> PathBuf {
     home.join("private")
 }
 
-/// Returns the folder of the modules for agreed time and randomness.
 pub(super) fn agreed(home: &Path) -> PathBuf {
     home.join("agreed")
 }
 
-/// Returns the file with the program's output.
 pub(super) fn log(home: &Path) -> PathBuf {
     home.join("output.log")
 }
 
-/// Returns the file that is locked while the program runs.
 pub(super) fn lock(home: &Path) -> PathBuf {
     home.join("lock")
 }
@@ -131,23 +120,24 @@ pub(super) fn recreate(
     files: Option<&Path>,
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
-    let create =
-        |path: &Path| fs::create_dir_all(path).map_err(|error| FilesError::system(path, &error));
-    create(home)?;
+    fs::create_dir_all(home).map_err(FilesError::at(home))?;
     wait_for_previous(home)?;
     for folder in writable(home).into_iter().chain([private(home)]) {
-        let removed = fs::remove_dir_all(&folder).or_else(|_| {
+        let removed = remove_all(&folder).or_else(|_| {
             restore_folder_permissions(&folder);
-            fs::remove_dir_all(&folder)
+            remove_all(&folder)
         });
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(FilesError::system(&folder, &error));
-            }
-            _ => create(&folder)?,
-        }
+        removed.and_then(|()| fs::create_dir_all(&folder)).map_err(FilesError::at(&folder))?;
     }
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
+}
+
+/// Removes a folder with everything in it, if it exists.
+pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Waits until the previous run has exited. The guard of a killed replica needs a moment.
@@ -156,7 +146,7 @@ pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
     restore_permissions(home, 0o700);
     restore_permissions(&path, 0o600);
     restore_permissions(&log(home), 0o600);
-    let file = File::create(&path).map_err(|error| FilesError::system(&path, &error))?;
+    let file = File::create(&path).map_err(FilesError::at(&path))?;
     let deadline = Instant::now() + PREVIOUS_EXIT_TIMEOUT;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         if Instant::now() >= deadline {
@@ -170,9 +160,8 @@ pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
 /// Restores the owner's permissions. A program that removed them could never start again.
 fn restore_permissions(path: &Path, required: u32) {
     let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
-    if let Some(mode) =
-        metadata.map(|it| it.permissions().mode()).filter(|it| it & required != required)
-    {
+    let mode = metadata.map(|it| it.permissions().mode());
+    if let Some(mode) = mode.filter(|mode| mode & required != required) {
         // If this fails, the next operation on the path reports the error.
         let _ = fs::set_permissions(path, Permissions::from_mode(mode | required));
     }
@@ -200,19 +189,15 @@ pub fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
 
 /// Like [`copy_files`], and sets the modification times to `time` if it is given.
 pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(), FilesError> {
-    let error_at = |path: &Path| {
-        let path = path.to_owned();
-        move |error: io::Error| FilesError::system(&path, &error)
-    };
-    let from = from.canonicalize().map_err(error_at(from))?;
+    let from = from.canonicalize().map_err(FilesError::at(from))?;
     let (mut files, mut bytes) = (0_usize, 0_u64);
     let mut folders = vec![(from.clone(), to.to_owned())];
     let mut created = vec![to.to_owned()];
     while let Some((source, target)) = folders.pop() {
-        for entry in fs::read_dir(&source).map_err(error_at(&source))? {
-            let entry = entry.map_err(error_at(&source))?;
+        for entry in fs::read_dir(&source).map_err(FilesError::at(&source))? {
+            let entry = entry.map_err(FilesError::at(&source))?;
             let (path, copy) = (entry.path(), target.join(entry.file_name()));
-            let metadata = path.symlink_metadata().map_err(error_at(&path))?;
+            let metadata = path.symlink_metadata().map_err(FilesError::at(&path))?;
             files += 1;
             if metadata.is_file() {
                 bytes = bytes.saturating_add(metadata.len());
@@ -221,24 +206,26 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
                 return Err(FilesError::TooLarge(from));
             }
             if metadata.is_symlink() {
-                copy_link(&from, &path, &copy).map_err(error_at(&path))?;
+                copy_link(&from, &path, &copy).map_err(FilesError::at(&path))?;
             } else if metadata.is_dir() && is_linked(&path) {
-                symlink(&path, &copy).map_err(error_at(&copy))?;
+                symlink(&path, &copy).map_err(FilesError::at(&copy))?;
             } else if metadata.is_dir() && !path.join(REPLICA_MARKER).exists() {
-                fs::create_dir_all(&copy).map_err(error_at(&copy))?;
+                fs::create_dir_all(&copy).map_err(FilesError::at(&copy))?;
                 created.push(copy.clone());
                 folders.push((path, copy));
             } else if metadata.is_file() {
-                fs::copy(&path, &copy).map_err(error_at(&path))?;
+                fs::copy(&path, &copy).map_err(FilesError::at(&path))?;
                 let time = time.filter(|_| !is_python(&path));
                 let time = time.map_or_else(|| metadata.modified(), Ok);
-                time.and_then(|time| set_time(&copy, time)).map_err(error_at(&copy))?;
+                time.and_then(|time| set_time(&copy, time)).map_err(FilesError::at(&copy))?;
             }
         }
     }
     // Folders come last, because creating a file changes its folder's time.
     if let Some(time) = time {
-        created.iter().try_for_each(|folder| set_time(folder, time).map_err(error_at(folder)))?;
+        created
+            .iter()
+            .try_for_each(|folder| set_time(folder, time).map_err(FilesError::at(folder)))?;
     }
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! Keeps the end of a program's output, in a file and in memory.
 
 use super::readiness::TextSearch;
+use crate::lock;
 use std::{
     collections::VecDeque,
     fs::{self, File},
     io::{self, PipeReader, Read as _, Write as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     thread::{self, JoinHandle, sleep},
     time::{Duration, Instant},
 };
@@ -51,7 +52,7 @@ impl Output {
             // Reading continues if the file fails, because a full pipe would block the program.
             while let Ok(length @ 1..) = pipe.read(&mut bytes) {
                 let read = bytes.get(..length).unwrap_or_default();
-                shared.lock().unwrap_or_else(PoisonError::into_inner).push(read);
+                lock(&shared).push(read);
                 file.write(read);
             }
         })?;
@@ -60,12 +61,12 @@ impl Output {
 
     /// Returns whether the output has contained the text.
     pub(super) fn has_found_text(&self) -> bool {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner).search.has_found()
+        lock(&self.tail).search.has_found()
     }
 
     /// Returns the last lines so far.
     pub fn last_words(&self) -> String {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner).text()
+        lock(&self.tail).text()
     }
 
     /// Returns the last lines of a program that has exited, after waiting briefly for the rest.
@@ -93,10 +94,8 @@ impl OutputTail {
             if !self.is_line_open {
                 self.lines.push_back(Vec::new());
             }
-            let (text, is_complete) = match part.strip_suffix(b"\n") {
-                Some(text) => (text, true),
-                None => (part, false),
-            };
+            let text = part.strip_suffix(b"\n").unwrap_or(part);
+            let is_complete = text.len() < part.len();
             if let Some(line) = self.lines.back_mut() {
                 let length = LINE_BYTES_MAX.saturating_sub(line.len()).min(text.len());
                 line.extend_from_slice(text.get(..length).unwrap_or_default());

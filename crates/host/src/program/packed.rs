@@ -54,10 +54,8 @@ pub(super) fn pack(
     to: &Path,
 ) -> Result<Digest, FilesError> {
     let to_error = FilesError::at(folder);
-    let mut out = HashingWriter {
-        to: BufWriter::new(File::create(to).map_err(&to_error)?),
-        hash: Sha256::new(),
-    };
+    let to = BufWriter::new(File::create(to).map_err(&to_error)?);
+    let mut out = HashingWriter { to, hash: Sha256::new() };
     let packed = write_all(folder, manifest, shipped, &mut out).and_then(|()| out.to.flush());
     packed.and_then(|()| out.to.get_ref().sync_all()).map_err(&to_error)?;
     Ok(Digest(out.hash.finalize().into()))
@@ -114,10 +112,8 @@ fn list(folder: &Path, shipped: Option<&Path>) -> io::Result<Vec<(PathBuf, Entry
                 found.push((path, EntryKind::Link));
             } else if kind.is_file() {
                 let is_executable = entry.metadata()?.permissions().mode() & 0o100 != 0;
-                found.push((
-                    path,
-                    if is_executable { EntryKind::Executable } else { EntryKind::File },
-                ));
+                let kind = if is_executable { EntryKind::Executable } else { EntryKind::File };
+                found.push((path, kind));
             }
         }
     }

@@ -20,6 +20,7 @@
 //! replace a file that the program wrote.
 
 use super::{FilesError, ProgramPlan, Readiness, copy_files, files};
+use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
 use quorate_system::files::{make_folder, sync_parent, write};
@@ -27,7 +28,7 @@ use quorate_types::{Digest, Index, UnixMillis, Wire};
 use sha2::{Digest as _, Sha256};
 use std::{
     fs::{self, File},
-    io::{self, Read as _},
+    io::{self, BufReader},
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},
@@ -36,9 +37,6 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
-
-/// The position of the first request. Entry 0 is genesis.
-const FIRST_INDEX: Index = Index(1);
 
 /// The folder of compiled files that Python creates on each machine.
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
@@ -70,6 +68,12 @@ pub(crate) struct StartPoint {
     time: Option<UnixMillis>,
     /// The state that earlier runs left, or `None` at genesis.
     kept: Option<KeptState>,
+}
+
+impl StartPoint {
+    fn genesis(version: Digest) -> Self {
+        Self { next: FIRST_INDEX, version, time: None, kept: None }
+    }
 }
 
 /// The instance's files before an entry.
@@ -133,7 +137,7 @@ impl Versions {
     ) -> Result<(Digest, bool), FilesError> {
         let copy = unfinished.join("files");
         remove(unfinished)?;
-        make_folder(&copy).map_err(|error| FilesError::system(&copy, &error))?;
+        make_folder(&copy).map_err(FilesError::at(&copy))?;
         if let Some(files) = files {
             copy_files(files, &copy)?;
         }
@@ -189,78 +193,63 @@ impl Versions {
     /// Returns the point from which the instance starts: the newest kept state, or else genesis
     /// with the version that the configuration names.
     pub(crate) fn start_point(&self, plan: &ProgramPlan) -> Result<StartPoint, FilesError> {
-        match self.newest() {
-            Some((manifest, folder)) => {
-                let Manifest { next, time, version, shipped } = manifest;
-                if !self.contains(&version) {
-                    // After a lost disk, the configuration may name the missing version.
-                    self.first_version(plan)?;
-                }
-                Ok(StartPoint {
-                    next,
-                    version,
-                    time: Some(time),
-                    kept: Some(KeptState { folder, shipped }),
-                })
-            }
-            None => Ok(StartPoint {
-                next: FIRST_INDEX,
-                version: self.first_version(plan)?,
-                time: None,
-                kept: None,
-            }),
+        let Some((Manifest { next, time, version, shipped }, folder)) = self.newest() else {
+            return self.first_version(plan).map(StartPoint::genesis);
+        };
+        if !self.contains(&version) {
+            // After a lost disk, the configuration may name the missing version.
+            self.first_version(plan)?;
         }
+        let kept = Some(KeptState { folder, shipped });
+        Ok(StartPoint { next, version, time: Some(time), kept })
     }
 
     /// Returns the plan to start the program from this point, or `None` if the version is missing.
-    pub(crate) fn plan(&self, start_point: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
-        let command = fs::read_to_string(self.folder(&start_point.version).join("line")).ok()?;
+    pub(crate) fn plan(&self, start: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
+        let command = fs::read_to_string(self.folder(&start.version).join("line")).ok()?;
         let files = |version: &Digest| self.folder(version).join("files");
-        let inherits = start_point.kept.as_ref().map(|kept| InheritedFiles {
+        let inherits = start.kept.as_ref().map(|kept| InheritedFiles {
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
         });
-        let agreed = plan.agreed.clone().map(|agreed| match start_point.time {
-            Some(time) => agreed.resuming_at(start_point.next, time),
+        let agreed = plan.agreed.clone().map(|agreed| match start.time {
+            Some(time) => agreed.resuming_at(start.next, time),
             None => agreed,
         });
-        let files = Some(files(&start_point.version));
-        let readiness = self.readiness(&start_point.version, &plan.readiness);
+        let files = Some(files(&start.version));
+        let readiness = self.readiness(&start.version, &plan.readiness);
         Some(ProgramPlan { line: command, files, inherits, agreed, readiness, ..plan.clone() })
     }
 
     /// Returns the plan of the version that executed the start of the log, as far as this replica
     /// knows it. Writes nothing, because the replica may be running.
     pub fn first_known(&self, plan: &ProgramPlan) -> ProgramPlan {
-        let others = self.stored_first().filter(|first| self.has_others(first));
-        let start_point =
-            others.map(|version| StartPoint { next: FIRST_INDEX, version, time: None, kept: None });
-        start_point
-            .and_then(|start_point| self.plan(&start_point, plan))
-            .unwrap_or_else(|| plan.clone())
+        let first = self.stored_first().filter(|first| self.has_others(first));
+        let first = first.and_then(|version| self.plan(&StartPoint::genesis(version), plan));
+        first.unwrap_or_else(|| plan.clone())
     }
 
     /// Switches to `version` before the entry `next`. `has_executed` says whether the instance has
-    /// executed a request since `start_point`. If so, its folder is moved into the kept state.
+    /// executed a request since `start`. If so, its folder is moved into the kept state.
     /// Otherwise it leaves nothing. The program must have exited.
     ///
     /// # Errors
-    /// [`FilesError`]. Then `start_point` is still valid.
+    /// [`FilesError`]. Then `start` is still valid.
     pub(crate) fn switch(
         &self,
         home: &Path,
-        start_point: &StartPoint,
+        start: &StartPoint,
         has_executed: bool,
         next: Index,
         time: UnixMillis,
         version: Digest,
     ) -> Result<(), FilesError> {
-        let folder = match &start_point.kept {
+        let folder = match &start.kept {
             Some(kept) if !has_executed => kept.folder.clone(),
             _ => self.0.join(format!("{KEPT_PREFIX}{next}")),
         };
         let to_error = FilesError::at(&folder);
-        let shipped = match &start_point.kept {
+        let shipped = match &start.kept {
             _ if has_executed => {
                 files::wait_for_previous(home)?;
                 remove(&folder)?;
@@ -268,7 +257,7 @@ impl Versions {
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
                 }
-                Some(start_point.version)
+                Some(start.version)
             }
             Some(kept) => kept.shipped,
             None => {
@@ -310,9 +299,8 @@ impl Versions {
         }
         fs::write(files::work(home).join("shop.db"), text).unwrap();
         let (version, _) = versions.add("run", None).unwrap();
-        let start_point = StartPoint { next: FIRST_INDEX, version, time: None, kept: None };
-
-        versions.switch(home, &start_point, true, Index(next), UnixMillis(next), version).unwrap();
+        let start = StartPoint::genesis(version);
+        versions.switch(home, &start, true, Index(next), UnixMillis(next), version).unwrap();
         versions.pack_newest().unwrap();
         versions
     }
@@ -410,13 +398,9 @@ pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), F
 
 /// Hashes a file without reading all of it into memory.
 pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
-    let (mut file, mut hash, mut part) = (File::open(path)?, Sha256::new(), vec![0; 64 << 10]);
-    loop {
-        match file.read(&mut part)? {
-            0 => return Ok(Digest(hash.finalize().into())),
-            length => hash.update(part.get(..length).unwrap_or_default()),
-        }
-    }
+    let mut hash = Sha256::new();
+    io::copy(&mut BufReader::with_capacity(64 << 10, File::open(path)?), &mut hash)?;
+    Ok(Digest(hash.finalize().into()))
 }
 
 /// Lists the files and links below a folder, relative to it.
@@ -509,12 +493,7 @@ pub(super) fn sync_all(folder: &Path) -> io::Result<()> {
 }
 
 pub(super) fn remove(folder: &Path) -> Result<(), FilesError> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(FilesError::system(folder, &error))
-        }
-        _ => Ok(()),
-    }
+    files::remove_all(folder).map_err(FilesError::at(folder))
 }
 
 #[cfg(test)]

@@ -268,12 +268,12 @@ async fn a_request_that_only_reads_may_take_too_long() {
 
 #[test]
 fn an_instance_that_keeps_failing_by_itself_is_restored_less_often() {
-    let mut relapses = RestoreBackoff::default();
-    assert!(relapses.next_pause(true).is_zero(), "the first time");
-    relapses.restored = Some(Instant::now());
-    let pauses = [(); 3].map(|()| relapses.next_pause(true).as_millis());
+    let mut backoff = RestoreBackoff::default();
+    assert!(backoff.next_pause(true).is_zero(), "the first time");
+    backoff.restored = Some(Instant::now());
+    let pauses = [(); 3].map(|()| backoff.next_pause(true).as_millis());
     assert_eq!(pauses, [250, 500, 1000]);
-    assert!(relapses.next_pause(false).is_zero(), "a request caused the failure");
+    assert!(backoff.next_pause(false).is_zero(), "a request caused the failure");
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use std::{
     env, io,
     os::unix::process::ExitStatusExt as _,
     process::Stdio,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Mutex, OnceLock},
 };
 
 /// The variable that makes the sandbox use fewer mechanisms, to test a program for another system.
@@ -73,7 +73,7 @@ impl Kernel {
     pub fn get() -> io::Result<&'static Self> {
         static FOUND: OnceLock<Kernel> = OnceLock::new();
         static PROBING: Mutex<()> = Mutex::new(());
-        let _guard = PROBING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = crate::lock(&PROBING);
         if let Some(kernel) = FOUND.get() {
             return Ok(kernel);
         }

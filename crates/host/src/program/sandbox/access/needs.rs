@@ -1,7 +1,10 @@
 //! Finds the paths that a program needs besides the system's. The search starts from what the
 //! operator gave: the command line, the program's files, `PATH` and similar variables.
 
-use super::{super::super::files, SHARED, Sandbox, entries, read_prefix, resolve};
+use super::{
+    super::super::{environment::INHERITED, files},
+    SHARED, Sandbox, entries, read_prefix, resolve,
+};
 use std::{
     collections::BTreeSet,
     env::split_paths,
@@ -9,9 +12,6 @@ use std::{
     os::unix::fs::{FileTypeExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
-
-/// Variables that name folders of tools or libraries.
-const VARIABLES: [&str; 4] = ["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
 /// The places in a home folder where version and package managers keep interpreters. Their shims
 /// find these by themselves, so no link or variable leads there.
@@ -101,7 +101,7 @@ impl NeededPaths {
                 .collect(),
             commands: list("PATH"),
             files: sandbox.files.as_ref().map(resolve),
-            pending: VARIABLES.into_iter().chain(["PATH"]).flat_map(list).collect(),
+            pending: INHERITED.iter().copied().chain(["PATH"]).flat_map(list).collect(),
             scripts: Vec::new(),
         };
         for settings in entries(Path::new("/etc/ld.so.conf.d")) {
