@@ -9,7 +9,7 @@
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 
-pub(crate) mod accepting;
+pub(crate) mod acceptance;
 pub(crate) mod backend;
 pub(crate) mod deploy;
 pub(crate) mod published;

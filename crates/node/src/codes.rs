@@ -606,7 +606,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_words_and_stand_once() {
+    fn codes_are_lowercase_words_and_unique() {
         let mut seen = std::collections::BTreeSet::new();
         for (code, text) in EXPLANATIONS {
             assert!(seen.insert(code), "{code} twice");

@@ -56,7 +56,7 @@ const FRAME_BYTES_MAX: usize = 4_096;
 
 /// What is asked over the socket.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-enum Order {
+enum CounterCommand {
     Key,
     Certify(Request),
     /// Keeps the number of an order that no longer exists. The process refuses it.
@@ -70,7 +70,7 @@ enum Order {
 
 /// What is answered.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-enum Answer {
+enum CounterReply {
     Key(PublicKey),
     Certified(Result<Certified, CounterError>),
     Ended,
@@ -130,10 +130,10 @@ pub struct CounterProcess {
 
 impl CounterProcess {
     /// Connects to a replica's counter. Starts it first, unless a service manager runs it.
-    pub(crate) fn of(config: &Config) -> Result<Self, String> {
+    pub(crate) fn for_config(config: &Config) -> Result<Self, String> {
         let (origin, user) = (config.policy().origin_text(), config.file().counter_user.as_deref());
         match &config.file().counter_socket {
-            Some(socket) => Self::reach(&config.folder().join(socket), origin, user),
+            Some(socket) => Self::connect_managed(&config.folder().join(socket), origin, user),
             None => Self::open(&config.data(), origin, user),
         }
     }
@@ -146,7 +146,7 @@ impl CounterProcess {
         let failed = |error: io::Error| format!("{}: {error}", data.display());
         let folder = File::open(data).map_err(failed)?;
         let connect = || connect(&socket_in(&folder));
-        let connected = connect().or_else(|error| {
+        let (stream, lock) = connect().or_else(|error| {
             // After any other error a counter may still run, and a new one would cost its key.
             if !is_absent(&error) {
                 return Err(failed(error));
@@ -154,7 +154,8 @@ impl CounterProcess {
             let handles = Handles::new(data, &folder).map_err(failed)?;
             launch::wait_for(launch::spawn(&handles, origin, user)?, connect)
         })?;
-        let (counter, _) = Self::greet(connected, &Order::Key, user).map_err(failed)?;
+        let (counter, _) =
+            Self::greet(stream, &lock, &CounterCommand::Key, user).map_err(failed)?;
         Ok(Self { socket: Some(data.join(SOCKET)), ..counter })
     }
 
@@ -162,20 +163,24 @@ impl CounterProcess {
     ///
     /// # Errors
     /// Why there is none for this chain.
-    pub fn reach(socket: &Path, origin: &str, user: Option<&str>) -> Result<Self, String> {
+    pub fn connect_managed(
+        socket: &Path,
+        origin: &str,
+        user: Option<&str>,
+    ) -> Result<Self, String> {
         let failed = |reason: String| format!("counter_socket {}: {reason}", socket.display());
-        let since = Instant::now();
-        let connected = loop {
+        let started = Instant::now();
+        let (stream, lock) = loop {
             match connect(socket) {
                 Err(error) if !is_absent(&error) => return Err(failed(error.to_string())),
-                Err(_) if since.elapsed() < TIMEOUT => thread::sleep(Duration::from_millis(20)),
+                Err(_) if started.elapsed() < TIMEOUT => thread::sleep(Duration::from_millis(20)),
                 Err(_) => return Err(failed("nothing listens; start `quorate counter`".into())),
                 Ok(connected) => break connected,
             }
         };
-        match Self::greet(connected, &Order::Open(origin.to_owned()), user) {
-            Ok((counter, Answer::Serves(served))) if served == origin => Ok(counter),
-            Ok((_, Answer::Serves(other))) => Err(failed(format!(
+        match Self::greet(stream, &lock, &CounterCommand::Open(origin.to_owned()), user) {
+            Ok((counter, CounterReply::Serves(served))) if served == origin => Ok(counter),
+            Ok((_, CounterReply::Serves(other))) => Err(failed(format!(
                 "it serves the chain {other}; restart it if that chain is no longer in use"
             ))),
             Ok(_) => Err(failed("it answers something else".to_owned())),
@@ -185,22 +190,23 @@ impl CounterProcess {
 
     /// Sends the first order of a connection.
     fn greet(
-        (mut stream, lock): (UnixStream, File),
-        order: &Order,
+        mut stream: UnixStream,
+        lock: &File,
+        command: &CounterCommand,
         user: Option<&str>,
-    ) -> io::Result<(Self, Answer)> {
+    ) -> io::Result<(Self, CounterReply)> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         let uid = rustix::net::sockopt::socket_peercred(&stream)?.uid.as_raw();
         if user.is_some_and(|user| launch::ids_of(user).is_none_or(|ids| ids.0 != uid)) {
             tracing::warn!(uid, "the trusted counter runs as another user than counter_user");
         }
-        let answer =
-            peer::introduce(&stream, &lock, &frame(order)).and_then(|()| read(&mut stream));
-        let answer = answer.map_err(|error| {
+        let reply =
+            peer::introduce(&stream, lock, &frame(command)).and_then(|()| read(&mut stream));
+        let reply = reply.map_err(|error| {
             let own = rustix::process::geteuid().as_raw();
             io::Error::other(format!("the counter does not serve the user {own}: {error}"))
         })?;
-        Ok((Self { stream: Arc::new(Mutex::new(stream)), socket: None, uid }, answer))
+        Ok((Self { stream: Arc::new(Mutex::new(stream)), socket: None, uid }, reply))
     }
 
     /// The user as which the process runs, by the kernel's word.
@@ -214,8 +220,8 @@ impl CounterProcess {
     /// # Errors
     /// Why it cannot.
     pub fn endorse(&self, identity: &Path) -> Result<(PublicKey, Signature), String> {
-        match self.ask(&Order::Endorse(identity.as_os_str().as_bytes().to_vec())) {
-            Ok(Answer::Endorsed(answer)) => answer,
+        match self.call(&CounterCommand::Endorse(identity.as_os_str().as_bytes().to_vec())) {
+            Ok(CounterReply::Endorsed(reply)) => reply,
             _ => Err("it knows no identities; remove counter.lock to end an older one".to_owned()),
         }
     }
@@ -223,22 +229,22 @@ impl CounterProcess {
     /// Ends the process if a replica started it: for clusters that leave nothing behind.
     pub fn end(&self) {
         if let Some(socket) = &self.socket
-            && self.ask(&Order::End).is_ok()
+            && self.call(&CounterCommand::End).is_ok()
         {
             let _ = std::fs::remove_file(socket);
         }
     }
 
-    fn ask(&self, order: &Order) -> Result<Answer, CounterError> {
+    fn call(&self, command: &CounterCommand) -> Result<CounterReply, CounterError> {
         let gone = |error: io::Error| CounterError::Gone(error.to_string());
         let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
-        write(&mut stream, order).map_err(gone)?;
+        write(&mut stream, command).map_err(gone)?;
         read(&mut stream).map_err(gone)
     }
 
-    fn key(&self, order: &Order) -> Result<PublicKey, CounterError> {
-        match self.ask(order)? {
-            Answer::Key(key) => Ok(key),
+    fn key(&self, command: &CounterCommand) -> Result<PublicKey, CounterError> {
+        match self.call(command)? {
+            CounterReply::Key(key) => Ok(key),
             _ => Err(CounterError::Gone("it answers something else".to_owned())),
         }
     }
@@ -248,8 +254,8 @@ impl CounterProcess {
     /// # Errors
     /// [`CounterError`].
     pub fn certify(&self, request: &Request) -> Result<Certified, CounterError> {
-        match self.ask(&Order::Certify(request.clone()))? {
-            Answer::Certified(answer) => answer,
+        match self.call(&CounterCommand::Certify(request.clone()))? {
+            CounterReply::Certified(reply) => reply,
             _ => Err(CounterError::Gone("it answers something else".to_owned())),
         }
     }
@@ -257,7 +263,7 @@ impl CounterProcess {
 
 impl Backend for CounterProcess {
     fn public(&mut self) -> Result<PublicKey, CounterError> {
-        self.key(&Order::Key)
+        self.key(&CounterCommand::Key)
     }
 
     fn certify(&mut self, request: &Request) -> Result<Certified, CounterError> {
@@ -272,12 +278,12 @@ mod tests {
     use rustix::fs::{Mode, OFlags};
 
     /// Serves in a thread, and connects.
-    fn served(origin: &str) -> CounterProcess {
+    fn start_counter(origin: &str) -> CounterProcess {
         // Removed with the last connection's process, by the system that runs the tests.
-        served_in(&tempfile::tempdir().unwrap().keep(), origin).0
+        start_counter_in(&tempfile::tempdir().unwrap().keep(), origin).0
     }
 
-    fn served_in(data: &Path, origin: &str) -> (CounterProcess, thread::JoinHandle<()>) {
+    fn start_counter_in(data: &Path, origin: &str) -> (CounterProcess, thread::JoinHandle<()>) {
         let (open, origin) = (File::open(data).unwrap(), origin.to_owned());
         let handles = Handles::new(data, &open).unwrap();
         let serving = thread::spawn(move || serve_at(handles, &origin).unwrap());
@@ -290,10 +296,10 @@ mod tests {
     #[test]
     fn a_counter_that_ends_leaves_the_next_one_alone() {
         let data = tempfile::tempdir().unwrap();
-        let (mut first, serving) = served_in(data.path(), "a");
+        let (mut first, serving) = start_counter_in(data.path(), "a");
         let key = first.public().unwrap();
         first.end();
-        let (mut next, _) = served_in(data.path(), "a");
+        let (mut next, _) = start_counter_in(data.path(), "a");
         serving.join().unwrap();
         assert_ne!(next.public().unwrap(), key);
         assert!(data.path().join(SOCKET).exists());
@@ -302,7 +308,7 @@ mod tests {
     #[test]
     fn a_counter_ends_with_its_folder() {
         let data = tempfile::tempdir().unwrap();
-        let (_connected, serving) = served_in(data.path(), "a");
+        let (_connected, serving) = start_counter_in(data.path(), "a");
         drop(data);
         assert!(serving.join().is_ok());
     }
@@ -310,14 +316,16 @@ mod tests {
     #[test]
     fn only_a_peer_that_can_read_the_lock_is_served() {
         let data = tempfile::tempdir().unwrap();
-        let (counter, _) = served_in(data.path(), "a");
+        let (counter, _) = start_counter_in(data.path(), "a");
         let is_served = |file: Option<File>| {
             let mut stream = UnixStream::connect(data.path().join(SOCKET)).unwrap();
             match file {
-                Some(file) => peer::introduce(&stream, &file, &frame(&Order::Key)).unwrap(),
-                None => write(&mut stream, &Order::Key).unwrap(),
+                Some(file) => {
+                    peer::introduce(&stream, &file, &frame(&CounterCommand::Key)).unwrap()
+                }
+                None => write(&mut stream, &CounterCommand::Key).unwrap(),
             }
-            read::<Answer>(&mut stream).is_ok()
+            read::<CounterReply>(&mut stream).is_ok()
         };
         let lock = |flags| rustix::fs::open(data.path().join(LOCK), flags, Mode::empty());
         assert!(!is_served(None));
@@ -330,27 +338,27 @@ mod tests {
     }
 
     #[test]
-    fn a_user_that_does_not_exist_is_named() {
+    fn the_error_names_a_user_that_does_not_exist() {
         let data = tempfile::tempdir().unwrap();
-        let said = CounterProcess::open(data.path(), "a", Some("--no; such")).unwrap_err();
-        assert!(said.contains("there is no user \"--no; such\""), "{said}");
+        let error = CounterProcess::open(data.path(), "a", Some("--no; such")).unwrap_err();
+        assert!(error.contains("there is no user \"--no; such\""), "{error}");
     }
 
     #[test]
     fn the_process_passes_the_suite_over_its_socket() {
         conformance::passes("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
-            Box::new(served(origin))
+            Box::new(start_counter(origin))
         });
     }
 
     #[test]
-    fn what_is_no_order_ends_the_connection_and_nothing_else() {
-        let counter = served("a");
+    fn an_invalid_command_closes_only_its_connection() {
+        let counter = start_counter("a");
         let key = counter.clone().public().unwrap();
         {
             let mut stream = counter.stream.lock().unwrap();
             stream.write_all(&[0xff; 8]).unwrap();
-            assert!(read::<Answer>(&mut stream).is_err());
+            assert!(read::<CounterReply>(&mut stream).is_err());
         }
         assert!(matches!(counter.clone().public(), Err(CounterError::Gone(_))));
         assert_ne!(key, PublicKey([0; 32]));

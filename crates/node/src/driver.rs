@@ -9,7 +9,7 @@
 //! | `edge` | alters outgoing messages when an operator injects a fault |
 
 pub(crate) mod barrier;
-pub(crate) mod edge;
+pub(crate) mod fault_filter;
 pub(crate) mod outlet;
 pub(crate) mod replies;
 pub(crate) mod thread;

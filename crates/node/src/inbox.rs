@@ -17,7 +17,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A message between replicas.
-pub(crate) type Exchanged = Message<<Engine as Protocol>::Message>;
+pub(crate) type PeerMessage = Message<<Engine as Protocol>::Message>;
 
 /// How many bytes of one peer may wait.
 pub(crate) const PEER_BYTES_MAX: usize = 2 * quorate_config::FRAME_BYTES_MAX;
@@ -37,7 +37,7 @@ pub(crate) struct Submit {
     pub(crate) ticket: Ticket,
     pub(crate) request: Arc<Request>,
     /// Why it is not to be ordered: then only an answer that it got before is looked up.
-    pub(crate) instead: Option<Refusal>,
+    pub(crate) refusal: Option<Refusal>,
 }
 
 /// What the driver is told by other threads.
@@ -79,16 +79,16 @@ pub(crate) struct Decided {
 
 /// A message with its share of the peer's bytes, which is given back when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Arrived<M> {
+pub(crate) struct PeerInput<M> {
     pub(crate) from: ReplicaId,
     pub(crate) message: M,
-    pub(crate) share: OwnedSemaphorePermit,
+    pub(crate) permit: OwnedSemaphorePermit,
 }
 
 /// What one round works on.
 #[derive(Debug)]
 pub(crate) struct Round<M> {
-    pub(crate) messages: Vec<Arrived<M>>,
+    pub(crate) messages: Vec<PeerInput<M>>,
     pub(crate) submits: Vec<Submit>,
     pub(crate) notices: Vec<Notice>,
 }
@@ -101,14 +101,14 @@ impl<M> Default for Round<M> {
 
 /// See the module.
 pub(crate) struct Inbox<M> {
-    waiting: Mutex<Waiting<M>>,
+    waiting: Mutex<Queues<M>>,
     wake: Condvar,
-    shares: Vec<Arc<Semaphore>>,
+    budgets: Vec<Arc<Semaphore>>,
     submits_max: usize,
 }
 
-struct Waiting<M> {
-    peers: Vec<VecDeque<Arrived<M>>>,
+struct Queues<M> {
+    peers: Vec<VecDeque<PeerInput<M>>>,
     submits: VecDeque<Submit>,
     /// Few by nature: one a change of a link, a request that was given up, or a slot's answers.
     notices: VecDeque<Notice>,
@@ -118,34 +118,38 @@ struct Waiting<M> {
 impl<M> Inbox<M> {
     /// An inbox for `n` replicas, in which `submits_max` requests may wait.
     pub(crate) fn new(n: usize, submits_max: usize) -> Self {
-        let waiting = Waiting {
+        let waiting = Queues {
             peers: (0..n).map(|_| VecDeque::new()).collect(),
             submits: VecDeque::new(),
             notices: VecDeque::new(),
             asleep: false,
         };
-        let shares = (0..n).map(|_| Arc::new(Semaphore::new(PEER_BYTES_MAX))).collect();
-        Self { waiting: Mutex::new(waiting), wake: Condvar::new(), shares, submits_max }
+        let budgets = (0..n).map(|_| Arc::new(Semaphore::new(PEER_BYTES_MAX))).collect();
+        Self { waiting: Mutex::new(waiting), wake: Condvar::new(), budgets, submits_max }
     }
 
     /// Waits until the peer's share has room for a message of so many bytes.
     ///
     /// `None` for a stranger, and for a message that no share can hold.
-    pub(crate) async fn room(&self, from: ReplicaId, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let share = Arc::clone(self.shares.get(from.position())?);
+    pub(crate) async fn reserve(
+        &self,
+        from: ReplicaId,
+        bytes: usize,
+    ) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(self.budgets.get(from.position())?);
         let bytes = bytes.max(MESSAGE_BYTES_MIN);
         if bytes > PEER_BYTES_MAX {
             return None;
         }
-        share.acquire_many_owned(u32::try_from(bytes).ok()?).await.ok()
+        permit.acquire_many_owned(u32::try_from(bytes).ok()?).await.ok()
     }
 
     /// Adds a message for which there is room.
-    pub(crate) fn put(&self, from: ReplicaId, message: M, room: OwnedSemaphorePermit) {
+    pub(crate) fn put(&self, from: ReplicaId, message: M, permit: OwnedSemaphorePermit) {
         let mut waiting = self.lock();
         if let Some(queue) = waiting.peers.get_mut(from.position()) {
-            queue.push_back(Arrived { from, message, share: room });
-            self.rouse(waiting);
+            queue.push_back(PeerInput { from, message, permit });
+            self.wake_driver(waiting);
         }
     }
 
@@ -156,7 +160,7 @@ impl<M> Inbox<M> {
             return Err(submit);
         }
         waiting.submits.push_back(submit);
-        self.rouse(waiting);
+        self.wake_driver(waiting);
         Ok(())
     }
 
@@ -164,7 +168,7 @@ impl<M> Inbox<M> {
     pub(crate) fn notify(&self, notice: Notice) {
         let mut waiting = self.lock();
         waiting.notices.push_back(notice);
-        self.rouse(waiting);
+        self.wake_driver(waiting);
     }
 
     /// Moves what waits into `round`, at most a round's measure of each kind. Sleeps until there
@@ -189,15 +193,15 @@ impl<M> Inbox<M> {
         }
         let waiting = &mut *waiting;
         for queue in &mut waiting.peers {
-            let most = queue.len().min(ROUND_MESSAGES_MAX);
-            round.messages.extend(queue.drain(..most));
+            let count = queue.len().min(ROUND_MESSAGES_MAX);
+            round.messages.extend(queue.drain(..count));
         }
-        let most = waiting.submits.len().min(ROUND_REQUESTS_MAX);
-        round.submits.extend(waiting.submits.drain(..most));
+        let count = waiting.submits.len().min(ROUND_REQUESTS_MAX);
+        round.submits.extend(waiting.submits.drain(..count));
         round.notices.extend(waiting.notices.drain(..));
     }
 
-    fn rouse(&self, mut waiting: MutexGuard<'_, Waiting<M>>) {
+    fn wake_driver(&self, mut waiting: MutexGuard<'_, Queues<M>>) {
         let asleep = std::mem::take(&mut waiting.asleep);
         drop(waiting);
         if asleep {
@@ -206,12 +210,12 @@ impl<M> Inbox<M> {
     }
 
     // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Waiting<M>> {
+    fn lock(&self) -> MutexGuard<'_, Queues<M>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<M> Waiting<M> {
+impl<M> Queues<M> {
     fn is_empty(&self) -> bool {
         self.submits.is_empty()
             && self.notices.is_empty()
@@ -224,8 +228,8 @@ mod tests {
     use super::*;
 
     async fn put(inbox: &Inbox<u32>, from: u16, message: u32) {
-        let room = inbox.room(ReplicaId(from), 1).await.unwrap();
-        inbox.put(ReplicaId(from), message, room);
+        let permit = inbox.reserve(ReplicaId(from), 1).await.unwrap();
+        inbox.put(ReplicaId(from), message, permit);
     }
 
     #[tokio::test]
@@ -246,21 +250,21 @@ mod tests {
     #[tokio::test]
     async fn a_full_share_stops_its_own_peer_only() {
         let inbox: Inbox<u32> = Inbox::new(2, 1);
-        let room = inbox.room(ReplicaId(0), PEER_BYTES_MAX).await.unwrap();
-        let more = inbox.room(ReplicaId(0), 1);
+        let permit = inbox.reserve(ReplicaId(0), PEER_BYTES_MAX).await.unwrap();
+        let more = inbox.reserve(ReplicaId(0), 1);
         assert!(tokio::time::timeout(Duration::from_millis(20), more).await.is_err());
         put(&inbox, 1, 1).await;
-        inbox.put(ReplicaId(0), 0, room);
+        inbox.put(ReplicaId(0), 0, permit);
         let mut round = Round::default();
         inbox.take(None, &mut round);
         drop(round);
         put(&inbox, 0, 2).await;
-        assert!(inbox.room(ReplicaId(2), 1).await.is_none(), "a stranger has no share");
-        assert!(inbox.room(ReplicaId(0), PEER_BYTES_MAX + 1).await.is_none());
+        assert!(inbox.reserve(ReplicaId(2), 1).await.is_none(), "a stranger has no share");
+        assert!(inbox.reserve(ReplicaId(0), PEER_BYTES_MAX + 1).await.is_none());
     }
 
     #[test]
-    fn a_sleeper_is_woken_by_a_notice_and_by_its_deadline() {
+    fn a_notice_and_the_deadline_both_wake_the_driver() {
         let inbox: Arc<Inbox<u32>> = Arc::new(Inbox::new(1, 1));
         let waker = Arc::clone(&inbox);
         let thread = std::thread::spawn(move || {

@@ -38,7 +38,7 @@ pub mod run;
 mod status;
 mod storage;
 
-pub use api::{accepting::sign_acceptance, deploy::sign_version, published::exchange_json};
+pub use api::{acceptance::sign_acceptance, deploy::sign_version, published::exchange_json};
 pub use error::RunError;
 pub use run::{RunOptions, run};
 pub use status::evidence::{EvidenceFile, evidence_in};

@@ -5,33 +5,33 @@ mod descriptors;
 use crate::{
     api::{
         backend::{self, Node},
-        published::Published,
+        published::PublishedLog,
     },
-    cometbft::{CometBft, Figures},
+    cometbft::{CometBft, CometBftStatus},
     counter::CounterProcess,
     driver::{
         barrier::Barrier,
-        edge::PbftEdge,
-        outlet::{Attested, Outlet},
+        fault_filter::FaultFilter,
+        outlet::{AttestationSink, Outlet},
         replies::Replies,
-        thread::{Driver, Parts},
+        thread::{Driver, DriverParts},
     },
     error::{RunError, fatal::Fatal},
-    inbox::{Exchanged, Inbox, Notice},
+    inbox::{Inbox, Notice, PeerMessage},
     link::{Links, Peer, tls::Identity},
     peers::{
-        carrier::{self, Carrier},
+        carrier::{self, BodyCarrier},
         checkpoints::Checkpoints,
-        dispatch::FromPeers,
+        dispatch::Dispatcher,
         faults::Faults,
-        pages::{PageSender, Pages},
+        pages::{PageReader, PageSender},
     },
-    status::{BarrierFigures, NodeStatus, evidence::Evidence, reach::Reach},
+    status::{BarrierMetrics, NodeStatus, evidence::Evidence, reachability::Reachability},
     storage::{
         keys::{load_keys, membership, verifier},
         log_writer::LogWriter,
         pruning::Pruner,
-        recovery::{self, Opened},
+        recovery::{self, OpenedLedger},
         snapshots::SnapshotSaver,
     },
 };
@@ -65,7 +65,7 @@ use tokio::{
 use tracing::{info, warn};
 
 /// How long the gateway may take to end beyond its own grace, and the driver to write what waits.
-const LAST_WORDS: Duration = Duration::from_millis(1_500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How often the certificate's files are looked at.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
@@ -103,11 +103,11 @@ pub fn run(
     let ended = runtime.block_on(async {
         let running = Running::start(config, service, &fatal, stopped).await?;
         tokio::select! {
-            asked = wait_for_stop(&stop) => asked?,
-            _ = fatal.ended() => {}
+            result = wait_for_stop(&stop) => result?,
+            _ = fatal.halted() => {}
         }
         if let Some(reason) = fatal.reason() {
-            Fatal::insist(1);
+            Fatal::force_exit_later(1);
             return Err(reason.into());
         }
         info!("stopping");
@@ -124,7 +124,7 @@ pub fn run(
 
 /// A replica that runs.
 struct Running {
-    inbox: Arc<Inbox<Exchanged>>,
+    inbox: Arc<Inbox<PeerMessage>>,
     log: Arc<LogWriter>,
     driver: JoinHandle<()>,
     serving: [Task<()>; 2],
@@ -152,7 +152,8 @@ impl Running {
         let Assembled { node, inbox, log, driver, coverage, counter } = parts;
         let counter = counter.filter(|_| config.file().development);
         let limits = config.file().limits.clone();
-        let shares = descriptors::shares(config.committee().n(), limits.connections_max);
+        let connections =
+            descriptors::connection_limits(config.committee().n(), limits.connections_max);
         let gateway_config = GatewayConfig {
             aliases: config.file().aliases.clone(),
             cors_origins: config.file().cors_origins.clone(),
@@ -163,27 +164,29 @@ impl Running {
                 .instance()
                 .map(|instance| instance.own_paths.clone())
                 .unwrap_or_default(),
-            limits: Limits { connections_max: shares.gateway, ..limits.clone() },
+            limits: Limits { connections_max: connections.gateway, ..limits.clone() },
             ..GatewayConfig::new(config.file().name.clone())
         };
         let gateway = Gateway::new(&gateway_config, node.clone())
             .map_err(|error| RunError::new("config-value", error))?;
-        node.count(gateway.counters());
+        node.set_gateway_counters(gateway.counters());
         tokio::spawn(node.clone().refuse_without_quorum());
-        tokio::spawn(node.clone().tell_first_start());
+        tokio::spawn(node.clone().log_first_start());
         tokio::spawn(crate::api::ticks::order_ticks(node.clone()));
         if let Some(tls) = &tls {
             tokio::spawn(tls.clone().watch(CERTIFICATE_PERIOD));
         }
         let grace = limits.shutdown_grace();
-        let limits = Limits { connections_max: shares.operations, ..limits };
+        let limits = Limits { connections_max: connections.operations, ..limits };
         let operations =
-            serve_operations(operations_listener, limits, node, until(stopped.clone()));
+            serve_operations(operations_listener, limits, node, until_stopped(stopped.clone()));
         let serving = [
             tokio::spawn(async move {
                 match tls {
-                    Some(tls) => gateway.serve_tls(gateway_listener, tls, until(stopped)).await,
-                    None => gateway.serve(gateway_listener, until(stopped)).await,
+                    Some(tls) => {
+                        gateway.serve_tls(gateway_listener, tls, until_stopped(stopped)).await
+                    }
+                    None => gateway.serve(gateway_listener, until_stopped(stopped)).await,
                 }
             }),
             tokio::spawn(operations),
@@ -199,7 +202,7 @@ impl Running {
                 let _ = task.await;
             }
         };
-        if timeout(self.grace + LAST_WORDS, serving).await.is_err() {
+        if timeout(self.grace + SHUTDOWN_TIMEOUT, serving).await.is_err() {
             warn!("connections were cut off");
         }
         self.inbox.notify(Notice::Stop);
@@ -210,7 +213,7 @@ impl Running {
                 warn!(%error, code = error.code(), "the log was not synced at the end");
             }
         });
-        if timeout(LAST_WORDS, last).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, last).await.is_err() {
             warn!("the disk did not take the last words in time");
         }
         if let Some(counter) = self.counter {
@@ -221,8 +224,8 @@ impl Running {
 
 /// Everything but the listeners for HTTP.
 struct Assembled {
-    node: Node<Exchanged>,
-    inbox: Arc<Inbox<Exchanged>>,
+    node: Node<PeerMessage>,
+    inbox: Arc<Inbox<PeerMessage>>,
     log: Arc<LogWriter>,
     driver: JoinHandle<()>,
     coverage: Coverage,
@@ -237,25 +240,25 @@ impl Assembled {
         listener: TcpListener,
         fatal: &Fatal,
     ) -> Result<Self, RunError> {
-        let Opened { wal, log, snapshots, recovered } = recovery::open(config)?;
+        let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
         let (request, response) = service.coverage();
         let coverage = Coverage { request, response };
         let (me, n) = (config.me(), config.committee().n());
-        let trust = Trust::of(config)?;
+        let trust = VoteTrust::of(config)?;
         let replica = replica(config, keys, service, coverage.clone(), &trust)?;
         let inbox = Arc::new(Inbox::new(n, config.file().ordering.waiting_max));
-        let figures = Arc::new(BarrierFigures::default());
+        let metrics = Arc::new(BarrierMetrics::default());
         let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
         let host = start_host(config, &coverage, &reader, &recovered, &inbox)?;
-        let sight = host.as_ref().map(|host| Arc::clone(host.sight()));
-        let reach = Reach::new(me, config.committee());
-        let standing = Arc::new(NodeStatus::new(Arc::clone(&figures), evidence, sight, reach));
-        standing.recovered(recovered.certificate.as_deref());
-        let Linked { links, faults, carrier, pages, states } =
-            links(config, keys, listener, (&inbox, &standing), &reader)?;
+        let instance = host.as_ref().map(|host| Arc::clone(host.sight()));
+        let reachable = Reachability::new(me, config.committee());
+        let status = Arc::new(NodeStatus::new(Arc::clone(&metrics), evidence, instance, reachable));
+        status.recovered(recovered.certificate.as_deref());
+        let PeerServices { links, faults, carrier, pages, checkpoints } =
+            start_links(config, keys, listener, &inbox, &status, &reader)?;
         let log = Arc::new(LogWriter::new(log));
-        let (cometbft, orderer) = start_cometbft(config, keys, &inbox, (&carrier, &log))?.unzip();
-        let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), states);
+        let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, &log)?.unzip();
+        let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
         let pruning = pruner.status();
         let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
         let replies = Arc::new(Replies::default());
@@ -270,16 +273,16 @@ impl Assembled {
             fatal: fatal.clone(),
             pages,
             host,
-            counter: trust.attesting(&inbox),
+            counter: trust.attestation_sink(&inbox),
             cometbft,
-            figures: Arc::clone(&figures),
+            metrics: Arc::clone(&metrics),
             voted_note: config.voted_note(),
         };
         if !recovered.lost {
             outlet.note_vote();
         }
-        let barrier = Barrier::start(wal, Arc::new(outlet), figures).map_err(thread_failed)?;
-        let driver = Driver::new(Parts {
+        let barrier = Barrier::start(wal, Arc::new(outlet), metrics).map_err(thread_failed)?;
+        let driver = Driver::new(DriverParts {
             me,
             replica,
             inbox: Arc::clone(&inbox),
@@ -287,24 +290,24 @@ impl Assembled {
             barrier,
             verifier: verifier(config)?,
             domain: trust.domain,
-            standing: Arc::clone(&standing),
-            edge: edge(config, keys, Arc::clone(&faults)),
+            status: Arc::clone(&status),
+            filter: fault_filter(config, keys, Arc::clone(&faults)),
             lanes: Engine::lanes,
             restarted_counters: Engine::restarted_counters,
         });
         let driver = spawn_driver(driver, recovered, fatal)?;
-        let node = Node::new(backend::Parts {
+        let node = Node::new(backend::NodeParts {
             config: config.clone(),
             inbox: Arc::clone(&inbox),
             carrier,
             replies,
             published: published(config, keys, reader),
             pruning,
-            standing,
+            status,
             vote_signer: keys.vote_signer(),
             links,
             faults,
-            orderer,
+            cometbft: health,
         });
         Ok(Self { node, inbox, log, driver, coverage, counter: trust.counter })
     }
@@ -315,7 +318,7 @@ fn replica(
     keys: &ReplicaKeys,
     service: Box<dyn Service>,
     coverage: Coverage,
-    trust: &Trust,
+    trust: &VoteTrust,
 ) -> Result<Replica<Engine>, RunError> {
     let options = EngineOptions {
         kind: config.engine(),
@@ -332,8 +335,8 @@ fn replica(
     })
 }
 
-fn edge(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> PbftEdge {
-    PbftEdge {
+fn fault_filter(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> FaultFilter {
+    FaultFilter {
         me: config.me(),
         committee: config.committee(),
         domain: Domain::new(config.policy().origin_text()),
@@ -344,25 +347,25 @@ fn edge(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> PbftEdge {
 }
 
 fn spawn_driver(
-    driver: Driver<Engine, Outlet, PbftEdge>,
+    driver: Driver<Engine, Outlet, FaultFilter>,
     recovered: Recovered<<Engine as Protocol>::Record>,
     fatal: &Fatal,
 ) -> Result<JoinHandle<()>, RunError> {
-    let watched = Watched(fatal.clone());
+    let guard = PanicGuard(fatal.clone());
     let run = move || {
-        let _watched = watched;
+        let _guard = guard;
         driver.run(recovered);
     };
     thread::Builder::new().name("replica".into()).spawn(run).map_err(thread_failed)
 }
 
 /// A panic means a broken invariant: the process must not stand there without its replica.
-struct Watched(Fatal);
+struct PanicGuard(Fatal);
 
-impl Drop for Watched {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.0.end("panic", "the replica's thread broke an invariant; see the log".to_owned());
+            self.0.halt("panic", "the replica's thread broke an invariant; see the log".to_owned());
         }
     }
 }
@@ -381,24 +384,31 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
     })
 }
 
-fn published(config: &Config, keys: &ReplicaKeys, reader: LogReader<FileDisk>) -> Published {
+fn published(config: &Config, keys: &ReplicaKeys, reader: LogReader<FileDisk>) -> PublishedLog {
     let shows_exchanges = config.file().development;
-    Published::new(config.me(), config.policy().clone(), keys.cosigner(), reader, shows_exchanges)
+    PublishedLog::new(
+        config.me(),
+        config.policy().clone(),
+        keys.cosigner(),
+        reader,
+        shows_exchanges,
+    )
 }
 
 /// CometBFT, where it orders, and how it stands.
 fn start_cometbft(
     config: &Config,
     keys: &ReplicaKeys,
-    inbox: &Arc<Inbox<Exchanged>>,
-    (carrier, log): (&Arc<Carrier<Exchanged>>, &Arc<LogWriter>),
-) -> Result<Option<(CometBft, Arc<Figures>)>, RunError> {
+    inbox: &Arc<Inbox<PeerMessage>>,
+    carrier: &Arc<BodyCarrier<PeerMessage>>,
+    log: &Arc<LogWriter>,
+) -> Result<Option<(CometBft, Arc<CometBftStatus>)>, RunError> {
     if config.engine() != EngineKind::CometBft {
         return Ok(None);
     }
     let inbox = Arc::clone(inbox);
     let notices = move |notice| inbox.notify(Notice::CometBft(notice));
-    CometBft::start(config, keys, (Arc::clone(carrier), Arc::clone(log)), notices).map(Some)
+    CometBft::start(config, keys, Arc::clone(carrier), Arc::clone(log), notices).map(Some)
 }
 
 /// The host of this replica's instance, where the service runs outside.
@@ -407,7 +417,7 @@ fn start_host(
     coverage: &Coverage,
     reader: &LogReader<FileDisk>,
     recovered: &Recovered<<Engine as Protocol>::Record>,
-    inbox: &Arc<Inbox<Exchanged>>,
+    inbox: &Arc<Inbox<PeerMessage>>,
 ) -> Result<Option<Host>, RunError> {
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
@@ -461,10 +471,10 @@ const COMETBFT_GATHER: Duration = Duration::from_millis(4);
 
 fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Config {
     let (ordering, snapshots) = (&config.file().ordering, &config.file().snapshots);
-    let usual = quorate_config::chain_limits(config.policy(), config.rules());
+    let defaults = quorate_config::chain_limits(config.policy(), config.rules());
     let (gather_max, linger) = match config.engine() {
         EngineKind::CometBft => (COMETBFT_GATHER, COMETBFT_GATHER),
-        _ => (usual.gather_max, usual.linger),
+        _ => (defaults.gather_max, defaults.linger),
     };
     quorate_replica::Config {
         me: config.me(),
@@ -492,20 +502,20 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
             snapshot_lag: snapshots.install_lag,
             gather_max,
             linger,
-            ..usual
+            ..defaults
         },
     }
 }
 
 /// What votes are checked by, and what certifies this replica's where its vote key does not.
-struct Trust {
+struct VoteTrust {
     domain: Domain,
     counter: Option<CounterProcess>,
     key: Option<PublicKey>,
     endorsement: Option<Signature>,
 }
 
-impl Trust {
+impl VoteTrust {
     fn of(config: &Config) -> Result<Self, RunError> {
         let origin = config.policy().origin_text();
         let domain = Domain::new(origin);
@@ -516,7 +526,7 @@ impl Trust {
             let message = format!("the trusted counter does not start: {reason}");
             RunError::new("counter-start", message)
         };
-        let mut counter = CounterProcess::of(config).map_err(failed)?;
+        let mut counter = CounterProcess::for_config(config).map_err(failed)?;
         let key = counter.public().map_err(|error| failed(error.to_string()))?;
         info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
         let endorsement = Self::endorsement(config, &counter).map_err(failed)?;
@@ -530,7 +540,7 @@ impl Trust {
             warn!("without counter_identities, a replica that is taken over can fake its counter");
         }
         let Some(path) = config.counter_identity() else { return Ok(None) };
-        let failed = |why| format!("counter_identity, as the user {}: {why}", counter.uid());
+        let failed = |reason| format!("counter_identity, as the user {}: {reason}", counter.uid());
         let (identity, signature) = counter.endorse(&path).map_err(failed)?;
         match known.filter(|known| **known != identity) {
             Some(known) => Err(format!("it is {identity}, but counter_identities names {known}")),
@@ -539,30 +549,34 @@ impl Trust {
     }
 
     /// The counter, and the way of what it says to the driver.
-    fn attesting(&self, inbox: &Arc<Inbox<Exchanged>>) -> Option<(CounterProcess, Attested)> {
+    fn attestation_sink(
+        &self,
+        inbox: &Arc<Inbox<PeerMessage>>,
+    ) -> Option<(CounterProcess, AttestationSink)> {
         let inbox = Arc::clone(inbox);
-        let attested: Attested =
+        let attested: AttestationSink =
             Box::new(move |request, answer| inbox.notify(Notice::Attested { request, answer }));
         Some((self.counter.clone()?, attested))
     }
 }
 
 /// The links to the other replicas, and what goes over them beside the replicas' protocol.
-struct Linked {
+struct PeerServices {
     links: Links,
     faults: Arc<Faults>,
-    carrier: Arc<Carrier<Exchanged>>,
+    carrier: Arc<BodyCarrier<PeerMessage>>,
     pages: PageSender,
-    states: Option<Arc<Checkpoints>>,
+    checkpoints: Option<Arc<Checkpoints>>,
 }
 
-fn links(
+fn start_links(
     config: &Config,
     keys: &ReplicaKeys,
     listener: TcpListener,
-    (inbox, standing): (&Arc<Inbox<Exchanged>>, &Arc<NodeStatus>),
+    inbox: &Arc<Inbox<PeerMessage>>,
+    status: &Arc<NodeStatus>,
     log: &LogReader<FileDisk>,
-) -> Result<Linked, RunError> {
+) -> Result<PeerServices, RunError> {
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
     let policy = config.policy().digest();
     let settings = SharedSettings::of(config.file());
@@ -572,20 +586,20 @@ fn links(
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
     let (shares, checkpoints) =
-        (crate::peers::secret_shares::Shares::open(config), Checkpoints::open(config));
-    let carrier = Carrier::new(carrier::Parts {
+        (crate::peers::secret_shares::SecretShares::open(config), Checkpoints::open(config));
+    let carrier = BodyCarrier::new(carrier::CarrierParts {
         me: config.me(),
         committee: config.committee(),
         outlines: config.rules() >= ChainRules::V2,
         inbox: Arc::clone(inbox),
-        malformed: standing.figures.messages_malformed.clone(),
+        malformed: status.metrics.messages_malformed.clone(),
         is_forward: |message| matches!(message, Message::Forward(_)),
         is_transfer: |message| matches!(message, Message::Sync(_)),
     });
-    let receive = Arc::new(FromPeers {
+    let receive = Arc::new(Dispatcher {
         carrier: Arc::clone(&carrier),
         inbox: Arc::clone(inbox),
-        standing: Arc::clone(standing),
+        status: Arc::clone(status),
         shares: shares.clone(),
         checkpoints: checkpoints.clone(),
     });
@@ -595,22 +609,22 @@ fn links(
         tokio::spawn(shares.gather(links.clone()));
     }
     if let Some(checkpoints) = checkpoints.clone() {
-        tokio::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(standing)));
+        tokio::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status)));
     }
     let faults = Arc::new(Faults::new(&Handle::current(), links.clone()));
-    let (over, through, by) = (links.clone(), Arc::clone(&faults), Arc::clone(&carrier));
-    carrier.start(Box::new(move |to, frame| through.send(&over, to, frame)));
-    let pages = PageSender::start(Pages {
+    let (sender, filter, encoder) = (links.clone(), Arc::clone(&faults), Arc::clone(&carrier));
+    carrier.start(Box::new(move |to, frame| filter.send(&sender, to, frame)));
+    let pages = PageSender::start(PageReader {
         reader: log.clone(),
         links: links.clone(),
         faults: Arc::clone(&faults),
-        encode: Box::new(move |answer| by.encode(&Message::Sync(answer))),
+        encode: Box::new(move |answer| encoder.encode(&Message::Sync(answer))),
     });
-    Ok(Linked { links, faults, carrier, pages: pages.map_err(thread_failed)?, states: checkpoints })
+    Ok(PeerServices { links, faults, carrier, pages: pages.map_err(thread_failed)?, checkpoints })
 }
 
 /// Completes when the replica is to stop.
-async fn until(mut stopped: watch::Receiver<bool>) {
+async fn until_stopped(mut stopped: watch::Receiver<bool>) {
     // An error means that nobody can ask any more: the process ends.
     let _ = stopped.wait_for(|stop| *stop).await;
 }
@@ -619,7 +633,7 @@ async fn wait_for_stop(stop: &watch::Sender<bool>) -> Result<(), RunError> {
     let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
     tokio::select! {
         () = signal => {}
-        () = until(stop.subscribe()) => {}
+        () = until_stopped(stop.subscribe()) => {}
     }
     Ok(())
 }

@@ -9,12 +9,12 @@
 
 pub(crate) mod disk_use;
 pub(crate) mod evidence;
-pub(crate) mod reach;
+pub(crate) mod reachability;
 mod readiness;
 
 use crate::{
     link::Links,
-    status::{evidence::Evidence, reach::Reach, readiness::Readiness},
+    status::{evidence::Evidence, reachability::Reachability, readiness::Readiness},
 };
 use prometheus_client::{
     encoding::text::encode,
@@ -42,18 +42,18 @@ use tracing::{info, warn};
 
 /// What the driver publishes after each round.
 pub(crate) struct NodeStatus {
-    now: Mutex<Now>,
+    latest: Mutex<LatestStatus>,
     pub(crate) evidence: Evidence,
-    pub(crate) figures: Figures,
-    pub(crate) reach: Reach,
-    barrier: Arc<BarrierFigures>,
+    pub(crate) metrics: NodeMetrics,
+    pub(crate) reachability: Reachability,
+    barrier: Arc<BarrierMetrics>,
     registry: Registry,
     gauges: Gauges,
     executed: Mutex<VecDeque<ExecutedAt>>,
     /// The own instance of the service, where that runs outside.
     instance: Option<Arc<InstanceFigures>>,
     /// Whose instances did otherwise than was agreed on, when last heard of; at most one a replica.
-    apart: Mutex<BTreeMap<ReplicaId, (Slot, Heard, Instant)>>,
+    divergent_instances: Mutex<BTreeMap<ReplicaId, (Slot, Heard, Instant)>>,
 }
 
 /// How many slots' times are kept: as many as wait for their certificates, and more.
@@ -61,20 +61,20 @@ const EXECUTED_KEPT: usize = 256;
 
 /// For how long it counts that an instance gave no answer: who asks no more hears no more of it,
 /// and it may be back.
-const APART_KEPT: Duration = Duration::from_secs(30);
+const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When a slot was executed.
 struct ExecutedAt {
     entries: Range<u64>,
     at: Instant,
-    took: Duration,
+    duration: Duration,
 }
 
 /// A copy of what was published last.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Now {
+pub(crate) struct LatestStatus {
     /// The replica's own view of itself; `None` before it was started.
-    pub(crate) sight: Option<ReplicaStatus>,
+    pub(crate) replica: Option<ReplicaStatus>,
     /// How its lanes are, where the engine has any.
     pub(crate) lanes: Vec<LaneStatus>,
     /// Whether the replica says that it works: it votes, in a view, and fetches nothing.
@@ -87,7 +87,7 @@ pub(crate) struct Now {
 
 /// What the barrier counts.
 #[derive(Debug, Default)]
-pub(crate) struct BarrierFigures {
+pub(crate) struct BarrierMetrics {
     /// Groups made durable.
     pub(crate) syncs: AtomicU64,
     /// Records in them.
@@ -100,7 +100,7 @@ pub(crate) struct BarrierFigures {
 
 /// What is counted.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct NodeMetrics {
     pub(crate) requests: Counter,
     pub(crate) refused: Counter,
     pub(crate) entries: Counter,
@@ -135,25 +135,25 @@ struct Gauges {
 impl NodeStatus {
     /// A standing before anything happened, with the own instance's where the service runs outside.
     pub(crate) fn new(
-        barrier: Arc<BarrierFigures>,
+        barrier: Arc<BarrierMetrics>,
         evidence: Evidence,
         instance: Option<Arc<InstanceFigures>>,
-        reach: Reach,
+        reachability: Reachability,
     ) -> Self {
-        let (figures, gauges) = (Figures::default(), Gauges::default());
-        let mut registry = registry(&figures, &gauges);
+        let (metrics, gauges) = (NodeMetrics::default(), Gauges::default());
+        let mut registry = registry(&metrics, &gauges);
         register_instance(&mut registry, &instance.clone().unwrap_or_default(), &gauges);
         Self {
-            now: Mutex::default(),
+            latest: Mutex::default(),
             evidence,
-            figures,
-            reach,
+            metrics,
+            reachability,
             barrier,
             registry,
             gauges,
             executed: Mutex::default(),
             instance,
-            apart: Mutex::default(),
+            divergent_instances: Mutex::default(),
         }
     }
 
@@ -163,28 +163,31 @@ impl NodeStatus {
     }
 
     /// Keeps an accusation.
-    pub(crate) fn accused(&self, accusation: &Accusation) {
+    pub(crate) fn record_accusation(&self, accusation: &Accusation) {
         warn!(replica = %accusation.replica, charge = accusation.charge, "accused");
         self.evidence.keep(accusation);
     }
 
     /// Notes how a replica's instance did in a slot. Who agrees again is no longer named.
     pub(crate) fn heard(&self, slot: Slot, replica: ReplicaId, heard: Heard) {
-        let mut apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut divergent_instances =
+            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
         // One that is fenced for what it said is silent from then on, which names no cause.
         if heard == Heard::Silent
-            && let Some((_, Heard::Differs, at)) = apart.get_mut(&replica)
+            && let Some((_, Heard::Differs, at)) = divergent_instances.get_mut(&replica)
         {
             *at = Instant::now();
             return;
         }
-        let before = match heard {
-            Heard::Agrees => apart.remove(&replica),
-            Heard::Silent | Heard::Differs => apart.insert(replica, (slot, heard, Instant::now())),
+        let previous = match heard {
+            Heard::Agrees => divergent_instances.remove(&replica),
+            Heard::Silent | Heard::Differs => {
+                divergent_instances.insert(replica, (slot, heard, Instant::now()))
+            }
         };
-        if before.map(|(_, before, _)| before) != Some(heard) {
+        if previous.map(|(_, previous, _)| previous) != Some(heard) {
             match heard {
-                Heard::Agrees if before.is_none() => {}
+                Heard::Agrees if previous.is_none() => {}
                 Heard::Agrees => info!(%replica, %slot, "the replica's instance agrees again"),
                 Heard::Silent => {
                     warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
@@ -201,8 +204,9 @@ impl NodeStatus {
     /// otherwise than was agreed on; and what was acknowledged.
     pub(crate) fn divergent(&self) -> (Vec<Divergent>, Vec<Divergent>) {
         let (mut divergent, acknowledged) = self.evidence.all();
-        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner);
-        divergent.extend(apart.iter().map(|(replica, (slot, heard, _))| {
+        let divergent_instances =
+            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
+        divergent.extend(divergent_instances.iter().map(|(replica, (slot, heard, _))| {
             let how = if *heard == Heard::Silent { "silent" } else { "differs" };
             Divergent { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
         }));
@@ -210,24 +214,25 @@ impl NodeStatus {
     }
 
     /// Replicas whose instances lately gave no answer, or another one than was agreed on.
-    pub(crate) fn instances_apart(&self) -> Vec<ReplicaId> {
-        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn recently_divergent(&self) -> Vec<ReplicaId> {
+        let divergent_instances =
+            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
         let late = self.instance().and_then(InstanceFigures::late);
-        let lately = apart.iter().filter(|(_, (slot, heard, at))| {
+        let recent = divergent_instances.iter().filter(|(_, (slot, heard, at))| {
             let is_harmless = *heard == Heard::Silent && Some(*slot) == late;
-            at.elapsed() < APART_KEPT && !is_harmless
+            at.elapsed() < DIVERGENCE_TIMEOUT && !is_harmless
         });
-        lately.map(|(replica, _)| *replica).collect()
+        recent.map(|(replica, _)| *replica).collect()
     }
 
     /// Publishes what the replica says of itself.
-    pub(crate) fn update(&self, sight: ReplicaStatus, lanes: Vec<LaneStatus>) {
-        let mut now = self.lock();
-        let (was_ready, works) = (now.readiness.is_ready(), now.works);
-        now.readiness.update(&sight, works, Instant::now());
-        let ready = now.readiness.is_ready();
-        (now.sight, now.lanes) = (Some(sight), lanes);
-        drop(now);
+    pub(crate) fn update(&self, replica_status: ReplicaStatus, lanes: Vec<LaneStatus>) {
+        let mut latest = self.lock();
+        let (was_ready, works) = (latest.readiness.is_ready(), latest.works);
+        latest.readiness.update(&replica_status, works, Instant::now());
+        let ready = latest.readiness.is_ready();
+        (latest.replica, latest.lanes) = (Some(replica_status), lanes);
+        drop(latest);
         if ready != was_ready {
             info!(ready, "readiness changed");
         }
@@ -239,12 +244,12 @@ impl NodeStatus {
     }
 
     /// Notes that the replica works in a view under a primary, or left it.
-    pub(crate) fn moved(&self, view: View, primary: Option<ReplicaId>) {
+    pub(crate) fn record_view(&self, view: View, primary: Option<ReplicaId>) {
         match primary {
             Some(primary) => info!(%view, %primary, "works in a view"),
             None => info!(%view, "left a view"),
         }
-        self.figures.view_changes.inc();
+        self.metrics.view_changes.inc();
     }
 
     /// Publishes the certificate that the disk held, until a newer one comes.
@@ -254,18 +259,18 @@ impl NodeStatus {
 
     /// Publishes a certificate.
     pub(crate) fn certified(&self, certificate: &StableCertificate) {
-        self.figures.certificates.inc();
+        self.metrics.certificates.inc();
         self.lock().certificate = Some(certificate.clone());
     }
 
     /// Notes that entries were executed from that moment on until now.
     pub(crate) fn executed(&self, from: Index, entries: u64, started: Instant) {
-        self.figures.entries.inc_by(entries);
+        self.metrics.entries.inc_by(entries);
         let at = Instant::now();
-        let took = at.saturating_duration_since(started);
+        let duration = at.saturating_duration_since(started);
         let entries = from.0..from.0.saturating_add(entries);
         let mut executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
-        executed.push_back(ExecutedAt { entries, at, took });
+        executed.push_back(ExecutedAt { entries, at, duration });
         if executed.len() > EXECUTED_KEPT {
             executed.pop_front();
         }
@@ -279,14 +284,14 @@ impl NodeStatus {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let ordered = slot.at.saturating_duration_since(submitted);
         Timing {
-            order_us: micros(ordered.saturating_sub(slot.took)),
-            exec_us: micros(slot.took),
+            order_us: micros(ordered.saturating_sub(slot.duration)),
+            exec_us: micros(slot.duration),
             sign_us: micros(answered.saturating_duration_since(slot.at)),
         }
     }
 
     /// What was published last.
-    pub(crate) fn now(&self) -> Now {
+    pub(crate) fn latest(&self) -> LatestStatus {
         self.lock().clone()
     }
 
@@ -296,16 +301,16 @@ impl NodeStatus {
     }
 
     /// All metrics.
-    pub(crate) fn metrics(&self, links: &Links, ready: bool) -> Exposition {
-        let now = self.now();
+    pub(crate) fn exposition(&self, links: &Links, ready: bool) -> Exposition {
+        let latest = self.latest();
         let set = |gauge: &Gauge, value: u64| gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         let gauges = &self.gauges;
-        if let Some(sight) = now.sight {
-            set(&gauges.view, sight.view.0);
-            set(&gauges.height, sight.executed.0);
-            set(&gauges.stable, sight.stable.0);
-            set(&gauges.lag, sight.highest.0.saturating_sub(sight.executed.0));
-            set(&gauges.waiting, sight.waiting as u64);
+        if let Some(replica_status) = latest.replica {
+            set(&gauges.view, replica_status.view.0);
+            set(&gauges.height, replica_status.executed.0);
+            set(&gauges.stable, replica_status.stable.0);
+            set(&gauges.lag, replica_status.highest.0.saturating_sub(replica_status.executed.0));
+            set(&gauges.waiting, replica_status.waiting as u64);
         }
         set(&gauges.ready, u64::from(ready));
         let (mut up, mut waiting, mut dropped) = (0, 0, 0);
@@ -325,14 +330,15 @@ impl NodeStatus {
             let in_step = matches!(instance.standing(), InstanceState::InStep { .. });
             set(&gauges.instance_in_step, u64::from(in_step));
         }
-        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner).len();
-        set(&gauges.copies_divergent, apart as u64);
+        let divergent_instances =
+            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner).len();
+        set(&gauges.copies_divergent, divergent_instances as u64);
         let mut text = String::new();
         // Writing to a String cannot fail.
         let _ = encode(&mut text, &self.registry);
-        let mut metrics = Exposition::of_openmetrics(&text);
+        let mut metrics = Exposition::from_openmetrics(&text);
         self.write_counters(&mut metrics, dropped);
-        let found = self.evidence.figures();
+        let found = self.evidence.counts();
         let help = "Replicas against which there is evidence";
         metrics.gauge("replicas_convicted", help, found.convicted);
         let help = "Pieces of evidence that nobody acknowledged";
@@ -354,8 +360,8 @@ impl NodeStatus {
         metrics.counter("wal_sync_seconds_total", "Time spent writing and syncing", seconds);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Now> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, LatestStatus> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -370,18 +376,18 @@ fn register_instance(registry: &mut Registry, instance: &InstanceFigures, gauges
     registry.register("copies_divergent", divergent, gauges.copies_divergent.clone());
 }
 
-fn registry(figures: &Figures, gauges: &Gauges) -> Registry {
+fn registry(metrics: &NodeMetrics, gauges: &Gauges) -> Registry {
     let mut registry = Registry::with_prefix("quorate");
     let counters = [
-        ("requests", "Requests handed to the replica", &figures.requests),
-        ("requests_refused", "Requests that it refused", &figures.refused),
-        ("entries", "Entries appended to the log", &figures.entries),
-        ("messages", "Messages from peers that were verified", &figures.messages),
-        ("messages_unwanted", "Messages that nobody needed", &figures.messages_unwanted),
-        ("messages_forged", "Messages with a wrong signature", &figures.messages_forged),
-        ("messages_malformed", "Frames that are no message", &figures.messages_malformed),
-        ("view_changes", "Views entered or left", &figures.view_changes),
-        ("certificates", "Heads certified", &figures.certificates),
+        ("requests", "Requests handed to the replica", &metrics.requests),
+        ("requests_refused", "Requests that it refused", &metrics.refused),
+        ("entries", "Entries appended to the log", &metrics.entries),
+        ("messages", "Messages from peers that were verified", &metrics.messages),
+        ("messages_unwanted", "Messages that nobody needed", &metrics.messages_unwanted),
+        ("messages_forged", "Messages with a wrong signature", &metrics.messages_forged),
+        ("messages_malformed", "Frames that are no message", &metrics.messages_malformed),
+        ("view_changes", "Views entered or left", &metrics.view_changes),
+        ("certificates", "Heads certified", &metrics.certificates),
     ];
     for (name, help, counter) in counters {
         registry.register(name, help, counter.clone());

@@ -69,7 +69,9 @@ pub fn replace<'a>(files: &[(&'a Path, &[u8])]) -> Result<(), (&'a Path, io::Err
     let mut written = Vec::new();
     let mut write_all = || {
         for &(path, bytes) in files {
-            let Some((temporary, mut file)) = beside(path).map_err(|error| (path, error))? else {
+            let Some((temporary, mut file)) =
+                create_temporary(path).map_err(|error| (path, error))?
+            else {
                 fs::write(path, bytes).map_err(|error| (path, error))?;
                 continue;
             };
@@ -84,7 +86,7 @@ pub fn replace<'a>(files: &[(&'a Path, &[u8])]) -> Result<(), (&'a Path, io::Err
 
 /// Creates a temporary file that can replace `path`. Returns `None` for a link, a pipe or a device,
 /// and in a folder that takes no new file: the caller then writes to `path` directly.
-fn beside(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
+fn create_temporary(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     let old = path.symlink_metadata().ok();
     let is_special = old.as_ref().is_some_and(|old| !old.is_file() || old.permissions().readonly());
     let Some(name) = path.file_name().filter(|_| !is_special) else { return Ok(None) };

@@ -52,7 +52,7 @@ pub struct Exposition(String);
 impl Exposition {
     /// Converts the OpenMetrics text that `prometheus_client` writes. That format declares a
     /// counter without the `_total` of its samples, and ends with `# EOF`.
-    pub fn of_openmetrics(text: &str) -> Self {
+    pub fn from_openmetrics(text: &str) -> Self {
         let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let counters: BTreeSet<&str> =
             kinds.filter_map(|line| line.strip_suffix(" counter")).collect();
@@ -107,7 +107,7 @@ mod tests {
     fn a_counter_is_declared_by_the_name_of_its_samples() {
         let library = "# HELP quorate_a A.\n# TYPE quorate_a counter\nquorate_a_total 1\n\
                        # HELP quorate_b B.\n# TYPE quorate_b gauge\nquorate_b 2\n# EOF\n";
-        let mut exposition = Exposition::of_openmetrics(library);
+        let mut exposition = Exposition::from_openmetrics(library);
         exposition.counter("c_total", "C.", 0.5);
         let expected = "# HELP quorate_a_total A.\n# TYPE quorate_a_total counter\n\
                         quorate_a_total 1\n# HELP quorate_b B.\n# TYPE quorate_b gauge\n\

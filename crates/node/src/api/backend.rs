@@ -3,18 +3,18 @@
 use crate::{
     api::{
         deploy,
-        published::Published,
-        sequencers::{self, Sequencers},
+        published::PublishedLog,
+        sequencers::{self, SequencerPoller},
     },
     cometbft,
     driver::{
-        replies::{Answer, Replies},
+        replies::{Replies, TimedReply},
         thread::MAY_TAKE_EFFECT,
     },
     inbox::{Inbox, Notice, Submit},
     link::Links,
-    peers::{carrier::Carrier, faults::Faults},
-    status::{NodeStatus, Now, disk_use::DiskUse, reach::names},
+    peers::{carrier::BodyCarrier, faults::Faults},
+    status::{LatestStatus, NodeStatus, disk_use::DiskUse, reachability::names},
     storage::pruning::PruningStatus,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -46,34 +46,34 @@ pub(crate) struct Node<M>(Arc<Inner<M>>);
 pub(crate) struct Inner<M> {
     pub(crate) config: Config,
     inbox: Arc<Inbox<M>>,
-    carrier: Arc<Carrier<M>>,
+    carrier: Arc<BodyCarrier<M>>,
     replies: Arc<Replies>,
-    pub(crate) published: Published,
+    pub(crate) published: PublishedLog,
     pruning: Arc<PruningStatus>,
-    pub(crate) standing: Arc<NodeStatus>,
+    pub(crate) status: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,
     faults: Arc<Faults>,
-    orderer: Option<Arc<cometbft::Figures>>,
-    sequencers: Option<Arc<Sequencers>>,
+    cometbft: Option<Arc<cometbft::CometBftStatus>>,
+    sequencers: Option<Arc<SequencerPoller>>,
     counters: OnceLock<Counters>,
     disk_use: DiskUse,
 }
 
 /// What a node is made of.
-pub(crate) struct Parts<M> {
+pub(crate) struct NodeParts<M> {
     pub(crate) config: Config,
     pub(crate) inbox: Arc<Inbox<M>>,
-    pub(crate) carrier: Arc<Carrier<M>>,
+    pub(crate) carrier: Arc<BodyCarrier<M>>,
     pub(crate) replies: Arc<Replies>,
-    pub(crate) published: Published,
+    pub(crate) published: PublishedLog,
     pub(crate) pruning: Arc<PruningStatus>,
-    pub(crate) standing: Arc<NodeStatus>,
+    pub(crate) status: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,
     pub(crate) faults: Arc<Faults>,
     /// How the program stands that orders, where the engine is one.
-    pub(crate) orderer: Option<Arc<cometbft::Figures>>,
+    pub(crate) cometbft: Option<Arc<cometbft::CometBftStatus>>,
 }
 
 impl<M> Clone for Node<M> {
@@ -83,22 +83,22 @@ impl<M> Clone for Node<M> {
 }
 
 impl<M> Node<M> {
-    pub(crate) fn new(parts: Parts<M>) -> Self {
-        let Parts {
+    pub(crate) fn new(parts: NodeParts<M>) -> Self {
+        let NodeParts {
             config,
             inbox,
             carrier,
             replies,
             published,
             pruning,
-            standing,
+            status,
             vote_signer,
             links,
             faults,
-            orderer,
+            cometbft,
         } = parts;
         let disk_use = DiskUse::of(config.data());
-        let sequencers = Sequencers::watch(&config);
+        let sequencers = SequencerPoller::start(&config);
         Self(Arc::new(Inner {
             config,
             inbox,
@@ -106,11 +106,11 @@ impl<M> Node<M> {
             replies,
             published,
             pruning,
-            standing,
+            status,
             vote_signer,
             links,
             faults,
-            orderer,
+            cometbft,
             sequencers,
             counters: OnceLock::new(),
             disk_use,
@@ -122,34 +122,36 @@ impl<M> Node<M> {
     }
 
     /// Adds the gateway's own counters to the metrics.
-    pub(crate) fn count(&self, counters: Counters) {
+    pub(crate) fn set_gateway_counters(&self, counters: Counters) {
         let _ = self.0.counters.set(counters);
     }
 
     /// Why a request would not be answered, if it would not.
-    fn unready(&self, now: &Now) -> Option<Refusal> {
-        let standing = &self.0.standing;
+    fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
+        let status = &self.0.status;
         let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
-        if !standing.disk_takes_writes() {
+        if !status.disk_takes_writes() {
             return not_ready("the disk is full, or read-only");
         }
-        let Some(sight) = &now.sight else { return not_ready("the replica recovers") };
-        if let Some(missing) = &sight.first_start {
-            return not_ready(&self.first_start(missing));
+        let Some(replica_status) = &latest.replica else {
+            return not_ready("the replica recovers");
+        };
+        if let Some(missing) = &replica_status.first_start {
+            return not_ready(&self.first_start_reason(missing));
         }
-        let ready = now.readiness.is_ready();
+        let ready = latest.readiness.is_ready();
         // Whatever else is missing, a quorum is needed for it.
-        if let Some(outage) = standing.reach.outage() {
-            return Some(self.explained(outage));
+        if let Some(outage) = status.reachability.outage() {
+            return Some(self.with_cause(outage));
         }
-        if !ready && standing.reach.lacks_quorum() {
-            return Some(self.explained(standing.reach.refusal()));
+        if !ready && status.reachability.lacks_quorum() {
+            return Some(self.with_cause(status.reachability.refusal()));
         }
-        if let Some(reason) = self.0.orderer.as_ref().and_then(|orderer| orderer.trouble()) {
+        if let Some(reason) = self.0.cometbft.as_ref().and_then(|cometbft| cometbft.trouble()) {
             return not_ready(&reason);
         }
-        match sight {
-            _ if ready => self.lacks_instances(),
+        match replica_status {
+            _ if ready => self.instance_shortage(),
             ReplicaStatus { votes: false, .. } => {
                 not_ready("the replica lost its disk and has not rejoined yet")
             }
@@ -161,70 +163,70 @@ impl<M> Node<M> {
 
     /// Why no answer would be agreed on, where the service runs outside and too few of its
     /// instances answer.
-    fn lacks_instances(&self) -> Option<Refusal> {
+    fn instance_shortage(&self) -> Option<Refusal> {
         let inner = &*self.0;
-        if let Some(refusal) = inner.standing.instance()?.unready() {
+        if let Some(refusal) = inner.status.instance()?.unready() {
             return Some(refusal);
         }
-        let (committee, apart) = (inner.config.committee(), inner.standing.instances_apart());
-        let able = committee.replicas().filter(|id| inner.standing.reach.reaches(*id));
-        let able = able.filter(|id| !apart.contains(id)).count();
+        let (committee, divergent) = (inner.config.committee(), inner.status.recently_divergent());
+        let usable = committee.replicas().filter(|id| inner.status.reachability.reaches(*id));
+        let usable = usable.filter(|id| !divergent.contains(id)).count();
         let needed = committee.one_correct();
-        (able < needed).then(|| {
+        (usable < needed).then(|| {
             codes::TOO_FEW_INSTANCES.refusal(format!(
                 "too few instances of the service answer: it takes {needed}, and those of {} gave \
                  no answer, or another one, when last asked; `quorate status` of each says how it \
                  is",
-                names(&apart)
+                names(&divergent)
             ))
         })
     }
 
     /// Which replica was made for something else, and by what it differs.
-    fn apart(&self) -> Option<String> {
+    fn settings_mismatch(&self) -> Option<String> {
         let mut states = self.0.links.states();
-        states.find_map(|state| Some(format!("no link with {}: {}", state.peer, state.differs?)))
+        states.find_map(|state| Some(format!("no link with {}: {}", state.peer, state.mismatch?)))
     }
 
     /// Why there is no quorum, where that is known.
-    fn explained(&self, mut outage: Refusal) -> Refusal {
-        if let Some(apart) = self.apart() {
+    fn with_cause(&self, mut outage: Refusal) -> Refusal {
+        if let Some(mismatch) = self.settings_mismatch() {
             outage.detail.push_str("; ");
-            outage.detail.push_str(&apart);
+            outage.detail.push_str(&mismatch);
         }
         outage
     }
 
     /// What the first start waits for.
-    fn first_start(&self, missing: &[ReplicaId]) -> String {
-        if let Some(apart) = self.apart() {
-            return apart;
+    fn first_start_reason(&self, missing: &[ReplicaId]) -> String {
+        if let Some(mismatch) = self.settings_mismatch() {
+            return mismatch;
         }
         let members = self.0.config.members();
-        let named = missing.iter().filter_map(|replica| members.get(replica.position()));
-        let named: Vec<String> =
-            named.map(|it| format!("{} ({} at {})", it.id, it.name, it.address)).collect();
+        let names = missing.iter().filter_map(|replica| members.get(replica.position()));
+        let names: Vec<String> =
+            names.map(|it| format!("{} ({} at {})", it.id, it.name, it.address)).collect();
         let all = members.len();
-        match named.is_empty() {
+        match names.is_empty() {
             true => format!("all {all} replicas are there, and find out whether they may begin"),
             false => format!(
                 "the first start needs all {all} replicas at once; missing: {}",
-                named.join(", ")
+                names.join(", ")
             ),
         }
     }
 
     /// Says in the log who is missing at the first start, until all are there.
-    pub(crate) async fn tell_first_start(self) {
-        let mut told = String::new();
+    pub(crate) async fn log_first_start(self) {
+        let mut logged = String::new();
         loop {
             sleep(FIRST_START_PERIOD).await;
-            let Some(sight) = self.0.standing.now().sight else { continue };
-            let Some(missing) = sight.first_start else { return };
-            let waits = self.first_start(&missing);
-            if waits != told {
-                warn!(code = "first-start", "{waits}");
-                told = waits;
+            let Some(replica_status) = self.0.status.latest().replica else { continue };
+            let Some(missing) = replica_status.first_start else { return };
+            let reason = self.first_start_reason(&missing);
+            if reason != logged {
+                warn!(code = "first-start", "{reason}");
+                logged = reason;
             }
         }
     }
@@ -234,38 +236,40 @@ impl<M> Node<M> {
     pub(crate) async fn refuse_without_quorum(self) {
         let inner = &*self.0;
         loop {
-            inner.standing.reach.outage_begins().await;
-            let mut refusal = inner.standing.reach.refusal();
+            inner.status.reachability.outage_begins().await;
+            let mut refusal = inner.status.reachability.refusal();
             warn!(reason = refusal.detail, code = refusal.code, "requests are refused");
             refusal.detail.push_str(MAY_TAKE_EFFECT);
             for ticket in inner.replies.refuse_all(&refusal) {
                 inner.inbox.notify(Notice::Abandon(ticket));
             }
-            inner.standing.reach.outage_ends().await;
+            inner.status.reachability.outage_ends().await;
             info!("a quorum is reached again");
         }
     }
 
-    fn status_now(&self) -> Status {
+    fn current_status(&self) -> Status {
         let inner = &*self.0;
-        let (config, now) = (&inner.config, inner.standing.now());
-        let reason = self.unready(&now);
-        let (view, primary, height, lag) = match &now.sight {
+        let (config, latest) = (&inner.config, inner.status.latest());
+        let reason = self.not_ready_reason(&latest);
+        let (view, primary, height, lag) = match &latest.replica {
             None => (0, 0, 0, 0),
-            Some(sight) => {
-                let primary = sight.primary.unwrap_or(config.committee().primary(sight.view));
-                let lag = sight.highest.0.saturating_sub(sight.executed.0);
-                (sight.view.0, primary.0, sight.executed.0, lag)
+            Some(replica_status) => {
+                let primary = replica_status
+                    .primary
+                    .unwrap_or(config.committee().primary(replica_status.view));
+                let lag = replica_status.highest.0.saturating_sub(replica_status.executed.0);
+                (replica_status.view.0, primary.0, replica_status.executed.0, lag)
             }
         };
-        let last_head = now.certificate.as_ref().map(|certificate| LastHead {
+        let last_head = latest.certificate.as_ref().map(|certificate| LastHead {
             size: certificate.head.size,
             root: STANDARD.encode(certificate.head.root.0),
             time: certificate.record.time.0,
         });
         let development = config.file().development;
-        let (divergent, acknowledged) = inner.standing.divergent();
-        let own = format!("http://{}", config.file().listen.operations);
+        let (divergent, acknowledged) = inner.status.divergent();
+        let operations_url = format!("http://{}", config.file().listen.operations);
         Status {
             replica: config.me().0,
             replicas: u16::try_from(config.committee().n()).unwrap_or(u16::MAX),
@@ -285,32 +289,41 @@ impl<M> Node<M> {
             last_head,
             divergent,
             acknowledged,
-            agreed_time_ahead_ms: ahead_ms(&now),
+            agreed_time_ahead_ms: ahead_ms(&latest),
             instance: self.instance(),
             deployment: deploy::status(&inner.deployments(), config.committee().quorum()),
             answers: self.answers(),
             log: self.log(),
-            lanes: now.lanes.iter().map(lane).collect(),
-            layer2: inner.sequencers.as_ref().map(|it| it.now()),
+            lanes: latest.lanes.iter().map(lane).collect(),
+            layer2: inner.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            operations: development.then_some(own),
+            operations: development.then_some(operations_url),
         }
     }
 
     fn instance(&self) -> Option<InstanceStatus> {
-        let figures = self.0.standing.instance()?;
-        let standing = figures.standing();
-        let next = match standing {
+        let instance = self.0.status.instance()?;
+        let state = instance.standing();
+        let next = match state {
             InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next.0),
             InstanceState::Stopped | InstanceState::Fenced => None,
         };
-        let url = figures.address().unwrap_or_else(|| self.0.config.file().service.clone());
-        let (code, reason) = figures.trouble().map(|it| (it.code.to_owned(), it.reason)).unzip();
-        let (standing, version) = (standing.word().to_owned(), figures.version());
+        let url = instance.address().unwrap_or_else(|| self.0.config.file().service.clone());
+        let (code, reason) = instance.trouble().map(|it| (it.code.to_owned(), it.reason)).unzip();
+        let (state, version) = (state.word().to_owned(), instance.version());
         let version = version.map(|version| version.to_string());
-        let difference = figures.difference();
+        let difference = instance.difference();
         let sandbox = self.0.config.sandbox().ok().flatten();
-        Some(InstanceStatus { url, standing, next, reason, code, version, difference, sandbox })
+        Some(InstanceStatus {
+            url,
+            standing: state,
+            next,
+            reason,
+            code,
+            version,
+            difference,
+            sandbox,
+        })
     }
 
     fn log(&self) -> Option<LogStatus> {
@@ -348,20 +361,20 @@ fn lane(lane: &LaneStatus) -> Lane {
 }
 
 /// By how much the newest certified time is ahead of this machine's clock.
-fn ahead_ms(now: &Now) -> Option<u64> {
-    let agreed = now.certificate.as_ref()?.record.time;
+fn ahead_ms(latest: &LatestStatus) -> Option<u64> {
+    let agreed = latest.certificate.as_ref()?.record.time;
     agreed.0.checked_sub(wall_clock().0).filter(|ahead| *ahead > 0)
 }
 
 /// Gives a ticket up when the gateway no longer waits for its answer.
-struct Waiting<'a, M> {
+struct TicketGuard<'a, M> {
     inner: &'a Inner<M>,
     ticket: Ticket,
 }
 
-impl<M> Drop for Waiting<'_, M> {
+impl<M> Drop for TicketGuard<'_, M> {
     fn drop(&mut self) {
-        if self.inner.replies.give_up(self.ticket) {
+        if self.inner.replies.cancel(self.ticket) {
             self.inner.inbox.notify(Notice::Abandon(self.ticket));
         }
     }
@@ -370,53 +383,53 @@ impl<M> Drop for Waiting<'_, M> {
 impl<M: Wire + Send + 'static> Backend for Node<M> {
     async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
         let inner = &*self.0;
-        inner.standing.figures.requests.inc();
+        inner.status.metrics.requests.inc();
         inner.links.check_understood(&request)?;
         let started = Instant::now();
-        let _turn = tokio::select! {
+        let _permit = tokio::select! {
             biased;
-            turn = inner.carrier.prepare(&request.body) => turn,
-            () = inner.standing.reach.outage_begins() => None,
+            permit = inner.carrier.prepare(&request.body) => permit,
+            () = inner.status.reachability.outage_begins() => None,
         };
-        let (ticket, receiver) = inner.replies.wait();
-        let _waiting = Waiting { inner, ticket };
+        let (ticket, receiver) = inner.replies.register();
+        let _guard = TicketGuard { inner, ticket };
         // Asked after the ticket was drawn: an outage that begins now finds it.
-        let instead = inner.standing.reach.outage();
-        let submit = Submit { ticket, request: Arc::new(request), instead };
+        let outage = inner.status.reachability.outage();
+        let submit = Submit { ticket, request: Arc::new(request), refusal: outage };
         if inner.inbox.submit(submit).is_err() {
-            inner.replies.give_up(ticket);
-            inner.standing.figures.refused.inc();
+            inner.replies.cancel(ticket);
+            inner.status.metrics.refused.inc();
             let detail = "too many requests wait to be ordered";
             return Err(Refusal::new(503, "overloaded", detail).retry_after(1));
         }
         let stopping = |_| Refusal::new(503, "not-ready", "the replica stops").retry_after(1);
-        let Answer { reply, at } = receiver.await.map_err(stopping)?;
+        let TimedReply { reply, at } = receiver.await.map_err(stopping)?;
         let (proven, timing) = match reply {
             Reply::Certified(certified) => {
                 let index = certified.facts().index;
-                let timing = inner.standing.timing(index, started, at);
+                let timing = inner.status.timing(index, started, at);
                 (inner.published.proven(&certified), timing)
             }
-            Reply::Earlier(index) => (self.earlier(index).await?, Timing::default()),
+            Reply::Earlier(index) => (self.earlier_response(index).await?, Timing::default()),
             Reply::Refused(refusal) => {
-                inner.standing.figures.refused.inc();
+                inner.status.metrics.refused.inc();
                 return Err(refusal);
             }
         };
-        let instance = inner.standing.instance();
+        let instance = inner.status.instance();
         if let Some(refusal) = instance.and_then(|it| it.explain_silence(&proven.response)) {
             return Err(refusal);
         }
         Ok(Submitted { proven: inner.faults.serve(proven), timing })
     }
 
-    async fn fetch(&self, what: Fetch) -> Result<Fetched, Refusal> {
+    async fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
         let published = self.0.published.clone();
-        blocking(move || published.fetch(what)).await?
+        blocking(move || published.fetch(resource)).await?
     }
 
     async fn status(&self) -> Status {
-        self.status_now()
+        self.current_status()
     }
 
     fn policy(&self) -> Option<&quorate_proof::Policy> {
@@ -425,10 +438,15 @@ impl<M: Wire + Send + 'static> Backend for Node<M> {
 }
 
 impl<M: Wire + Send + 'static> Node<M> {
-    async fn earlier(&self, index: quorate_types::Index) -> Result<quorate_types::Proven, Refusal> {
+    async fn earlier_response(
+        &self,
+        index: quorate_types::Index,
+    ) -> Result<quorate_types::Proven, Refusal> {
         let published = self.0.published.clone();
         // Here a 404 would be read as the service's word.
-        blocking(move || published.earlier(index)).await?.map_err(|refusal| match refusal.status {
+        blocking(move || published.earlier_response(index)).await?.map_err(|refusal| match refusal
+            .status
+        {
             404 => Refusal::new(503, "not-ready", "the answer was given before; ask for it again")
                 .retry_after(1),
             410 => codes::ANSWER_PRUNED.refusal(refusal.detail),
@@ -447,13 +465,14 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
     async fn ready(&self) -> Result<(), Refusal> {
-        self.unready(&self.0.standing.now()).map_or(Ok(()), Err)
+        self.not_ready_reason(&self.0.status.latest()).map_or(Ok(()), Err)
     }
 
     fn metrics_text(&self) -> String {
         let inner = &*self.0;
-        let (now, committee) = (inner.standing.now(), inner.config.committee());
-        let mut metrics = inner.standing.metrics(&inner.links, self.unready(&now).is_none());
+        let (latest, committee) = (inner.status.latest(), inner.config.committee());
+        let mut metrics =
+            inner.status.exposition(&inner.links, self.not_ready_reason(&latest).is_none());
         metrics.gauge("replicas", "How many replicas there are", committee.n());
         metrics.gauge("quorum", "How many of them order a request", committee.quorum());
         let disk = inner.disk_use.bytes();
@@ -463,18 +482,19 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
         metrics.gauge("log_pruned", "Entries without their requests and answers", pruned);
         let stuck = u8::from(inner.pruning.obstacle().is_some());
         metrics.gauge("log_pruning_stuck", "1 while less is pruned than configured", stuck);
-        let taken = now.lanes.iter().filter(|lane| lane.leader != Some(lane.owner)).count();
-        metrics.gauge("lanes_without_owner", "Lanes that their owners do not lead", taken);
-        let orderer = inner.orderer.as_ref().map(|orderer| orderer.now());
-        let down = u8::from(orderer.as_ref().is_some_and(|orderer| !orderer.works));
+        let without_owner =
+            latest.lanes.iter().filter(|lane| lane.leader != Some(lane.owner)).count();
+        metrics.gauge("lanes_without_owner", "Lanes that their owners do not lead", without_owner);
+        let cometbft = inner.cometbft.as_ref().map(|cometbft| cometbft.get());
+        let down = u8::from(cometbft.as_ref().is_some_and(|cometbft| !cometbft.works));
         let help = "1 while the CometBFT of this replica does not work";
         metrics.gauge("cometbft_down", help, down);
-        let ends = orderer.map_or(0, |orderer| orderer.ends);
-        metrics.counter("cometbft_ends_total", "How often it ended or was replaced", ends);
-        let ahead = Duration::from_millis(ahead_ms(&now).unwrap_or(0)).as_secs_f64();
+        let exits = cometbft.map_or(0, |cometbft| cometbft.exits);
+        metrics.counter("cometbft_ends_total", "How often it ended or was replaced", exits);
+        let ahead = Duration::from_millis(ahead_ms(&latest).unwrap_or(0)).as_secs_f64();
         let help = "By how much the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
-        quorate_host::write_metrics(inner.standing.instance(), &mut metrics);
+        quorate_host::write_metrics(inner.status.instance(), &mut metrics);
         sequencers::write_metrics(inner.sequencers.as_ref(), &mut metrics);
         let mut text = metrics.into_text();
         if let Some(counters) = inner.counters.get() {
@@ -484,15 +504,15 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
     }
 
     async fn status(&self) -> Status {
-        self.status_now()
+        self.current_status()
     }
 
-    async fn published(&self, what: Fetch) -> Result<Fetched, Refusal> {
-        Backend::fetch(self, what).await
+    async fn published(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+        Backend::fetch(self, resource).await
     }
 
     async fn deploy(&self, version: NewVersion) -> Result<TakenVersion, Refusal> {
-        self.take_version(version).await
+        self.add_version(version).await
     }
 
     async fn accept(&self, new: NewAcceptance) -> Result<RecordedAcceptance, Refusal> {
@@ -504,14 +524,14 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
             let detail = "faults can be injected in development clusters only";
             return Err(Refusal::new(403, "faults-refused", detail));
         }
-        if self.0.orderer.is_some() && fault == Some(Fault::Equivocate) {
+        if self.0.cometbft.is_some() && fault == Some(Fault::Equivocate) {
             let detail = "where CometBFT orders, replicas send no proposals or votes of their own";
             return Err(Refusal::new(403, "faults-refused", detail));
         }
         tracing::warn!(?fault, "fault injection");
         let published = self.0.published.clone();
         let replays = fault == Some(Fault::Replay);
-        let old = blocking(move || replays.then(|| published.newest_answer()).flatten()).await?;
+        let old = blocking(move || replays.then(|| published.newest_response()).flatten()).await?;
         self.0.faults.set(fault, old);
         Ok(())
     }

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// How often the status is looked at meanwhile.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Signs what an operator gives to the own replica, whose keys lie in this folder.
 ///
@@ -33,10 +33,10 @@ pub fn sign_version(version: &mut NewVersion, keys: &Path, origin: &str) -> Resu
 
 fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
-    let order = (&version.run, files, version.accept);
+    let fields = (&version.run, files, version.accept);
     match (&version.ready_output, version.start_wait_ms) {
-        (None, None) => domain.statement("quorate-new-version/1", &order),
-        readiness => domain.statement("quorate-new-version/2", &(order, readiness)),
+        (None, None) => domain.statement("quorate-new-version/1", &fields),
+        readiness => domain.statement("quorate-new-version/2", &(fields, readiness)),
     }
 }
 
@@ -57,11 +57,11 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
 
 impl<M: quorate_types::Wire + Send + 'static> Node<M> {
     /// See [`quorate_gateway::OperationsBackend::deploy`].
-    pub(crate) async fn take_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
+    pub(crate) async fn add_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
         let inner = self.inner();
-        let plan = inner.check(&new)?;
+        let plan = inner.check_version(&new)?;
         // One that the log is to be executed by, and that this replica lacks, is no proposal.
-        let missing = inner.standing.instance().and_then(|instance| {
+        let missing = inner.status.instance().and_then(|instance| {
             let trouble = instance.trouble().filter(|trouble| trouble.code == DEPLOY_MISSING);
             trouble.and(instance.version())
         });
@@ -72,36 +72,42 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
             if !is_new && !new.accept {
                 return Ok((version, is_new));
             }
-            let noted = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
-            noted.map(|()| (version, is_new))
+            let saved = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
+            saved.map(|()| (version, is_new))
         });
         let added = added.await?;
         let (version, is_new) =
             added.map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
         let deployments = inner.deployments();
-        let runs = deployments.version.or_else(|| inner.standing.instance()?.version());
-        let is_running = runs == Some(version) || missing == Some(version);
-        let before = deployments.accepted.get(&inner.config.me()).copied();
-        let is_accepted = before.is_some_and(|before| before.version == version);
+        let running = deployments.version.or_else(|| inner.status.instance()?.version());
+        let is_running = running == Some(version) || missing == Some(version);
+        let previous = deployments.accepted.get(&inner.config.me()).copied();
+        let is_accepted = previous.is_some_and(|previous| previous.version == version);
         if new.accept && !is_running && !is_accepted {
-            let serial = before.map_or(0, |before| before.serial.saturating_add(1));
+            let serial = previous.map_or(0, |previous| previous.serial.saturating_add(1));
             let serial = serial.max(wall_clock().0);
-            self.accept(version, deployments.count.saturating_add(1), serial).await?;
+            self.order_version(version, deployments.count.saturating_add(1), serial).await?;
         }
         Ok(TakenVersion { version: version.to_string(), is_new, is_running })
     }
 
     /// Has this replica's acceptance ordered.
-    async fn accept(&self, version: Digest, deployment: u64, serial: u64) -> Result<(), Refusal> {
+    async fn order_version(
+        &self,
+        version: Digest,
+        deployment: u64,
+        serial: u64,
+    ) -> Result<(), Refusal> {
         let inner = self.inner();
         let (replica, signature) = (inner.config.me(), Signature([0; 64]));
-        let mut word = Acceptance { replica, deployment, version, serial, signature };
-        word.signature = inner.vote_signer.sign(&acceptance_statement(&inner.domain(), &word));
+        let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
+        acceptance.signature =
+            inner.vote_signer.sign(&acceptance_statement(&inner.domain(), &acceptance));
         let mut salt = [0; 16];
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
-        let within = inner.config.file().limits.certify_timeout();
-        let ordered = timeout(within, self.submit(word.into_request(Salt(salt)))).await;
+        let limit = inner.config.file().limits.certify_timeout();
+        let ordered = timeout(limit, self.submit(acceptance.into_request(Salt(salt)))).await;
         let response = ordered.map_err(|_| {
             let detail = "the acceptance was not ordered in time; it may still be";
             Refusal::new(504, "deploy-unanswered", detail)
@@ -121,14 +127,14 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
 impl<M> Inner<M> {
     /// Which versions the replicated state speaks of.
     pub(crate) fn deployments(&self) -> Deployments {
-        self.standing.now().sight.map(|sight| sight.deployments).unwrap_or_default()
+        self.status.latest().replica.map(|sight| sight.deployments).unwrap_or_default()
     }
 
     /// The newest version, once this deployment is decided; `None` if it stays open.
     async fn version_from(&self, deployment: u64) -> Option<Digest> {
         let decided = async {
             while self.deployments().count < deployment {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         timeout(STATUS_LAG_MAX, decided).await.ok()?;
@@ -136,7 +142,7 @@ impl<M> Inner<M> {
     }
 
     /// Whether the operator may have the replica run this; gives the program that it runs.
-    fn check(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
+    fn check_version(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
         let plan = match self.config.instance().and_then(|instance| instance.reset.as_ref()) {
             Some(Reset::Program(plan)) => plan,
             _ => {

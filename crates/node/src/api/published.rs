@@ -20,7 +20,7 @@ const JSON: &str = "application/json";
 
 /// Reads the log for those who ask. A clone is a handle to the same.
 #[derive(Clone)]
-pub(crate) struct Published(Arc<Inner>);
+pub(crate) struct PublishedLog(Arc<Inner>);
 
 struct Inner {
     me: ReplicaId,
@@ -31,7 +31,7 @@ struct Inner {
     shows_exchanges: bool,
 }
 
-impl Published {
+impl PublishedLog {
     pub(crate) fn new(
         me: ReplicaId,
         policy: Policy,
@@ -57,7 +57,7 @@ impl Published {
     ///
     /// # Errors
     /// A refusal when the log does not show it.
-    pub(crate) fn earlier(&self, index: Index) -> Result<Proven, Refusal> {
+    pub(crate) fn earlier_response(&self, index: Index) -> Result<Proven, Refusal> {
         let (entry, exchange) = self.0.exchange(index)?;
         let facts = EntryFacts {
             index,
@@ -85,11 +85,11 @@ impl Published {
     }
 
     /// The newest answer among the last entries of the log, if there is any.
-    pub(crate) fn newest_answer(&self) -> Option<Proven> {
+    pub(crate) fn newest_response(&self) -> Option<Proven> {
         const ENTRIES_MAX: u64 = 256;
         let size = self.0.reader.size();
         let indices = (size.saturating_sub(ENTRIES_MAX)..size).rev().map(Index);
-        indices.filter_map(|index| self.earlier(index).ok()).next()
+        indices.filter_map(|index| self.earlier_response(index).ok()).next()
     }
 
     /// Reads what is published.
@@ -97,26 +97,29 @@ impl Published {
     /// # Errors
     /// A refusal: 404 for what is not there, 410 for exchanges that were pruned, 403 for exchanges
     /// that are not shown, 503 when the log cannot be read.
-    pub(crate) fn fetch(&self, what: Fetch) -> Result<Fetched, Refusal> {
+    pub(crate) fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
         let inner = &*self.0;
         let fetched = |content_type, body: Bytes| Fetched { content_type, body };
-        Ok(match what {
+        Ok(match resource {
             Fetch::Policy => fetched(TEXT, inner.policy.text().to_owned().into()),
             Fetch::Proof(index) => fetched(TEXT, inner.proof(index)?.into()),
             Fetch::Exchange(index) => fetched(JSON, inner.exchange_json(index)?.into()),
             Fetch::Engine(index) => fetched(JSON, inner.engine_json(index)?.into()),
             Fetch::Checkpoint => {
                 let newest = inner.reader.newest_certificate().map_err(unreadable)?;
-                let newest = newest.ok_or_else(|| absent("no head is certified yet"))?;
+                let newest = newest.ok_or_else(|| not_found("no head is certified yet"))?;
                 fetched(TEXT, inner.checkpoint(&newest, inner.log_sign(&newest)).into())
             }
             Fetch::Tile { level, n, width } => {
                 let tile = inner.reader.tile(level, n, width).map_err(unreadable)?;
-                fetched(BYTES, tile.ok_or_else(|| absent("the log has no such tile"))?.into())
+                fetched(BYTES, tile.ok_or_else(|| not_found("the log has no such tile"))?.into())
             }
             Fetch::Entries { n, width } => {
                 let bundle = inner.reader.entry_bundle(n, width).map_err(unreadable)?;
-                fetched(BYTES, bundle.ok_or_else(|| absent("the log has no such bundle"))?.into())
+                fetched(
+                    BYTES,
+                    bundle.ok_or_else(|| not_found("the log has no such bundle"))?.into(),
+                )
             }
         })
     }
@@ -142,16 +145,16 @@ impl Inner {
     fn proof(&self, index: Index) -> Result<String, Refusal> {
         let certificate = self.reader.certificate_covering(index).map_err(unreadable)?;
         let certificate =
-            certificate.ok_or_else(|| absent("no certified head covers such an entry yet"))?;
+            certificate.ok_or_else(|| not_found("no certified head covers such an entry yet"))?;
         let path = self.reader.path_to(index, &certificate.head).map_err(unreadable)?;
-        let path = path.ok_or_else(|| absent("the log here does not reach that head yet"))?;
+        let path = path.ok_or_else(|| not_found("the log here does not reach that head yet"))?;
         let checkpoint = self.checkpoint(&certificate, self.log_sign(&certificate));
         Ok(proof_text(index, &path, &checkpoint))
     }
 
     fn exchange(&self, index: Index) -> Result<(Entry, Exchange), Refusal> {
         let item = self.reader.item(index).map_err(unreadable)?;
-        let item = item.ok_or_else(|| absent("the log has no such entry"))?;
+        let item = item.ok_or_else(|| not_found("the log has no such entry"))?;
         if lacks_exchange(&item) {
             let kept = self.reader.seal_behind(index.0).map_or(0, |seal| seal.size);
             let kept = kept.max(self.reader.pruned());
@@ -163,16 +166,16 @@ impl Inner {
         let entry = Entry::parse(&item.entry)
             .map_err(|_| Refusal::new(503, "log-unreadable", "the entry is damaged"))?;
         let exchange = item.exchange;
-        Ok((entry, exchange.ok_or_else(|| absent("the entry answers no request"))?))
+        Ok((entry, exchange.ok_or_else(|| not_found("the entry answers no request"))?))
     }
 
     /// The hash of the engine's own state, from which an auditor makes the state digest again.
     fn engine_json(&self, index: Index) -> Result<String, Refusal> {
         let item = self.reader.item(index).map_err(unreadable)?;
         let opening = item.and_then(|item| item.opening);
-        let engine = opening.ok_or_else(|| absent("no slot ends with such an entry"))?.engine;
+        let engine = opening.ok_or_else(|| not_found("no slot ends with such an entry"))?.engine;
         if engine == engine_digest(&self.policy.digest(), "") {
-            return Err(absent("the engine has no state of its own"));
+            return Err(not_found("the engine has no state of its own"));
         }
         Ok(json!({ "index": index.0, "engine": STANDARD.encode(engine.0) }).to_string())
     }
@@ -215,7 +218,7 @@ pub fn exchange_json(index: Index, exchange: &Exchange) -> Value {
     })
 }
 
-fn absent(detail: &str) -> Refusal {
+fn not_found(detail: &str) -> Refusal {
     Refusal::new(404, "not-found", detail)
 }
 

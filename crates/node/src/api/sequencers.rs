@@ -13,13 +13,13 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// How often they are asked, and how long an answer may take.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often while no pair answers: at a start or a take-over that changes within moments.
-const ASK_UNPAIRED_EVERY: Duration = Duration::from_millis(100);
+const UNPAIRED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a member's own `status` says.
 #[derive(Deserialize)]
-struct Page {
+struct SequencerPage {
     role: String,
     epoch: u64,
     paired: bool,
@@ -33,11 +33,11 @@ struct Page {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Sequencers(Mutex<Layer2Status>);
+pub(crate) struct SequencerPoller(Mutex<Layer2Status>);
 
-impl Sequencers {
+impl SequencerPoller {
     /// Asks for as long as the process lives; nobody where the configuration names no gateways.
-    pub(crate) fn watch(config: &Config) -> Option<Arc<Self>> {
+    pub(crate) fn start(config: &Config) -> Option<Arc<Self>> {
         let names = config.layer2().iter().map(|member| member.name.clone());
         let urls = config.file().sequencers.iter();
         let members: Vec<_> = names
@@ -48,35 +48,35 @@ impl Sequencers {
             return None;
         }
         let status = Layer2Status { members, ..Layer2Status::default() };
-        let this = Arc::new(Self(Mutex::new(status)));
+        let poller = Arc::new(Self(Mutex::new(status)));
         let options = Options {
             authorities: Authorities::of_system(),
-            deadline: ASK_EVERY,
+            deadline: POLL_INTERVAL,
             ..Options::default()
         };
         let client = Client::new(Arc::new(config.policy().clone()), Vec::new(), options);
-        tokio::spawn(Arc::clone(&this).ask_all(client));
-        Some(this)
+        tokio::spawn(Arc::clone(&poller).poll(client));
+        Some(poller)
     }
 
     /// What they said last.
-    pub(crate) fn now(&self) -> Layer2Status {
+    pub(crate) fn status(&self) -> Layer2Status {
         self.lock().clone()
     }
 
-    async fn ask_all(self: Arc<Self>, client: Client) {
+    async fn poll(self: Arc<Self>, client: Client) {
         loop {
-            let members = self.now().members;
+            let members = self.status().members;
             let mut pages = Vec::with_capacity(members.len());
             for member in &members {
                 let endpoint = Url::parse(&member.url).ok().map(|url| url.endpoint);
                 pages.push(match endpoint {
-                    Some(endpoint) => ask(&client, &endpoint).await,
+                    Some(endpoint) => fetch_page(&client, &endpoint).await,
                     None => None,
                 });
             }
-            *self.lock() = status_of(&self.now(), &pages);
-            sleep(if self.now().paired { ASK_EVERY } else { ASK_UNPAIRED_EVERY }).await;
+            *self.lock() = merge_pages(&self.status(), &pages);
+            sleep(if self.status().paired { POLL_INTERVAL } else { UNPAIRED_POLL_INTERVAL }).await;
         }
     }
 
@@ -85,14 +85,14 @@ impl Sequencers {
     }
 }
 
-async fn ask(client: &Client, at: &Endpoint) -> Option<Page> {
-    let answer = timeout(ASK_EVERY, client.fetch(at, "status")).await.ok()?.ok()?;
+async fn fetch_page(client: &Client, endpoint: &Endpoint) -> Option<SequencerPage> {
+    let answer = timeout(POLL_INTERVAL, client.fetch(endpoint, "status")).await.ok()?.ok()?;
     serde_json::from_slice(&answer.body).ok()
 }
 
 /// What the leader says counts for all; where none leads, what was last known stays.
-fn status_of(before: &Layer2Status, pages: &[Option<Page>]) -> Layer2Status {
-    let members = before.members.iter().zip(pages);
+fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Layer2Status {
+    let members = previous.members.iter().zip(pages);
     let members = members.map(|(member, page)| {
         let role = page.as_ref().map(|page| page.role.clone());
         SequencerStatus { role, ..member.clone() }
@@ -114,13 +114,13 @@ fn status_of(before: &Layer2Status, pages: &[Option<Page>]) -> Layer2Status {
             oldest_pending_ms: page.oldest_pending_ms,
             members,
         },
-        None => Layer2Status { leader: None, paired: false, members, ..before.clone() },
+        None => Layer2Status { leader: None, paired: false, members, ..previous.clone() },
     }
 }
 
 /// The metrics; zeros where there is no layer 2.
-pub(crate) fn write_metrics(sequencers: Option<&Arc<Sequencers>>, metrics: &mut Exposition) {
-    let status = sequencers.map(|it| it.now()).unwrap_or_default();
+pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: &mut Exposition) {
+    let status = sequencers.map(|it| it.status()).unwrap_or_default();
     metrics.gauge("layer2_members", "Sequencers that this replica asks", status.members.len());
     let led = u8::from(status.leader.is_some());
     metrics.gauge("layer2_led", "1 while one of them leads", led);
@@ -138,25 +138,33 @@ pub(crate) fn write_metrics(sequencers: Option<&Arc<Sequencers>>, metrics: &mut 
 mod tests {
     use super::*;
 
-    fn page(role: &str, epoch: u64, soft: u64) -> Option<Page> {
+    fn page(role: &str, epoch: u64, soft: u64) -> Option<SequencerPage> {
         let (paired, settled, unposted_bytes, oldest_pending_ms) = (true, soft - 1, 512, 40);
         let role = role.to_owned();
-        Some(Page { role, epoch, paired, soft, settled, unposted_bytes, oldest_pending_ms })
+        Some(SequencerPage {
+            role,
+            epoch,
+            paired,
+            soft,
+            settled,
+            unposted_bytes,
+            oldest_pending_ms,
+        })
     }
 
     #[test]
-    fn the_leader_of_the_latest_epoch_is_believed_and_silence_keeps_the_heights() {
+    fn the_leader_of_the_latest_term_is_trusted_and_the_heights_stay_without_a_leader() {
         let member = |name: &str| {
             let url = format!("http://{name}.example:7404");
             SequencerStatus { name: name.to_owned(), url, role: None }
         };
         let none = Layer2Status { members: vec![member("s0"), member("s1")], ..Default::default() };
-        let first = status_of(&none, &[page("leading", 2, 10), page("standby", 2, 10)]);
+        let first = merge_pages(&none, &[page("leading", 2, 10), page("standby", 2, 10)]);
         assert_eq!((first.leader.as_deref(), first.soft, first.settled), (Some("s0"), 10, 9));
         assert_eq!(first.members[1].role.as_deref(), Some("standby"));
-        let both = status_of(&first, &[page("leading", 2, 12), page("leading", 3, 11)]);
+        let both = merge_pages(&first, &[page("leading", 2, 12), page("leading", 3, 11)]);
         assert_eq!((both.leader.as_deref(), both.soft), (Some("s1"), 11));
-        let silent = status_of(&both, &[None, page("taking over", 3, 11)]);
+        let silent = merge_pages(&both, &[None, page("taking over", 3, 11)]);
         assert_eq!((silent.leader, silent.soft, silent.members[0].role.clone()), (None, 11, None));
         assert!(!silent.paired);
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// How long a tick may wait for a quorum before the log is read again.
-const ORDER_MAX: Duration = Duration::from_secs(10);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs for as long as the process lives, on a chain with a layer 2.
 pub(crate) async fn order_ticks<M: Wire + Send + 'static>(node: Node<M>) {
@@ -16,10 +16,10 @@ pub(crate) async fn order_ticks<M: Wire + Send + 'static>(node: Node<M>) {
     if config.layer2().is_empty() {
         return;
     }
-    let (mut ticker, began) = (Ticker::new(config.me()), Instant::now());
+    let (mut ticker, started) = (Ticker::new(config.me()), Instant::now());
     loop {
         sleep(Duration::from_millis(ticker.pause_ms())).await;
-        let (log, now) = (log.clone(), u64::try_from(began.elapsed().as_millis()));
+        let (log, now) = (log.clone(), u64::try_from(started.elapsed().as_millis()));
         let read = blocking(move || {
             let is_due = ticker.is_due(now.unwrap_or(u64::MAX), log.size(), |at| log.exchange(at));
             (ticker, is_due)
@@ -29,7 +29,7 @@ pub(crate) async fn order_ticks<M: Wire + Send + 'static>(node: Node<M>) {
         let mut salt = [0; 16];
         if is_due && getrandom::fill(&mut salt).is_ok() {
             // A tick that is refused is made again as long as the request waits.
-            let _ = timeout(ORDER_MAX, node.submit(tick(Salt(salt)))).await;
+            let _ = timeout(ORDER_TIMEOUT, node.submit(tick(Salt(salt)))).await;
         }
     }
 }

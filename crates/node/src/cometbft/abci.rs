@@ -8,48 +8,51 @@ use prost::{Message, Oneof};
 
 /// A message without any field that matters.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Nothing {}
+pub(super) struct Empty {}
 
 /// What CometBFT asks.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Request {
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 5, 6, 8, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
-    pub(super) ask: Option<Ask>,
+    #[prost(
+        oneof = "RequestKind",
+        tags = "1, 2, 3, 5, 6, 8, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+    )]
+    pub(super) kind: Option<RequestKind>,
 }
 
 /// The kinds of question.
 #[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Ask {
+pub(super) enum RequestKind {
     #[prost(message, tag = "1")]
     Echo(Echo),
     #[prost(message, tag = "2")]
-    Flush(Nothing),
+    Flush(Empty),
     #[prost(message, tag = "3")]
-    Info(Nothing),
+    Info(Empty),
     #[prost(message, tag = "5")]
-    InitChain(Nothing),
+    InitChain(Empty),
     #[prost(message, tag = "6")]
     Query(Query),
     #[prost(message, tag = "8")]
     CheckTx(CheckTx),
     #[prost(message, tag = "11")]
-    Commit(Nothing),
+    Commit(Empty),
     #[prost(message, tag = "12")]
-    ListSnapshots(Nothing),
+    ListSnapshots(Empty),
     #[prost(message, tag = "13")]
     OfferSnapshot(OfferSnapshot),
     #[prost(message, tag = "14")]
-    LoadSnapshotChunk(Nothing),
+    LoadSnapshotChunk(Empty),
     #[prost(message, tag = "15")]
-    ApplySnapshotChunk(Nothing),
+    ApplySnapshotChunk(Empty),
     #[prost(message, tag = "16")]
     PrepareProposal(PrepareProposal),
     #[prost(message, tag = "17")]
     ProcessProposal(ProcessProposal),
     #[prost(message, tag = "18")]
-    ExtendVote(Nothing),
+    ExtendVote(Empty),
     #[prost(message, tag = "19")]
-    VerifyVoteExtension(Nothing),
+    VerifyVoteExtension(Empty),
     #[prost(message, tag = "20")]
     FinalizeBlock(FinalizeBlock),
 }
@@ -155,49 +158,49 @@ pub(super) struct Timestamp {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Response {
     #[prost(
-        oneof = "Answer",
+        oneof = "ResponseKind",
         tags = "1, 2, 3, 4, 6, 7, 9, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
-    pub(super) answer: Option<Answer>,
+    pub(super) kind: Option<ResponseKind>,
 }
 
 /// The kinds of answer.
 #[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Answer {
+pub(super) enum ResponseKind {
     #[prost(message, tag = "1")]
     Exception(Exception),
     #[prost(message, tag = "2")]
     Echo(Echo),
     #[prost(message, tag = "3")]
-    Flush(Nothing),
+    Flush(Empty),
     #[prost(message, tag = "4")]
     Info(Info),
     #[prost(message, tag = "6")]
     InitChain(InitChain),
     #[prost(message, tag = "7")]
-    Query(Coded),
+    Query(ResultCode),
     #[prost(message, tag = "9")]
-    CheckTx(Coded),
+    CheckTx(ResultCode),
     #[prost(message, tag = "12")]
-    Commit(Committed),
+    Commit(CommitResponse),
     #[prost(message, tag = "13")]
     ListSnapshots(Snapshots),
     #[prost(message, tag = "14")]
-    OfferSnapshot(Judged),
+    OfferSnapshot(Decision),
     #[prost(message, tag = "15")]
     LoadSnapshotChunk(Chunk),
     #[prost(message, tag = "16")]
-    ApplySnapshotChunk(Judged),
+    ApplySnapshotChunk(Decision),
     #[prost(message, tag = "17")]
     PrepareProposal(Proposal),
     #[prost(message, tag = "18")]
-    ProcessProposal(Judged),
+    ProcessProposal(Decision),
     #[prost(message, tag = "19")]
-    ExtendVote(Nothing),
+    ExtendVote(Empty),
     #[prost(message, tag = "20")]
-    VerifyVoteExtension(Judged),
+    VerifyVoteExtension(Decision),
     #[prost(message, tag = "21")]
-    FinalizeBlock(Finalized),
+    FinalizeBlock(FinalizeResponse),
 }
 
 /// Why there is no answer.
@@ -229,7 +232,7 @@ pub(super) struct InitChain {
 
 /// CometBFT may prune the blocks below this height; 0 keeps all.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Committed {
+pub(super) struct CommitResponse {
     #[prost(int64, tag = "3")]
     pub(super) retain_height: i64,
 }
@@ -250,7 +253,7 @@ pub(super) struct Chunk {
 
 /// 0 is good.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Coded {
+pub(super) struct ResultCode {
     #[prost(uint32, tag = "1")]
     pub(super) code: u32,
     #[prost(string, tag = "3")]
@@ -259,12 +262,12 @@ pub(super) struct Coded {
 
 /// Whether something is taken. What the numbers mean depends on the question.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Judged {
+pub(super) struct Decision {
     #[prost(int32, tag = "1")]
     pub(super) result: i32,
 }
 
-impl Judged {
+impl Decision {
     /// For proposals and vote extensions; 1 also accepts a snapshot and a chunk.
     pub(super) const ACCEPT: Self = Self { result: 1 };
     /// For proposals and vote extensions.
@@ -303,9 +306,9 @@ impl Parameters {
 
 /// What a block did.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Finalized {
+pub(super) struct FinalizeResponse {
     #[prost(message, repeated, tag = "2")]
-    pub(super) tx_results: Vec<Coded>,
+    pub(super) tx_results: Vec<ResultCode>,
     #[prost(message, optional, tag = "4")]
     pub(super) parameters: Option<Parameters>,
     #[prost(bytes = "bytes", tag = "5")]

@@ -36,12 +36,12 @@ impl Anchor {
     pub(super) async fn fetch(rpc: &mut Rpc, height: u64) -> Option<Self> {
         let (mut commits, mut validators) = (Vec::new(), Vec::new());
         for block in height..height.checked_add(HEADERS)? {
-            let commit = rpc.ask("/commit", format!("height={block}")).await.ok();
+            let commit = rpc.call("/commit", format!("height={block}")).await.ok();
             // The commit of the newest block differs between nodes.
             commits.push(commit.filter(|commit| commit["canonical"] == true)?);
             validators.push(fetch_validators(rpc, block).await?);
         }
-        let parameters = rpc.ask("/consensus_params", format!("height={}", height + 1)).await;
+        let parameters = rpc.call("/consensus_params", format!("height={}", height + 1)).await;
         let mut parameters = parameters.ok()?;
         // Peers switch to `Parameters::NO_EVIDENCE` at different blocks, but must answer equally.
         *parameters.pointer_mut("/consensus_params/evidence")? =
@@ -105,7 +105,7 @@ async fn fetch_validators(rpc: &mut Rpc, height: u64) -> Option<Vec<Value>> {
     let mut all = Vec::new();
     for page in 1..=PAGES_MAX {
         let form = format!("height={height}&page={page}&per_page={PAGE_VALIDATORS}");
-        let answer = rpc.ask("/validators", form).await.ok()?;
+        let answer = rpc.call("/validators", form).await.ok()?;
         all.extend_from_slice(answer["validators"].as_array()?);
         if all.len() >= answer["total"].as_str()?.parse().ok()? {
             return Some(all);
@@ -126,16 +126,16 @@ mod tests {
 
     #[test]
     fn only_the_heights_of_the_anchor_are_available() {
-        let ask = |method: &str, height: u64| {
+        let call = |method: &str, height: u64| {
             let params = json!({ "height": height.to_string() });
             anchor("AB").answer(&json!({ "id": 4, "method": method, "params": params }))
         };
-        assert_eq!(ask("validators", 9)["result"]["total"], "2");
-        assert_eq!(ask("consensus_params", 8)["result"], "parameters");
-        assert_eq!(ask("commit", 7)["id"], 4);
+        assert_eq!(call("validators", 9)["result"]["total"], "2");
+        assert_eq!(call("consensus_params", 8)["result"], "parameters");
+        assert_eq!(call("commit", 7)["id"], 4);
         for height in [0, 6, 10, u64::MAX] {
             let error = format!("height {height} is not available");
-            assert_eq!(ask("commit", height)["error"]["data"], error);
+            assert_eq!(call("commit", height)["error"]["data"], error);
         }
         assert!(anchor("AB").answer(&json!([1]))["error"].is_object());
     }

@@ -8,9 +8,9 @@
 
 use super::{
     abci::{
-        Answer, Ask, Chunk, Coded, Exception, FinalizeBlock, Finalized, Info, InitChain, Judged,
-        Nothing, OfferSnapshot, Parameters, ProcessProposal, Proposal, Query, Snapshot, Snapshots,
-        Timestamp,
+        Chunk, Decision, Empty, Exception, FinalizeBlock, FinalizeResponse, Info, InitChain,
+        OfferSnapshot, Parameters, ProcessProposal, Proposal, Query, RequestKind, ResponseKind,
+        ResultCode, Snapshot, Snapshots, Timestamp,
     },
     transaction::{OVERHEAD, Transaction},
 };
@@ -32,34 +32,44 @@ pub(super) struct Application {
 
 impl Application {
     /// Answers a question that does not depend on the state of the replica.
-    pub(super) fn answer(&self, ask: Option<Ask>) -> Answer {
+    pub(super) fn answer(&self, request: Option<RequestKind>) -> ResponseKind {
         let app_hash = self.app_hash.clone();
-        match ask {
-            Some(Ask::Echo(echo)) => Answer::Echo(echo),
-            Some(Ask::Flush(_)) => Answer::Flush(Nothing {}),
-            Some(Ask::InitChain(_)) => Answer::InitChain(InitChain { app_hash }),
-            Some(Ask::Query(query)) => Answer::Query(self.query(&query)),
+        match request {
+            Some(RequestKind::Echo(echo)) => ResponseKind::Echo(echo),
+            Some(RequestKind::Flush(_)) => ResponseKind::Flush(Empty {}),
+            Some(RequestKind::InitChain(_)) => ResponseKind::InitChain(InitChain { app_hash }),
+            Some(RequestKind::Query(query)) => ResponseKind::Query(self.query(&query)),
             // A snapshot is a placeholder ([`super::anchor`]), so its one chunk is never read.
-            Some(Ask::LoadSnapshotChunk(_)) => Answer::LoadSnapshotChunk(Chunk { chunk: app_hash }),
-            Some(Ask::ApplySnapshotChunk(_)) => Answer::ApplySnapshotChunk(Judged::ACCEPT),
+            Some(RequestKind::LoadSnapshotChunk(_)) => {
+                ResponseKind::LoadSnapshotChunk(Chunk { chunk: app_hash })
+            }
+            Some(RequestKind::ApplySnapshotChunk(_)) => {
+                ResponseKind::ApplySnapshotChunk(Decision::ACCEPT)
+            }
             // Not in use: the genesis file has them disabled.
-            Some(Ask::ExtendVote(_)) => Answer::ExtendVote(Nothing {}),
-            Some(Ask::VerifyVoteExtension(_)) => Answer::VerifyVoteExtension(Judged::ACCEPT),
-            _ => Answer::Exception(Exception { error: "an unknown request".to_owned() }),
+            Some(RequestKind::ExtendVote(_)) => ResponseKind::ExtendVote(Empty {}),
+            Some(RequestKind::VerifyVoteExtension(_)) => {
+                ResponseKind::VerifyVoteExtension(Decision::ACCEPT)
+            }
+            _ => ResponseKind::Exception(Exception { error: "an unknown request".to_owned() }),
         }
     }
 
     /// Offers a snapshot at each height at which a peer rejoins.
-    pub(super) fn snapshots(&self, heights: BTreeSet<u64>) -> Answer {
+    pub(super) fn snapshots(&self, heights: BTreeSet<u64>) -> ResponseKind {
         // CometBFT disconnects from a peer that offers height 0.
         let snapshots = heights.range(1..).map(|height| self.snapshot(*height)).collect();
-        Answer::ListSnapshots(Snapshots { snapshots })
+        ResponseKind::ListSnapshots(Snapshots { snapshots })
     }
 
     /// Accepts only the snapshot at the height of this replica's anchor.
-    pub(super) fn judge_snapshot(&self, offer: &OfferSnapshot, anchor: Option<u64>) -> Answer {
+    pub(super) fn judge_snapshot(
+        &self,
+        offer: &OfferSnapshot,
+        anchor: Option<u64>,
+    ) -> ResponseKind {
         let fits = anchor.is_some_and(|height| offer.snapshot == Some(self.snapshot(height)));
-        Answer::OfferSnapshot(if fits { Judged::ACCEPT } else { Judged::REJECT_SNAPSHOT })
+        ResponseKind::OfferSnapshot(if fits { Decision::ACCEPT } else { Decision::REJECT_SNAPSHOT })
     }
 
     fn snapshot(&self, height: u64) -> Snapshot {
@@ -67,8 +77,8 @@ impl Application {
     }
 
     /// The answer to how far the replica is.
-    pub(super) fn info(&self, height: u64) -> Answer {
-        Answer::Info(Info {
+    pub(super) fn info(&self, height: u64) -> ResponseKind {
+        ResponseKind::Info(Info {
             data: "quorate".to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             last_block_height: i64::try_from(height).unwrap_or(i64::MAX),
@@ -77,28 +87,32 @@ impl Application {
     }
 
     /// Whether somebody may connect; nothing else is told here.
-    fn query(&self, query: &Query) -> Coded {
-        let refused = |log: &str| Coded { code: 1, log: log.to_owned() };
+    fn query(&self, query: &Query) -> ResultCode {
+        let refused = |log: &str| ResultCode { code: 1, log: log.to_owned() };
         match query.path.strip_prefix("/p2p/filter/").and_then(|it| it.split_once('/')) {
-            Some(("id", node)) if self.nodes.contains(node) => Coded::default(),
+            Some(("id", node)) if self.nodes.contains(node) => ResultCode::default(),
             Some(("id", _)) => refused("not a member of this cluster"),
             // Who it is, is known a moment later.
-            Some(("addr", _)) => Coded::default(),
+            Some(("addr", _)) => ResultCode::default(),
             _ => refused("ask a replica's gateway, which proves its answers"),
         }
     }
 
     /// The answer to a decided block. Its results are the same at every validator of any release.
-    pub(super) fn finalized(&self, block: &FinalizeBlock, ends_evidence: bool) -> Answer {
-        let tx_results = vec![Coded::default(); block.txs.len()];
+    pub(super) fn finalized(&self, block: &FinalizeBlock, ends_evidence: bool) -> ResponseKind {
+        let tx_results = vec![ResultCode::default(); block.txs.len()];
         let parameters = ends_evidence.then_some(Parameters::NO_EVIDENCE);
-        Answer::FinalizeBlock(Finalized { tx_results, parameters, app_hash: self.app_hash.clone() })
+        ResponseKind::FinalizeBlock(FinalizeResponse {
+            tx_results,
+            parameters,
+            app_hash: self.app_hash.clone(),
+        })
     }
 }
 
 /// A decided block, and the outlines whose batches belong at these positions in it.
 pub(super) fn read_block(block: &FinalizeBlock) -> (Decided, Vec<(usize, Outline)>) {
-    let (stated, txs) = stated_time(&block.txs);
+    let (stated, txs) = split_time(&block.txs);
     let (mut batches, mut outlines) = (Vec::new(), Vec::new());
     for tx in txs {
         match Transaction::read(tx) {
@@ -118,10 +132,10 @@ pub(super) fn read_block(block: &FinalizeBlock) -> (Decided, Vec<(usize, Outline
 /// The proposal: this clock's time, and what waits, as far as there is room for it.
 pub(super) fn propose(waiting: Vec<Bytes>, max_tx_bytes: i64, clock: UnixMillis) -> Proposal {
     let time = Bytes::from(Transaction::Time(clock).to_bytes());
-    let mut room = usize::try_from(max_tx_bytes).unwrap_or(0);
+    let mut space = usize::try_from(max_tx_bytes).unwrap_or(0);
     let mut fits = |tx: &Bytes| {
-        let left = room.checked_sub(tx.len() + OVERHEAD);
-        room = left.unwrap_or(0);
+        let left = space.checked_sub(tx.len() + OVERHEAD);
+        space = left.unwrap_or(0);
         left.is_some()
     };
     let txs = [time].into_iter().chain(waiting).take_while(|tx| fits(tx)).collect();
@@ -130,7 +144,7 @@ pub(super) fn propose(waiting: Vec<Bytes>, max_tx_bytes: i64, clock: UnixMillis)
 
 /// The time that a proposal states; `None` if it states none.
 pub(super) fn proposed_time(proposal: &ProcessProposal) -> Option<UnixMillis> {
-    stated_time(&proposal.txs).0
+    split_time(&proposal.txs).0
 }
 
 /// The stated time, or the time of the previous block's votes if that is later.
@@ -144,7 +158,7 @@ fn agreed_time(stated: Option<UnixMillis>, validators: Option<Timestamp>) -> Uni
 }
 
 /// The time with which a block begins, and what follows it.
-fn stated_time(txs: &[Bytes]) -> (Option<UnixMillis>, &[Bytes]) {
+fn split_time(txs: &[Bytes]) -> (Option<UnixMillis>, &[Bytes]) {
     match txs.split_first().map(|(first, rest)| (Transaction::read(first), rest)) {
         Some((Some(Transaction::Time(time)), rest)) => (Some(time), rest),
         _ => (None, txs),
@@ -167,21 +181,21 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_begins_with_its_time_and_keeps_to_the_room() {
+    fn a_proposal_begins_with_its_time_and_respects_the_size_limit() {
         let (_, tx) = batch(1);
-        let prepare = |room: usize| {
-            let max_tx_bytes = i64::try_from(room).unwrap();
+        let prepare = |space: usize| {
+            let max_tx_bytes = i64::try_from(space).unwrap();
             propose(vec![tx.clone(); 3], max_tx_bytes, UnixMillis(5))
         };
         let whole = prepare(1 << 20);
-        assert_eq!(stated_time(&whole.txs), (Some(UnixMillis(5)), &vec![tx.clone(); 3][..]));
-        let room = 9 + 2 * tx.len() + 3 * OVERHEAD;
-        assert_eq!((prepare(room).txs.len(), prepare(room - 1).txs.len()), (3, 2));
+        assert_eq!(split_time(&whole.txs), (Some(UnixMillis(5)), &vec![tx.clone(); 3][..]));
+        let space = 9 + 2 * tx.len() + 3 * OVERHEAD;
+        assert_eq!((prepare(space).txs.len(), prepare(space - 1).txs.len()), (3, 2));
         assert!(prepare(0).txs.is_empty());
     }
 
     #[test]
-    fn every_block_has_a_meaning() {
+    fn every_block_can_be_read() {
         let (of_client, tx) = batch(99);
         let stated = Bytes::from(Transaction::Time(UnixMillis(3_000)).to_bytes());
         let junk = Bytes::from_static(b"\x01junk");
@@ -189,7 +203,7 @@ mod tests {
             let time = Some(Timestamp { seconds, nanos: 5_000_000 });
             let block = FinalizeBlock { txs, height: 4, time };
             match application().finalized(&block, false) {
-                Answer::FinalizeBlock(it) => (read_block(&block).0, it.tx_results.len()),
+                ResponseKind::FinalizeBlock(it) => (read_block(&block).0, it.tx_results.len()),
                 other => panic!("{other:?}"),
             }
         };
@@ -202,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn members_alone_may_connect_and_nobody_else_is_told_anything() {
+    fn only_members_may_connect_and_all_other_queries_are_refused() {
         let code = |path: &str| application().query(&Query { path: path.to_owned() }).code;
         assert_eq!(code("/p2p/filter/addr/127.0.0.1:1234"), 0);
         assert_eq!((code("/p2p/filter/id/a1"), code("/p2p/filter/id/a2")), (0, 1));
@@ -210,18 +224,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_question_gets_an_error() {
-        assert!(matches!(application().answer(None), Answer::Exception(_)));
+    fn an_unknown_request_gets_an_error() {
+        assert!(matches!(application().answer(None), ResponseKind::Exception(_)));
     }
 
     #[test]
     fn only_the_snapshot_at_the_anchor_is_accepted() {
-        let Answer::ListSnapshots(list) = application().snapshots([0, 7, 9].into()) else {
+        let ResponseKind::ListSnapshots(list) = application().snapshots([0, 7, 9].into()) else {
             panic!("snapshots are listed")
         };
         let accepts = |snapshot: &Snapshot, anchor| {
             let offer = OfferSnapshot { snapshot: Some(snapshot.clone()) };
-            application().judge_snapshot(&offer, anchor) == Answer::OfferSnapshot(Judged::ACCEPT)
+            application().judge_snapshot(&offer, anchor)
+                == ResponseKind::OfferSnapshot(Decision::ACCEPT)
         };
         let [seven, nine] = &list.snapshots[..] else { panic!("{list:?}") };
         assert!(accepts(seven, Some(7)) && !accepts(nine, Some(7)) && !accepts(seven, None));

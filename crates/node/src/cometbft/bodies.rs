@@ -1,7 +1,7 @@
 //! Large bodies beside CometBFT's blocks, which hold their names alone.
 //!
 //! Bodies travel as under every engine ([`quorate_replica::bodies`]). CometBFT stores what it votes
-//! for, but not them, so the [`Shelf`] does.
+//! for, but not them, so the [`BodyStore`] does.
 //!
 //! # Rules
 //!
@@ -16,10 +16,10 @@
 //!    the log by state transfer, and passes over the block.
 
 use super::{
-    shelf::Shelf,
+    body_store::BodyStore,
     transaction::{Transaction, weight},
 };
-use crate::{inbox::Exchanged, peers::carrier::Carrier, storage::log_writer::LogWriter};
+use crate::{inbox::PeerMessage, peers::carrier::BodyCarrier, storage::log_writer::LogWriter};
 use bytes::Bytes;
 use quorate_replica::bodies::{
     BODY_BYTES_MAX, Body, Encoded, MESSAGE_BYTES_MAX, Name, Outline, Whole,
@@ -41,37 +41,37 @@ use tokio::{
 use tracing::warn;
 
 /// How long a vote waits for a body. A Byzantine proposer can make each of its turns last so long.
-const VOTE_PATIENCE: Duration = Duration::from_secs(1);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// With so much on the shelf, no further body is voted for. Junk fills no slot, and so would stay.
-const SHELF_BYTES_MAX: u64 = 1 << 30;
+const STORE_BYTES_MAX: u64 = 1 << 30;
 
 /// How often it is looked what may go.
-const SWEEP_EVERY: Duration = Duration::from_secs(2);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// See the module.
 pub(super) struct BlockBodies {
-    carrier: Arc<Carrier<Exchanged>>,
-    shelf: Shelf,
+    carrier: Arc<BodyCarrier<PeerMessage>>,
+    store: BodyStore,
     /// The last block that passed over an outline. CometBFT takes the same bytes once, so this
     /// number makes a second try differ.
-    passed_over: AtomicU64,
+    last_skipped: AtomicU64,
     /// The last block for which bodies were proposed.
-    tried: AtomicU64,
+    last_proposed: AtomicU64,
 }
 
 impl BlockBodies {
     /// Serves peers from the shelf, too.
-    pub(super) fn new(carrier: Arc<Carrier<Exchanged>>, shelf: Shelf) -> Arc<Self> {
-        let (passed_over, tried) = Default::default();
-        let bodies = Arc::new(Self { carrier, shelf, passed_over, tried });
+    pub(super) fn new(carrier: Arc<BodyCarrier<PeerMessage>>, store: BodyStore) -> Arc<Self> {
+        let (last_skipped, last_proposed) = Default::default();
+        let bodies = Arc::new(Self { carrier, store, last_skipped, last_proposed });
         let (weak, reading) = (Arc::downgrade(&bodies), Arc::new(Semaphore::new(1)));
         bodies.carrier.on_missing(Box::new(move |name| {
-            let bodies = weak.upgrade().filter(|bodies| bodies.shelf.has(&name));
-            if let (Some(bodies), Ok(turn)) = (bodies, Arc::clone(&reading).try_acquire_owned()) {
+            let bodies = weak.upgrade().filter(|bodies| bodies.store.has(&name));
+            if let (Some(bodies), Ok(permit)) = (bodies, Arc::clone(&reading).try_acquire_owned()) {
                 spawn_blocking(move || {
-                    bodies.shelf.read(&name).into_iter().for_each(|it| bodies.carrier.keep(it));
-                    drop(turn);
+                    bodies.store.read(&name).into_iter().for_each(|it| bodies.carrier.keep(it));
+                    drop(permit);
                 });
             }
         }));
@@ -82,21 +82,21 @@ impl BlockBodies {
     pub(super) fn transaction(&self, batch: Batch) -> Transaction {
         match self.carrier.outline(&batch) {
             Encoded::Plain(_) => Transaction::Batch(batch),
-            Encoded::Outline(it) => Transaction::Offered(self.passed_over.load(Relaxed), it),
+            Encoded::Outline(it) => Transaction::Offered(self.last_skipped.load(Relaxed), it),
         }
     }
 
     /// Rules 1 and 3: what a proposer makes of its pool. What has no room waits for the next block.
     pub(super) fn vouch(&self, height: u64, pool: Vec<Bytes>) -> Vec<Bytes> {
-        if self.tried.load(Relaxed) == height {
+        if self.last_proposed.load(Relaxed) == height {
             return pool;
         }
-        let (mut txs, mut room) = (Vec::new(), MESSAGE_BYTES_MAX);
-        let is_here = |name| self.carrier.find(&name).is_some_and(|body| can_be_fetched(&body));
+        let (mut txs, mut space) = (Vec::new(), MESSAGE_BYTES_MAX);
+        let is_local = |name| self.carrier.find(&name).is_some_and(|body| can_be_fetched(&body));
         for tx in pool {
-            if let Some(outline) = Transaction::offered(&tx).filter(|it| it.names().all(is_here)) {
-                let Some(left) = room.checked_sub(weight(&outline)) else { continue };
-                room = left;
+            if let Some(outline) = Transaction::offered(&tx).filter(|it| it.names().all(is_local)) {
+                let Some(left) = space.checked_sub(weight(&outline)) else { continue };
+                space = left;
                 outline.names().for_each(|name| self.carrier.offer(name));
                 txs.push(Transaction::Vouched(outline).to_bytes().into());
             }
@@ -106,19 +106,19 @@ impl BlockBodies {
     }
 
     /// Rule 2: whether this replica may vote for a block.
-    pub(super) async fn secure(self: &Arc<Self>, height: u64, txs: &[Bytes]) -> bool {
+    pub(super) async fn store_for_vote(self: &Arc<Self>, height: u64, txs: &[Bytes]) -> bool {
         let vouched: Vec<Outline> = txs.iter().filter_map(|it| Transaction::vouched(it)).collect();
         if vouched.is_empty() {
             return true;
         }
-        self.tried.store(height, Relaxed);
-        let is_full = self.shelf.bytes() >= SHELF_BYTES_MAX;
+        self.last_proposed.store(height, Relaxed);
+        let is_full = self.store.bytes() >= STORE_BYTES_MAX;
         if is_full || vouched.iter().map(weight).sum::<usize>() > MESSAGE_BYTES_MAX {
             return false;
         }
         let names = vouched.iter().flat_map(Outline::names).collect();
-        let Ok(all) = timeout(VOTE_PATIENCE, self.gather(names)).await else { return false };
-        all.iter().all(can_be_fetched) && self.shelve(height, all).await.is_ok()
+        let Ok(all) = timeout(VOTE_TIMEOUT, self.gather(names)).await else { return false };
+        all.iter().all(can_be_fetched) && self.persist(height, all).await.is_ok()
     }
 
     /// The batch of a decided block. Waits until somebody gives its bodies. `None` is junk, at
@@ -130,7 +130,7 @@ impl BlockBodies {
     ) -> io::Result<Option<Batch>> {
         let bodies = self.gather(outline.names().collect()).await;
         // Those who voted have them, so a full disk here need not hold up the block.
-        let _ = self.shelve(height, bodies.clone()).await;
+        let _ = self.persist(height, bodies.clone()).await;
         Ok(spawn_blocking(|| Whole::new(outline, bodies).decode().ok()).await?)
     }
 
@@ -139,7 +139,7 @@ impl BlockBodies {
         let count =
             |read: fn(&[u8]) -> Option<Outline>| txs.iter().filter_map(|it| read(it)).count();
         if count(Transaction::offered) > count(Transaction::vouched) {
-            self.passed_over.store(height, Relaxed);
+            self.last_skipped.store(height, Relaxed);
         }
     }
 
@@ -151,11 +151,11 @@ impl BlockBodies {
         log: Arc<LogWriter>,
     ) {
         loop {
-            sleep(SWEEP_EVERY).await;
+            sleep(SWEEP_INTERVAL).await;
             let (bodies, log, block) = (Arc::clone(&self), Arc::clone(&log), *certified.borrow());
-            if bodies.shelf.has_before(block) {
+            if bodies.store.has_before(block) {
                 // Who writes the log next tells why it cannot be synced.
-                let sweep = move || log.sync().map(|()| bodies.shelf.drop_before(block));
+                let sweep = move || log.sync().map(|()| bodies.store.drop_before(block));
                 let _ = spawn_blocking(sweep).await;
             }
         }
@@ -165,8 +165,8 @@ impl BlockBodies {
         let mut all = Vec::new();
         for name in names {
             let bodies = Arc::clone(self);
-            let own = move || bodies.carrier.find(&name).or_else(|| bodies.shelf.read(&name));
-            all.push(match spawn_blocking(own).await {
+            let local = move || bodies.carrier.find(&name).or_else(|| bodies.store.read(&name));
+            all.push(match spawn_blocking(local).await {
                 Ok(Some(body)) => body,
                 _ => self.carrier.obtain(name).await,
             });
@@ -174,9 +174,9 @@ impl BlockBodies {
         all
     }
 
-    async fn shelve(self: &Arc<Self>, height: u64, all: Vec<Body>) -> io::Result<()> {
+    async fn persist(self: &Arc<Self>, height: u64, all: Vec<Body>) -> io::Result<()> {
         let bodies = Arc::clone(self);
-        let put = move || all.iter().try_for_each(|body| bodies.shelf.put(height, body));
+        let put = move || all.iter().try_for_each(|body| bodies.store.put(height, body));
         spawn_blocking(put).await?.inspect_err(|error| {
             warn!(%error, code = "cometbft-folder", "a large body was not written");
         })

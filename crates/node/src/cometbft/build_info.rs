@@ -48,7 +48,7 @@ fn version_in(table: &str, module: &str) -> Option<String> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::{super::frames::tests::numbers, *};
+    use super::{super::frames::tests::random_numbers, *};
 
     /// The part of a Go program that lists these modules.
     pub(in crate::cometbft) fn table(modules: &str) -> Vec<u8> {
@@ -81,7 +81,7 @@ pub(super) mod tests {
     #[test]
     fn a_damaged_table_is_read_without_a_panic() {
         for seed in 0..2_000 {
-            let (mut next, mut program) = (numbers(seed), table("mod\tx\tv1\n=>\ty\tv2\n"));
+            let (mut next, mut program) = (random_numbers(seed), table("mod\tx\tv1\n=>\ty\tv2\n"));
             let position = next() as usize % program.len();
             program[position] = next() as u8;
             program.truncate(next() as usize % (2 * program.len()));

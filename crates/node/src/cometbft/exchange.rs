@@ -1,14 +1,14 @@
-//! Drives [`Peers`] over the replica links: sends this replica's progress, and serves anchors.
+//! Drives [`PeerTable`] over the replica links: sends this replica's progress, and serves anchors.
 
 use super::{
     anchor::Anchor,
     home::{Home, RPC_SOCKET},
-    peers::{Message, Peers, Progress, Rejoin},
+    peers::{Message, PeerTable, Progress, Rejoin},
     rpc::Rpc,
 };
 use crate::{
-    inbox::Exchanged,
-    peers::carrier::{Carrier, locked},
+    inbox::PeerMessage,
+    peers::carrier::{BodyCarrier, locked},
 };
 use quorate_config::Config;
 use quorate_types::{ReplicaId, Time, Wire as _};
@@ -23,51 +23,51 @@ use tokio::{
 };
 
 /// How often progress and anchors are sent.
-const SEND_EVERY: Duration = Duration::from_millis(500);
+const SEND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest message. An anchor takes about 1.5 kB per member.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// How often, and how many times, the answers are checked before another height is asked for.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKS_MAX: u32 = 50;
 
 /// This replica's side of the exchange.
-pub(super) struct Exchange {
-    carrier: Arc<Carrier<Exchanged>>,
+pub(super) struct ProgressExchange {
+    carrier: Arc<BodyCarrier<PeerMessage>>,
     home: Arc<Home>,
     others: Vec<ReplicaId>,
     started: Instant,
-    peers: Mutex<Peers>,
+    peers: Mutex<PeerTable>,
     /// The parts of its progress that only the supervisor knows.
     own: Mutex<Progress>,
 }
 
-impl Exchange {
+impl ProgressExchange {
     /// Listens to the peers from now on.
     pub(super) fn new(
         config: &Config,
-        carrier: Arc<Carrier<Exchanged>>,
+        carrier: Arc<BodyCarrier<PeerMessage>>,
         home: Arc<Home>,
     ) -> Arc<Self> {
         let others = config.committee().replicas().filter(|peer| *peer != config.me()).collect();
-        let (peers, own) = (Mutex::new(Peers::new(config.committee())), Mutex::default());
+        let (peers, own) = (Mutex::new(PeerTable::new(config.committee())), Mutex::default());
         let exchange =
             Arc::new(Self { carrier, home, others, started: Instant::now(), peers, own });
         let weak = Arc::downgrade(&exchange);
-        exchange.carrier.on_aside(Box::new(move |from, bytes| {
+        exchange.carrier.on_side_message(Box::new(move |from, bytes| {
             // A later release may send other kinds of message.
             let message = Message::from_wire(bytes, MESSAGE_BYTES_MAX);
             if let (Some(exchange), Ok(message)) = (weak.upgrade(), message) {
-                exchange.peers(|peers, now| peers.hear(now, from, message));
+                exchange.peers(|peers, now| peers.receive(now, from, message));
             }
         }));
         exchange
     }
 
     /// Asks or tells the table of peers something.
-    pub(super) fn peers<T>(&self, ask: impl FnOnce(&mut Peers, Time) -> T) -> T {
-        ask(&mut locked(&self.peers), Time::default().plus(self.started.elapsed()))
+    pub(super) fn peers<T>(&self, access: impl FnOnce(&mut PeerTable, Time) -> T) -> T {
+        access(&mut locked(&self.peers), Time::default().plus(self.started.elapsed()))
     }
 
     pub(super) fn set_runs(&self, runs: bool) {
@@ -85,8 +85,8 @@ impl Exchange {
             let (base, committed) = (heights.base, heights.committed);
             let progress = Progress { base, committed, certified, ..*locked(&self.own) };
             let bytes = Message::Progress(progress).to_wire();
-            self.others.iter().for_each(|peer| self.carrier.send_aside(*peer, &bytes));
-            sleep(SEND_EVERY).await;
+            self.others.iter().for_each(|peer| self.carrier.send_side_message(*peer, &bytes));
+            sleep(SEND_INTERVAL).await;
         }
     }
 
@@ -94,17 +94,17 @@ impl Exchange {
     pub(super) async fn serve_anchors(self: Arc<Self>) {
         let mut rpc = Rpc::new(self.home.socket(RPC_SOCKET));
         loop {
-            sleep(SEND_EVERY).await;
-            let mut askers = BTreeMap::<u64, Vec<ReplicaId>>::new();
-            for (peer, height) in self.peers(|peers, now| peers.anchors_asked(now)) {
-                askers.entry(height).or_default().push(peer);
+            sleep(SEND_INTERVAL).await;
+            let mut requesters = BTreeMap::<u64, Vec<ReplicaId>>::new();
+            for (peer, height) in self.peers(|peers, now| peers.anchor_requests(now)) {
+                requesters.entry(height).or_default().push(peer);
             }
-            for (height, peers) in askers {
+            for (height, peers) in requesters {
                 // A CometBFT that rejoined at this very height has no block there.
                 let own = || self.home.anchor().filter(|anchor| anchor.height == height);
                 if let Some(anchor) = Anchor::fetch(&mut rpc, height).await.or_else(own) {
                     let bytes = Message::Anchor(height, anchor.to_json()).to_wire();
-                    peers.into_iter().for_each(|peer| self.carrier.send_aside(peer, &bytes));
+                    peers.into_iter().for_each(|peer| self.carrier.send_side_message(peer, &bytes));
                 }
             }
         }
@@ -116,7 +116,7 @@ impl Exchange {
         self.set_rejoin(Some(Rejoin { height, lacks_anchor: true }));
         let mut anchor = None;
         for _ in 0..CHECKS_MAX {
-            sleep(CHECK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
             anchor = self.peers(|peers, _| peers.anchor().and_then(Anchor::from_json));
             if anchor.is_some() {
                 break;

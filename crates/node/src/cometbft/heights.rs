@@ -78,7 +78,7 @@ impl HeightsFile {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::frames::tests::numbers, *};
+    use super::{super::frames::tests::random_numbers, *};
 
     #[test]
     fn heights_survive_a_restart() {
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn any_text_gives_heights_that_read_back() {
         for seed in 0..2_000 {
-            let mut next = numbers(seed);
+            let mut next = random_numbers(seed);
             let digit = |number: u64| char::from(b"0199\n-x"[number as usize % 7]);
             let text: String = (0..next() % 64).map(|_| digit(next())).collect();
             let heights = Heights::parse(&text);

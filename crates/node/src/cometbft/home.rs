@@ -141,7 +141,7 @@ pub(super) struct Home {
 
 impl Home {
     /// Writes what CometBFT needs. What it wrote itself stays.
-    pub(super) fn make(config: &Config, keys: &ReplicaKeys) -> io::Result<Self> {
+    pub(super) fn create(config: &Config, keys: &ReplicaKeys) -> io::Result<Self> {
         let path = config.data().join("cometbft");
         files::make_folder(path.parent().unwrap_or(&path))?;
         for folder in [path.clone(), path.join("config"), path.join("data")] {
@@ -153,10 +153,10 @@ impl Home {
         write_private(&path.join("config/genesis.json"), genesis(config).to_string())?;
         write_private(
             &path.join("config/priv_validator_key.json"),
-            validator(&keys.vote).to_string(),
+            validator_json(&keys.vote).to_string(),
         )?;
-        let node = json!({ "priv_key": private(&keys.tls) });
-        write_private(&path.join("config/node_key.json"), node.to_string())?;
+        let node_id = json!({ "priv_key": private_key_json(&keys.tls) });
+        write_private(&path.join("config/node_key.json"), node_id.to_string())?;
         if !path.join(SIGNED).exists() {
             write_private(&path.join(SIGNED), r#"{"height":"0","round":0,"step":0}"#)?;
         }
@@ -212,7 +212,7 @@ impl Home {
 
     /// Removes a file, if it exists.
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
-        unless_absent(fs::remove_file(self.path.join(name)))
+        ignore_not_found(fs::remove_file(self.path.join(name)))
     }
 
     /// The last thing that CometBFT signed, if that is a prevote.
@@ -236,7 +236,7 @@ impl Home {
         write_private(&self.path.join(REJOINING), "")?;
         self.rejoining.store(true, Relaxed);
         for store in STORES {
-            unless_absent(fs::remove_dir_all(self.path.join(store)))?;
+            ignore_not_found(fs::remove_dir_all(self.path.join(store)))?;
         }
         let mut heights = Heights::default();
         if let Some(anchor) = anchor {
@@ -256,30 +256,31 @@ impl Home {
     }
 }
 
-fn unless_absent(removed: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     removed
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-fn invalid(what: &dyn std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, what.to_string())
+fn invalid(reason: &dyn std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, reason.to_string())
 }
 
 fn peers(config: &Config) -> io::Result<Vec<String>> {
     let others = config.members().iter().filter(|member| member.id != config.me());
     let peers = others.map(|member| {
-        let (host, links) =
+        let (host, link_port) =
             member.address.rsplit_once(':').ok_or_else(|| invalid(&member.address))?;
-        let links = links.parse().map_err(|error| invalid(&error))?;
-        let port = port(links).map_err(|error| invalid(&error))?;
-        Ok(format!("{}@{host}:{port}", node(&member.keys.tls)))
+        let link_port = link_port.parse().map_err(|error| invalid(&error))?;
+        let port = port(link_port).map_err(|error| invalid(&error))?;
+        Ok(format!("{}@{host}:{port}", node_id(&member.keys.tls)))
     });
     peers.collect()
 }
 
 fn configuration(config: &Config) -> io::Result<String> {
-    let links = config.file().listen.replica;
-    let listen = SocketAddr::new(links.ip(), port(links.port()).map_err(|error| invalid(&error))?);
+    let link_port = config.file().listen.replica;
+    let listen =
+        SocketAddr::new(link_port.ip(), port(link_port.port()).map_err(|error| invalid(&error))?);
     let peers = peers(config)?.join(",");
     // After a proposer that is silent, votes are there at once: whoever waits for more of them does
     // so only a moment, each round a moment longer.
@@ -297,17 +298,17 @@ fn configuration(config: &Config) -> io::Result<String> {
 }
 
 /// Where CometBFT listens, beside links at this port.
-fn port(links: u16) -> Result<u16, String> {
-    links
-        .checked_add(PORT_STEP)
-        .ok_or_else(|| format!("CometBFT needs the port {PORT_STEP} above {links}, which is none"))
+fn port(link_port: u16) -> Result<u16, String> {
+    link_port.checked_add(PORT_STEP).ok_or_else(|| {
+        format!("CometBFT needs the port {PORT_STEP} above {link_port}, which is none")
+    })
 }
 
 fn genesis(config: &Config) -> Value {
     let validators = config.members().iter().map(|member| {
         json!({
             "address": address(&member.keys.vote),
-            "pub_key": public(&member.keys.vote),
+            "pub_key": public_key_json(&member.keys.vote),
             "power": "1",
             "name": member.id.to_string(),
         })
@@ -339,20 +340,20 @@ fn address(key: &PublicKey) -> String {
 }
 
 /// How its nodes name each other.
-fn node(key: &PublicKey) -> String {
+fn node_id(key: &PublicKey) -> String {
     address(key).to_ascii_lowercase()
 }
 
 /// The names of all members' nodes.
-pub(super) fn nodes(config: &Config) -> BTreeSet<String> {
-    config.members().iter().map(|member| node(&member.keys.tls)).collect()
+pub(super) fn node_ids(config: &Config) -> BTreeSet<String> {
+    config.members().iter().map(|member| node_id(&member.keys.tls)).collect()
 }
 
-fn public(key: &PublicKey) -> Value {
+fn public_key_json(key: &PublicKey) -> Value {
     json!({ "type": "tendermint/PubKeyEd25519", "value": STANDARD.encode(key.0) })
 }
 
-fn private(key: &SecretKey) -> Value {
+fn private_key_json(key: &SecretKey) -> Value {
     // The seed stands at the end of the standard form.
     let pkcs8 = key.pkcs8();
     let seed = pkcs8.get(pkcs8.len().saturating_sub(32)..).unwrap_or_default();
@@ -360,9 +361,9 @@ fn private(key: &SecretKey) -> Value {
     json!({ "type": "tendermint/PrivKeyEd25519", "value": STANDARD.encode(both) })
 }
 
-fn validator(key: &SecretKey) -> Value {
-    let of = key.public();
-    json!({ "address": address(&of), "pub_key": public(&of), "priv_key": private(key) })
+fn validator_json(key: &SecretKey) -> Value {
+    let public_key = key.public();
+    json!({ "address": address(&public_key), "pub_key": public_key_json(&public_key), "priv_key": private_key_json(key) })
 }
 
 #[cfg(test)]
@@ -376,7 +377,7 @@ mod tests {
         let made = quorate_config::init(&plan).unwrap();
         let config = Config::load(&made.configs[1]).unwrap();
         let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
-        (Home::make(&config, &keys).unwrap(), config, keys)
+        (Home::create(&config, &keys).unwrap(), config, keys)
     }
 
     #[test]
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_this_users_alone_and_votes_are_never_forgotten() {
+    fn only_the_owner_can_read_secrets_and_votes_are_never_forgotten() {
         use std::os::unix::fs::PermissionsExt as _;
         let folder = tempfile::tempdir().unwrap();
         let (first, config, keys) = home(folder.path());
@@ -408,7 +409,7 @@ mod tests {
         assert_eq!((mode(""), mode("config/priv_validator_key.json")), (0o700, 0o600));
         let voted = first.path.join("data/priv_validator_state.json");
         fs::write(&voted, "voted").unwrap();
-        Home::make(&config, &keys).unwrap();
+        Home::create(&config, &keys).unwrap();
         assert_eq!(fs::read_to_string(voted).unwrap(), "voted");
     }
 
@@ -420,11 +421,11 @@ mod tests {
         fs::write(home.path.join(SIGNED), "voted").unwrap();
         home.heights.update(|heights| heights.committed = 9).unwrap();
         home.begin_rejoin(None).unwrap();
-        let again = Home::make(&config, &keys).unwrap();
+        let again = Home::create(&config, &keys).unwrap();
         assert!(again.is_rejoining() && !home.path.join(STORES[0]).exists());
         assert_eq!(again.heights.get(), Heights::default());
         assert_eq!(fs::read_to_string(home.path.join(SIGNED)).unwrap(), "voted");
         again.finish_rejoin().unwrap();
-        assert!(!Home::make(&config, &keys).unwrap().is_rejoining());
+        assert!(!Home::create(&config, &keys).unwrap().is_rejoining());
     }
 }

@@ -71,7 +71,7 @@ impl Prevote {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::{super::frames::tests::numbers, *};
+    use super::{super::frames::tests::random_numbers, *};
 
     /// CometBFT's record of a vote at height 5.
     pub(in crate::cometbft) fn record(step: u8, hash: Option<&str>) -> String {
@@ -103,7 +103,8 @@ pub(super) mod tests {
     #[test]
     fn a_damaged_record_never_approves_an_unrelated_block() {
         for seed in 0..2_000 {
-            let (mut next, mut record) = (numbers(seed), record(2, Some("ABCD")).into_bytes());
+            let (mut next, mut record) =
+                (random_numbers(seed), record(2, Some("ABCD")).into_bytes());
             let position = next() as usize % record.len();
             record[position] = next() as u8;
             assert_ne!(Prevote::parse(&record).and_then(|it| it.verdict(5, b"no")), Some(true));

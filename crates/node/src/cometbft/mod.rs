@@ -28,7 +28,9 @@ mod abci;
 mod anchor;
 mod application;
 mod bodies;
+mod body_store;
 mod build_info;
+mod capacity;
 mod envelope;
 mod exchange;
 mod failure;
@@ -39,10 +41,8 @@ mod last_vote;
 mod peers;
 mod pool;
 mod program;
-mod room;
 mod rpc;
 mod server;
-mod shelf;
 mod supervisor;
 mod timeliness;
 mod transaction;
@@ -53,15 +53,16 @@ pub use program::{INSTALL, MissingProgram, VARIABLE, find};
 
 use crate::{
     error::RunError,
-    inbox::{CometBftNotice, Exchanged},
-    peers::carrier::{Carrier, locked},
+    inbox::{CometBftNotice, PeerMessage},
+    peers::carrier::{BodyCarrier, locked},
     storage::{keys::verifier, log_writer::LogWriter},
 };
 use application::Application;
 use bodies::BlockBodies;
+use body_store::BodyStore;
 use bytes::Bytes;
 use envelope::Sealer;
-use exchange::Exchange;
+use exchange::ProgressExchange;
 use home::{ABCI_SOCKET, Home, RPC_SOCKET};
 use quorate_config::Config;
 use quorate_crypto::{Domain, ReplicaKeys};
@@ -73,8 +74,7 @@ use quorate_protocol::{
 use quorate_replica::bodies::LARGE_BYTES;
 use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
-use server::{Outcomes, Parts};
-use shelf::Shelf;
+use server::{OutcomeLimits, ServerParts};
 use std::{
     io,
     sync::{Arc, Mutex},
@@ -87,14 +87,14 @@ use tokio::{
 use tracing::warn;
 
 /// How many batches may wait to be handed over. The engine hands over again what was lost.
-const ORDERS_MAX: usize = 1_024;
+const PENDING_BATCHES_MAX: usize = 1_024;
 
 /// Who is told.
-pub(super) type Notices = Arc<dyn Fn(CometBftNotice) + Send + Sync>;
+pub(super) type NoticeSink = Arc<dyn Fn(CometBftNotice) + Send + Sync>;
 
 /// The replica's handle.
 pub(crate) struct CometBft {
-    orders: mpsc::Sender<Batch>,
+    batches: mpsc::Sender<Batch>,
     passed: watch::Sender<Option<u64>>,
     certified: watch::Sender<u64>,
     backlog: watch::Sender<Backlog>,
@@ -102,30 +102,30 @@ pub(crate) struct CometBft {
 
 /// How it is, for `status` and metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Figures(Mutex<Status>);
+pub(crate) struct CometBftStatus(Mutex<Health>);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Status {
+pub(crate) struct Health {
     /// Whether it takes batches now.
     pub(crate) works: bool,
     /// How often it ended or was replaced.
-    pub(crate) ends: u64,
+    pub(crate) exits: u64,
     /// What it does in place of working; the text continues "its CometBFT".
     trouble: Option<String>,
     /// Why it ended last, until it works again.
-    last_end: Option<String>,
+    last_exit: Option<String>,
 }
 
-impl Figures {
-    pub(crate) fn now(&self) -> Status {
+impl CometBftStatus {
+    pub(crate) fn get(&self) -> Health {
         locked(&self.0).clone()
     }
 
     /// Why the replica cannot have anything ordered by its own CometBFT, if it cannot.
     pub(crate) fn trouble(&self) -> Option<String> {
-        let Status { works, trouble, last_end, .. } = self.now();
+        let Health { works, trouble, last_exit, .. } = self.get();
         let trouble = trouble.as_deref().unwrap_or("starts");
-        match last_end {
+        match last_exit {
             _ if works => None,
             None => Some(format!("its CometBFT {trouble}")),
             Some(reason) => Some(format!("its CometBFT {trouble}; it had ended: {reason}")),
@@ -135,13 +135,13 @@ impl Figures {
     fn set_trouble(&self, trouble: Option<String>) {
         let mut status = locked(&self.0);
         status.works = trouble.is_none();
-        status.last_end.take_if(|_| trouble.is_none());
+        status.last_exit.take_if(|_| trouble.is_none());
         status.trouble = trouble;
     }
 
-    fn ended(&self, reason: String) {
+    fn record_exit(&self, reason: String) {
         let mut status = locked(&self.0);
-        (status.ends, status.last_end) = (status.ends.saturating_add(1), Some(reason));
+        (status.exits, status.last_exit) = (status.exits.saturating_add(1), Some(reason));
     }
 }
 
@@ -150,14 +150,15 @@ impl CometBft {
     pub(crate) fn start(
         config: &Config,
         keys: &ReplicaKeys,
-        (carrier, log): (Arc<Carrier<Exchanged>>, Arc<LogWriter>),
+        carrier: Arc<BodyCarrier<PeerMessage>>,
+        log: Arc<LogWriter>,
         notices: impl Fn(CometBftNotice) + Send + Sync + 'static,
-    ) -> Result<(Self, Arc<Figures>), RunError> {
+    ) -> Result<(Self, Arc<CometBftStatus>), RunError> {
         let program = find(None).map_err(|error| RunError::new(error.code(), error))?;
         let failed = |error: io::Error| RunError::new("cometbft-folder", error);
         let (passed, certified) = (watch::Sender::new(None), watch::Sender::new(0));
         let (backlog, synced) = (watch::Sender::default(), Arc::clone(&log));
-        let replica = Replica {
+        let replica = ReplicaHandles {
             carrier,
             notices: Arc::new(notices),
             passed: passed.subscribe(),
@@ -165,33 +166,33 @@ impl CometBft {
             backlog: backlog.subscribe(),
             sync_log: Box::new(move || synced.sync().map_err(io::Error::other)),
         };
-        let parts = Arc::new(parts(config, keys, replica).map_err(failed)?);
+        let parts = Arc::new(server_parts(config, keys, replica).map_err(failed)?);
         let listener = parts.home.listen(ABCI_SOCKET).map_err(failed)?;
         tokio::spawn(Arc::clone(&parts.bodies).sweep(certified.subscribe(), log));
         tokio::spawn(Arc::clone(&parts.exchange).announce(certified.subscribe()));
         tokio::spawn(Arc::clone(&parts.exchange).serve_anchors());
-        let (orders, waiting) = mpsc::channel(ORDERS_MAX);
+        let (batches, waiting) = mpsc::channel(PENDING_BATCHES_MAX);
         let (member, domain) = (config.me(), parts.domain.clone());
         let sealer = Sealer { member, signer: keys.vote_signer(), domain };
-        tokio::spawn(hand_over(Arc::clone(&parts), sealer, waiting));
-        let figures = Arc::<Figures>::default();
-        let supervisor = Supervisor { program, parts, figures: Arc::clone(&figures), listener };
+        tokio::spawn(submit_batches(Arc::clone(&parts), sealer, waiting));
+        let status = Arc::<CometBftStatus>::default();
+        let supervisor = Supervisor { program, parts, status: Arc::clone(&status), listener };
         tokio::spawn(supervisor.supervise());
-        Ok((Self { orders, passed, certified, backlog }, figures))
+        Ok((Self { batches, passed, certified, backlog }, status))
     }
 
     /// A certificate was written to the log.
     pub(crate) fn certified(&self, certificate: &StableCertificate) {
-        if let Ok(place) = certificate.entry_and_engine().1.parse::<BlockPosition>() {
-            self.certified.send_replace(place.block);
+        if let Ok(position) = certificate.entry_and_engine().1.parse::<BlockPosition>() {
+            self.certified.send_replace(position.block);
         }
     }
 
     /// Does what the engine asks. Does not wait.
-    pub(crate) fn tell(&self, asked: ToOrderer<Batch>) {
-        match asked {
+    pub(crate) fn handle(&self, command: ToOrderer<Batch>) {
+        match command {
             // One that finds no room comes again.
-            ToOrderer::Order(batch) => _ = self.orders.try_send(batch),
+            ToOrderer::Order(batch) => _ = self.batches.try_send(batch),
             ToOrderer::Backlog(backlog) => _ = self.backlog.send_replace(backlog),
             ToOrderer::Passed { block } => {
                 if self.passed.send_replace(Some(block)).is_none() {
@@ -203,32 +204,36 @@ impl CometBft {
     }
 }
 
-/// What the rest of the replica provides; [`Parts`] explains each.
-struct Replica {
-    carrier: Arc<Carrier<Exchanged>>,
-    notices: Notices,
+/// What the rest of the replica provides; [`ServerParts`] explains each.
+struct ReplicaHandles {
+    carrier: Arc<BodyCarrier<PeerMessage>>,
+    notices: NoticeSink,
     passed: watch::Receiver<Option<u64>>,
     certified: watch::Receiver<u64>,
     backlog: watch::Receiver<Backlog>,
     sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
 }
 
-fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Parts> {
-    let Replica { carrier, notices, passed, certified, backlog, sync_log } = replica;
-    let home = Arc::new(Home::make(config, keys)?);
+fn server_parts(
+    config: &Config,
+    keys: &ReplicaKeys,
+    replica: ReplicaHandles,
+) -> io::Result<ServerParts> {
+    let ReplicaHandles { carrier, notices, passed, certified, backlog, sync_log } = replica;
+    let home = Arc::new(Home::create(config, keys)?);
     let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
     let ordering = &config.file().ordering;
     let verifier = verifier(config).map_err(io::Error::other)?;
     let (window, calls_max) = (ordering.window, ordering.batch_requests_max);
-    let outcomes = Outcomes { window, backlog, verifier, calls_max };
-    Ok(Parts {
-        application: Application { app_hash, nodes: home::nodes(config) },
+    let outcomes = OutcomeLimits { window, backlog, verifier, calls_max };
+    Ok(ServerParts {
+        application: Application { app_hash, nodes: home::node_ids(config) },
         committee: config.committee(),
         domain: Domain::new(config.policy().origin_text()),
         keys: config.members().iter().map(|member| SoundKey::parse(&member.keys.vote)).collect(),
         keep_blocks: config.file().log.blocks_kept(),
-        bodies: BlockBodies::new(Arc::clone(&carrier), Shelf::open(home.path.join("bodies"))?),
-        exchange: Exchange::new(config, carrier, Arc::clone(&home)),
+        bodies: BlockBodies::new(Arc::clone(&carrier), BodyStore::open(home.path.join("bodies"))?),
+        exchange: ProgressExchange::new(config, carrier, Arc::clone(&home)),
         home,
         notices,
         passed,
@@ -238,7 +243,11 @@ fn parts(config: &Config, keys: &ReplicaKeys, replica: Replica) -> io::Result<Pa
     })
 }
 
-async fn hand_over(parts: Arc<Parts>, sealer: Sealer, mut waiting: mpsc::Receiver<Batch>) {
+async fn submit_batches(
+    parts: Arc<ServerParts>,
+    sealer: Sealer,
+    mut waiting: mpsc::Receiver<Batch>,
+) {
     let (mut rpc, mut failed) = (Rpc::new(parts.home.socket(RPC_SOCKET)), false);
     while let Some(batch) = waiting.recv().await {
         let is_large = batch.bytes() > LARGE_BYTES;
@@ -252,11 +261,11 @@ async fn hand_over(parts: Arc<Parts>, sealer: Sealer, mut waiting: mpsc::Receive
         };
         // A large body is compared, or even hashed.
         let tx = if is_large { block_in_place(write) } else { write() };
-        let handed_over = rpc.order(&tx).await;
-        if let (Err(reason), false) = (&handed_over, failed) {
+        let submitted = rpc.broadcast(&tx).await;
+        if let (Err(reason), false) = (&submitted, failed) {
             let code = "cometbft-refuses";
             warn!(reason, code, "CometBFT did not take a batch; it is handed over again");
         }
-        failed = handed_over.is_err();
+        failed = submitted.is_err();
     }
 }

@@ -51,7 +51,7 @@ pub(super) struct Rejoin {
 
 /// The last word of each peer.
 #[derive(Debug)]
-pub(super) struct Peers {
+pub(super) struct PeerTable {
     committee: Committee,
     progress: BTreeMap<ReplicaId, (Time, Progress)>,
     /// The height of the anchor that this replica asks for, and the answers.
@@ -59,12 +59,12 @@ pub(super) struct Peers {
     anchors: BTreeMap<ReplicaId, String>,
 }
 
-impl Peers {
+impl PeerTable {
     pub(super) fn new(committee: Committee) -> Self {
         Self { committee, progress: BTreeMap::new(), wanted: None, anchors: BTreeMap::new() }
     }
 
-    pub(super) fn hear(&mut self, now: Time, from: ReplicaId, message: Message) {
+    pub(super) fn receive(&mut self, now: Time, from: ReplicaId, message: Message) {
         match message {
             Message::Progress(progress) => _ = self.progress.insert(from, (now, progress)),
             Message::Anchor(height, anchor) if self.wanted == Some(height) => {
@@ -76,33 +76,33 @@ impl Peers {
 
     /// Whether a quorum reads envelopes and serves anchors.
     pub(super) fn is_quorum_upgraded(&self, now: Time) -> bool {
-        self.heard(now).count() + 1 >= self.committee.quorum()
+        self.recent(now).count() + 1 >= self.committee.quorum()
     }
 
     /// Whether no replica of an earlier release can be running.
     pub(super) fn are_all_upgraded(&self, now: Time) -> bool {
-        self.heard(now).count() + 1 >= self.committee.n()
+        self.recent(now).count() + 1 >= self.committee.n()
     }
 
     /// How many peers say that their CometBFT runs.
     pub(super) fn running(&self, now: Time) -> usize {
-        self.heard(now).filter(|(_, peer)| peer.runs).count()
+        self.recent(now).filter(|(_, peer)| peer.runs).count()
     }
 
     /// A block that a correct peer has committed.
     pub(super) fn committed(&self, now: Time) -> u64 {
-        self.credible(now, |peer| peer.committed).unwrap_or(0)
+        self.trusted_value(now, |peer| peer.committed).unwrap_or(0)
     }
 
     /// A correct peer has pruned the blocks below this one. While at most f peers have pruned a
     /// block, a correct peer still has it.
     pub(super) fn base(&self, now: Time) -> u64 {
-        self.credible(now, |peer| peer.base).unwrap_or(0)
+        self.trusted_value(now, |peer| peer.base).unwrap_or(0)
     }
 
     /// The block after which to rejoin; 0 on a chain that has just begun.
     pub(super) fn anchor_height(&self, now: Time) -> Option<u64> {
-        Some(self.credible(now, |peer| peer.certified)?.saturating_sub(ANCHOR_DEPTH))
+        Some(self.trusted_value(now, |peer| peer.certified)?.saturating_sub(ANCHOR_DEPTH))
     }
 
     /// Collects the anchors at this height from now on.
@@ -120,16 +120,16 @@ impl Peers {
     }
 
     /// The peers that wait for an anchor, with its height.
-    pub(super) fn anchors_asked(&self, now: Time) -> Vec<(ReplicaId, u64)> {
+    pub(super) fn anchor_requests(&self, now: Time) -> Vec<(ReplicaId, u64)> {
         let asks = |(peer, progress): (_, &Progress)| {
             progress.rejoin.filter(|it| it.lacks_anchor).map(|it| (peer, it.height))
         };
-        self.heard(now).filter_map(asks).collect()
+        self.recent(now).filter_map(asks).collect()
     }
 
     /// The heights at which peers rejoin.
     pub(super) fn rejoin_heights(&self, now: Time) -> BTreeSet<u64> {
-        self.heard(now).filter_map(|(_, peer)| Some(peer.rejoin?.height)).collect()
+        self.recent(now).filter_map(|(_, peer)| Some(peer.rejoin?.height)).collect()
     }
 
     /// The first block to keep, where this replica's log is certified in block `certified`.
@@ -139,18 +139,18 @@ impl Peers {
         }
         let wanted = certified.saturating_sub(keep_blocks);
         let needed = |(_, it): (_, &Progress)| it.rejoin.map_or(it.committed, |it| it.height);
-        let needed = self.heard(now).map(needed).min().unwrap_or(wanted);
+        let needed = self.recent(now).map(needed).min().unwrap_or(wanted);
         needed.clamp(wanted.saturating_sub(EXTRA_BLOCKS_MAX), wanted)
     }
 
-    fn heard(&self, now: Time) -> impl Iterator<Item = (ReplicaId, &Progress)> {
+    fn recent(&self, now: Time) -> impl Iterator<Item = (ReplicaId, &Progress)> {
         let recent = self.progress.iter().filter(move |(_, (at, _))| now.since(*at) < SILENCE_MAX);
         recent.map(|(peer, (_, progress))| (*peer, progress))
     }
 
     /// The highest number that f + 1 peers with a running CometBFT reach.
-    fn credible(&self, now: Time, number: fn(&Progress) -> u64) -> Option<u64> {
-        let running = self.heard(now).filter(|(_, peer)| peer.runs);
+    fn trusted_value(&self, now: Time, number: fn(&Progress) -> u64) -> Option<u64> {
+        let running = self.recent(now).filter(|(_, peer)| peer.runs);
         let mut numbers: Vec<u64> = running.map(|(_, peer)| number(peer)).collect();
         numbers.sort_unstable_by(|a, b| b.cmp(a));
         numbers.get(self.committee.f()).copied()
@@ -169,10 +169,10 @@ mod tests {
         Progress { runs: true, base, committed, certified: committed, rejoin: None }
     }
 
-    fn peers(claims: &[Progress]) -> Peers {
-        let mut peers = Peers::new(Committee::new(4, FaultModel::Bft).unwrap());
+    fn peers(claims: &[Progress]) -> PeerTable {
+        let mut peers = PeerTable::new(Committee::new(4, FaultModel::Bft).unwrap());
         for (peer, claim) in (1..).zip(claims) {
-            peers.hear(NOW, ReplicaId(peer), Message::Progress(*claim));
+            peers.receive(NOW, ReplicaId(peer), Message::Progress(*claim));
         }
         peers
     }
@@ -194,17 +194,17 @@ mod tests {
         peers.want(Some(7));
         let answers = [(1, 7, "forged"), (1, 7, "forged"), (2, 7, "real"), (3, 8, "real")];
         for (peer, height, anchor) in answers {
-            peers.hear(NOW, ReplicaId(peer), Message::Anchor(height, anchor.to_owned()));
+            peers.receive(NOW, ReplicaId(peer), Message::Anchor(height, anchor.to_owned()));
             assert_eq!(peers.anchor(), None);
         }
-        peers.hear(NOW, ReplicaId(3), Message::Anchor(7, "real".to_owned()));
+        peers.receive(NOW, ReplicaId(3), Message::Anchor(7, "real".to_owned()));
         assert_eq!(peers.anchor(), Some("real"));
         peers.want(Some(9));
         assert_eq!(peers.anchor(), None);
     }
 
     #[test]
-    fn pruning_waits_for_a_lagging_peer_but_not_without_end() {
+    fn pruning_waits_for_a_lagging_peer_but_not_forever() {
         let retain = |third| peers(&[at(50_000), at(50_000), third]).retain_height(NOW, 50_000, 8);
         assert_eq!((retain(at(50_000)), retain(at(45_000))), (49_992, 45_000));
         let rejoin = Some(Rejoin { height: 49_000, lacks_anchor: true });
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn nothing_is_signed_or_pruned_until_a_quorum_is_upgraded() {
-        let upgraded = |peers: &Peers, now| {
+        let upgraded = |peers: &PeerTable, now| {
             let retain = peers.retain_height(now, 50, 8);
             (peers.is_quorum_upgraded(now), peers.are_all_upgraded(now), retain)
         };

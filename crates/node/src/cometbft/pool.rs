@@ -6,7 +6,7 @@
 //!    pool has room for all quotas. So a Byzantine member can fill only its own.
 //! 2. Replicas of earlier releases sign nothing. While one may be running, bare transactions share
 //!    one more quota.
-//! 3. An envelope expires after [`LIFE_BLOCKS`], and a decided transaction is refused for as long.
+//! 3. An envelope expires after [`LIFETIME_BLOCKS`], and a decided transaction is refused for as long.
 //!    So nobody can fill another member's quota with old envelopes.
 //! 4. After each block CometBFT asks again about all that still waits. The quotas are counted
 //!    again from these questions, so they never drift from the real pool.
@@ -24,7 +24,7 @@ pub(super) const QUOTA_TXS: usize = 256;
 pub(super) const QUOTA_BYTES: usize = 32 << 20;
 
 /// For how many blocks an envelope is valid.
-pub(super) const LIFE_BLOCKS: u64 = 256;
+pub(super) const LIFETIME_BLOCKS: u64 = 256;
 
 /// How many decided transactions are remembered. One that is forgotten early can be ordered again,
 /// and its requests are still executed once.
@@ -51,7 +51,7 @@ pub(super) enum Check {
     /// The transaction is new; `bare` tells whether rule 2 applies.
     New { bare: bool },
     /// It was accepted before the last block.
-    Again,
+    Recheck,
 }
 
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Pool {
         if self.decided.contains(&digest) {
             return Err(Refusal::Known);
         }
-        if height.saturating_add(LIFE_BLOCKS) <= self.height {
+        if height.saturating_add(LIFETIME_BLOCKS) <= self.height {
             return Err(Refusal::Expired);
         }
         let is_full =
@@ -101,7 +101,7 @@ impl Pool {
         if self.usage.get(&member).is_some_and(is_full) {
             return Err(Refusal::Quota);
         }
-        if check != Check::Again {
+        if check != Check::Recheck {
             self.verify(envelope.as_ref(), bytes)?;
         }
         let usage = self.usage.entry(member).or_default();
@@ -160,7 +160,7 @@ impl Pool {
             }
         }
         while let Some(&(block, digest)) = self.decided_order.front()
-            && (block.saturating_add(LIFE_BLOCKS) < height || self.decided.len() > DECIDED_MAX)
+            && (block.saturating_add(LIFETIME_BLOCKS) < height || self.decided.len() > DECIDED_MAX)
         {
             self.decided_order.pop_front();
             self.decided.remove(&digest);
@@ -176,7 +176,7 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{envelope::Sealer, frames::tests::numbers},
+        super::{envelope::Sealer, frames::tests::random_numbers},
         *,
     };
     use quorate_crypto::{Role, SecretKey, VoteSigner};
@@ -216,7 +216,7 @@ mod tests {
 
         pool.decide(11, &[batch(0)]);
         pool.commit();
-        let left = (0..QUOTA_TXS).filter(|it| pool.check(&sealed(3, *it), Check::Again).is_ok());
+        let left = (0..QUOTA_TXS).filter(|it| pool.check(&sealed(3, *it), Check::Recheck).is_ok());
         assert_eq!(left.count(), QUOTA_TXS - 1);
         let more = [1_000, 1_001].map(|it| pool.check(&sealed(3, it), NEW));
         assert_eq!(more, [Ok(()), Err(Refusal::Quota)]);
@@ -226,7 +226,7 @@ mod tests {
     fn a_quota_counts_bytes_too() {
         let (mut pool, padding) = (pool(), vec![0; 12 << 20]);
         let long = |number| Bytes::from([&sealed(3, number)[..], &padding].concat());
-        let answers = [0, 1, 2].map(|number| pool.check(&long(number), Check::Again));
+        let answers = [0, 1, 2].map(|number| pool.check(&long(number), Check::Recheck));
         assert_eq!(answers, [Ok(()), Ok(()), Err(Refusal::Quota)]);
     }
 
@@ -244,7 +244,7 @@ mod tests {
         let replayed = sealed(0, 1);
         assert_eq!((0..2 * QUOTA_TXS).filter(|_| pool.check(&replayed, NEW).is_ok()).count(), 1);
         pool.decide(11, &[batch(1)]);
-        for height in 12..12 + 2 * LIFE_BLOCKS {
+        for height in 12..12 + 2 * LIFETIME_BLOCKS {
             pool.decide(height, &[]);
             assert!(pool.check(&replayed, NEW).is_err(), "at {height}");
         }
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn no_changed_envelope_is_accepted() {
         for seed in 0..500 {
-            let (mut next, mut bytes) = (numbers(seed), sealed(1, 1).to_vec());
+            let (mut next, mut bytes) = (random_numbers(seed), sealed(1, 1).to_vec());
             let position = next() as usize % bytes.len();
             match next() % 2 {
                 0 => bytes[position] ^= 1 << (next() % 8),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn junk_and_times_do_not_wait_even_with_a_signature() {
+    fn junk_and_times_are_refused_even_with_a_signature() {
         for tx in [b"x".to_vec(), Transaction::Time(UnixMillis(1)).to_bytes(), sealed(0, 1).into()]
         {
             assert_eq!(pool().check(&sealer(0).seal(10, &tx).into(), NEW), Err(Refusal::Junk));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn members_take_turns_in_a_proposal_also_with_what_cometbft_does_not_show() {
+    fn members_take_turns_in_a_proposal_even_with_transactions_that_cometbft_omits() {
         let (mut pool, waiting) =
             (pool(), [sealed(3, 1), sealed(3, 2), sealed(3, 3), sealed(0, 4)]);
         waiting.iter().for_each(|tx| pool.check(tx, NEW).unwrap());

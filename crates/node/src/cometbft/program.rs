@@ -72,7 +72,7 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, MissingProgram> {
     let named = named.map(Path::to_owned).or_else(|| env::var_os(VARIABLE).map(PathBuf::from));
     let path = match named {
         Some(path) => path,
-        None => folders()
+        None => search_folders()
             .map(|folder| folder.join(NAME))
             .find(|path| path.is_file())
             .ok_or(MissingProgram::Absent)?,
@@ -80,17 +80,17 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, MissingProgram> {
     // The replica starts it in another folder.
     let path = std::path::absolute(&path).unwrap_or(path);
     let broken = |reason: String| MissingProgram::Broken { path: path.clone(), reason };
-    let said = Command::new(&path).arg("version").output();
-    let said = said.map_err(|error: io::Error| broken(error.to_string()))?;
-    let found = String::from_utf8_lossy(&said.stdout).trim().chars().take(40).collect::<String>();
-    if !said.status.success() {
-        return Err(broken(format!("`version` ended with {}", said.status)));
+    let output = Command::new(&path).arg("version").output();
+    let output = output.map_err(|error: io::Error| broken(error.to_string()))?;
+    let found = String::from_utf8_lossy(&output.stdout).trim().chars().take(40).collect::<String>();
+    if !output.status.success() {
+        return Err(broken(format!("`version` ended with {}", output.status)));
     }
     let found = match patch(&found) {
         Some(PATCH_AMBIGUOUS) => built_version(&path).map_err(|error| broken(error.to_string()))?,
         _ => found,
     };
-    if is_known(&found) { Ok(path) } else { Err(MissingProgram::Version { path, found }) }
+    if is_supported(&found) { Ok(path) } else { Err(MissingProgram::Version { path, found }) }
 }
 
 /// The version in Go's build information, which tells 0.38.26 from 0.38.27.
@@ -100,7 +100,7 @@ fn built_version(path: &Path) -> io::Result<String> {
     Ok(built.unwrap_or_else(|| unknown.to_owned()))
 }
 
-fn folders() -> impl Iterator<Item = PathBuf> {
+fn search_folders() -> impl Iterator<Item = PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let go = env::var_os("GOBIN").map(PathBuf::from);
     let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join("go"));
@@ -109,7 +109,7 @@ fn folders() -> impl Iterator<Item = PathBuf> {
     env::split_paths(&path).collect::<Vec<_>>().into_iter().chain(go)
 }
 
-fn is_known(version: &str) -> bool {
+fn is_supported(version: &str) -> bool {
     // A suffix after `-` marks a commit before that release.
     let is_preview = version.split('+').next().is_some_and(|it| it.contains('-'));
     patch(version).is_some_and(|patch| patch >= PATCH_MIN + u32::from(is_preview))
@@ -126,31 +126,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_releases_with_the_same_interface_are_taken() {
+    fn only_releases_with_the_same_interface_are_supported() {
         for good in ["0.38.27", "v0.38.100", "0.38.27+a1b2c3", "v0.38.28-0.2026-a1b2c3"] {
-            assert!(is_known(good), "{good}");
+            assert!(is_supported(good), "{good}");
         }
         for bad in ["0.38.25", "0.37.26", "1.0.1", "0.38.", "0.38.x", "", "0.38.99999999999"] {
-            assert!(!is_known(bad), "{bad}");
+            assert!(!is_supported(bad), "{bad}");
         }
-        assert!(!is_known("0.38.26") && !is_known("v0.38.27-0.2026-a1b2c3"));
+        assert!(!is_supported("0.38.26") && !is_supported("v0.38.27-0.2026-a1b2c3"));
     }
 
     #[test]
     fn build_information_tells_the_two_releases_that_print_the_same_version_apart() {
         let folder = tempfile::tempdir().unwrap();
-        let is_taken = |built: &str| {
+        let is_accepted = |built: &str| {
             let path = folder.path().join(NAME);
             let table =
                 super::super::build_info::tests::table(&format!("mod\t{MODULE}\t{built}\n"));
             std::fs::write(&path, table).unwrap();
-            is_known(&built_version(&path).unwrap())
+            is_supported(&built_version(&path).unwrap())
         };
-        assert_eq!(["v0.38.26", "v0.38.27", "(devel)"].map(is_taken), [false, true, false]);
+        assert_eq!(["v0.38.26", "v0.38.27", "(devel)"].map(is_accepted), [false, true, false]);
     }
 
     #[test]
-    fn a_program_that_is_none_is_named_with_the_command_that_installs_one() {
+    fn the_error_for_an_unusable_program_has_the_install_command() {
         let error = find(Some(Path::new("/nowhere/cometbft"))).unwrap_err();
         assert_eq!(error.code(), "cometbft-broken");
         assert!(error.to_string().ends_with(INSTALL), "{error}");

@@ -1,20 +1,20 @@
 //! The sockets through which one CometBFT process asks its application.
 
 use super::{
-    Notices,
+    NoticeSink,
     abci::{
-        Answer, Ask, CheckTx, Coded, Committed, FinalizeBlock, Judged, PrepareProposal,
-        ProcessProposal, Request, Response,
+        CheckTx, CommitResponse, Decision, FinalizeBlock, PrepareProposal, ProcessProposal,
+        Request, RequestKind, Response, ResponseKind, ResultCode,
     },
     application::{self, Application},
     bodies::BlockBodies,
+    capacity::Capacity,
     envelope::Envelope,
-    exchange::Exchange,
+    exchange::ProgressExchange,
     frames::next_message,
     home::Home,
     last_vote::Prevote,
     pool::{Check, Pool},
-    room::Room,
     timeliness::Timeliness,
 };
 use crate::{inbox::CometBftNotice, peers::carrier::locked};
@@ -55,7 +55,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PRUNE_BLOCKS_MAX: u64 = 1_000;
 
 /// What stays the same from one CometBFT process to the next.
-pub(super) struct Parts {
+pub(super) struct ServerParts {
     pub(super) application: Application,
     pub(super) committee: Committee,
     pub(super) domain: Domain,
@@ -64,28 +64,28 @@ pub(super) struct Parts {
     pub(super) keep_blocks: u64,
     pub(super) home: Arc<Home>,
     pub(super) bodies: Arc<BlockBodies>,
-    pub(super) exchange: Arc<Exchange>,
-    pub(super) notices: Notices,
+    pub(super) exchange: Arc<ProgressExchange>,
+    pub(super) notices: NoticeSink,
     /// The last block that the replica passed on whole; nothing before it was started.
     pub(super) passed: watch::Receiver<Option<u64>>,
     /// The block of the last certificate in the log, and what makes the log durable.
     pub(super) certified: watch::Receiver<u64>,
     pub(super) sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
     /// `None` where no slot needs an outcome.
-    pub(super) outcomes: Option<Outcomes>,
+    pub(super) outcomes: Option<OutcomeLimits>,
 }
 
 /// What it takes to keep room for outcomes.
-pub(super) struct Outcomes {
+pub(super) struct OutcomeLimits {
     pub(super) window: u64,
     pub(super) backlog: watch::Receiver<Backlog>,
     pub(super) verifier: Verifier,
     pub(super) calls_max: usize,
 }
 
-impl Outcomes {
-    fn room(&self) -> Room {
-        Room { window: self.window, backlog: *self.backlog.borrow() }
+impl OutcomeLimits {
+    fn capacity(&self) -> Capacity {
+        Capacity { window: self.window, backlog: *self.backlog.borrow() }
     }
 
     /// Whether replicas accept this batch of one outcome.
@@ -99,27 +99,27 @@ impl Outcomes {
 
 /// What all connections of one process share.
 pub(super) struct Server {
-    parts: Arc<Parts>,
+    parts: Arc<ServerParts>,
     /// The block after which this process rejoins by state sync.
     anchor: Option<u64>,
     pool: Mutex<Pool>,
     timeliness: Mutex<Timeliness>,
     /// The prevote from before the start, until CometBFT has signed something else.
     last_prevote: Mutex<Option<Prevote>>,
-    asked: AtomicBool,
-    answering: AtomicU32,
+    had_request: AtomicBool,
+    pending_requests: AtomicU32,
 }
 
 impl Server {
-    pub(super) fn new(parts: Arc<Parts>, anchor: Option<u64>) -> Self {
+    pub(super) fn new(parts: Arc<ServerParts>, anchor: Option<u64>) -> Self {
         let committed = parts.home.heights.get().committed;
         Self {
             anchor,
             pool: Mutex::new(Pool::new(parts.domain.clone(), parts.keys.clone(), committed)),
             timeliness: Mutex::new(Timeliness::new(parts.committee.f())),
             last_prevote: Mutex::new(parts.home.last_prevote()),
-            asked: AtomicBool::new(false),
-            answering: AtomicU32::new(0),
+            had_request: AtomicBool::new(false),
+            pending_requests: AtomicU32::new(0),
             parts,
         }
     }
@@ -147,7 +147,7 @@ impl Server {
             let server = Arc::clone(self);
             connections.spawn(async move {
                 // It ends with CometBFT, which is started again.
-                if let Err(error) = server.converse(stream).await {
+                if let Err(error) = server.serve_connection(stream).await {
                     warn!(%error, code = "cometbft-connection", "a connection of CometBFT failed");
                 }
             });
@@ -156,92 +156,103 @@ impl Server {
 
     /// Whether CometBFT asked anything since the last call, and whether it waits for an answer.
     pub(super) fn take_activity(&self) -> (bool, bool) {
-        let waits = self.answering.load(Relaxed) > 0;
-        (self.asked.swap(false, Relaxed) || waits, waits)
+        let waits = self.pending_requests.load(Relaxed) > 0;
+        (self.had_request.swap(false, Relaxed) || waits, waits)
     }
 
-    async fn converse(&self, mut stream: UnixStream) -> io::Result<()> {
-        let (mut arrived, mut answers) = (BytesMut::new(), Vec::new());
+    async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
+        let (mut buffer, mut responses) = (BytesMut::new(), Vec::new());
         // The last block that came over this connection.
-        let mut last = 0;
+        let mut last_block = 0;
         loop {
-            while let Some(message) = next_message(&mut arrived).map_err(io::Error::other)? {
-                let ask = Request::decode(message).map_err(io::Error::other)?.ask;
-                let may_wait = matches!(ask, Some(Ask::Info(_) | Ask::FinalizeBlock(_)));
-                let is_commit = matches!(ask, Some(Ask::Commit(_)));
+            while let Some(message) = next_message(&mut buffer).map_err(io::Error::other)? {
+                let request = Request::decode(message).map_err(io::Error::other)?.kind;
+                let may_wait =
+                    matches!(request, Some(RequestKind::Info(_) | RequestKind::FinalizeBlock(_)));
+                let is_commit = matches!(request, Some(RequestKind::Commit(_)));
                 if is_commit {
                     // It may take a while, and what was answered before is waited for.
-                    stream.write_all(&answers).await?;
-                    answers.clear();
+                    stream.write_all(&responses).await?;
+                    responses.clear();
                 }
                 let weight = u32::from(may_wait || is_commit);
-                self.asked.store(true, Relaxed);
-                self.answering.fetch_add(weight, Relaxed);
-                let answer = self.answer(ask, &mut last).await;
-                self.answering.fetch_sub(weight, Relaxed);
-                let answer = Response { answer: Some(answer?) };
-                answer.encode_length_delimited(&mut answers).map_err(io::Error::other)?;
+                self.had_request.store(true, Relaxed);
+                self.pending_requests.fetch_add(weight, Relaxed);
+                let answer = self.answer(request, &mut last_block).await;
+                self.pending_requests.fetch_sub(weight, Relaxed);
+                let answer = Response { kind: Some(answer?) };
+                answer.encode_length_delimited(&mut responses).map_err(io::Error::other)?;
             }
-            stream.write_all(&answers).await?;
-            answers.clear();
-            arrived.reserve(READ_BYTES);
-            if stream.read_buf(&mut arrived).await? == 0 {
+            stream.write_all(&responses).await?;
+            responses.clear();
+            buffer.reserve(READ_BYTES);
+            if stream.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
             }
         }
     }
 
-    async fn answer(&self, ask: Option<Ask>, last: &mut u64) -> io::Result<Answer> {
-        let Parts { application, home, exchange, .. } = &*self.parts;
-        Ok(match ask {
-            Some(Ask::Info(_)) => {
-                let passed = self.wait_for(0).await?;
+    async fn answer(
+        &self,
+        request: Option<RequestKind>,
+        last_block: &mut u64,
+    ) -> io::Result<ResponseKind> {
+        let ServerParts { application, home, exchange, .. } = &*self.parts;
+        Ok(match request {
+            Some(RequestKind::Info(_)) => {
+                let passed = self.wait_for_block(0).await?;
                 application.info(home.heights.get().for_handshake(passed))
             }
-            Some(Ask::CheckTx(check)) => Answer::CheckTx(self.check(&check)),
-            Some(Ask::PrepareProposal(prepare)) => self.propose(prepare),
-            Some(Ask::ProcessProposal(proposal)) => {
+            Some(RequestKind::CheckTx(check)) => ResponseKind::CheckTx(self.check(&check)),
+            Some(RequestKind::PrepareProposal(prepare)) => self.propose(prepare),
+            Some(RequestKind::ProcessProposal(proposal)) => {
                 let accepts = self.accepts(&proposal).await;
-                Answer::ProcessProposal(if accepts { Judged::ACCEPT } else { Judged::REJECT })
+                ResponseKind::ProcessProposal(if accepts {
+                    Decision::ACCEPT
+                } else {
+                    Decision::REJECT
+                })
             }
-            Some(Ask::FinalizeBlock(block)) => {
-                *last = block.height.unsigned_abs();
+            Some(RequestKind::FinalizeBlock(block)) => {
+                *last_block = block.height.unsigned_abs();
                 self.finalize(&block).await?
             }
-            Some(Ask::Commit(_)) => self.commit(*last).await?,
-            Some(Ask::ListSnapshots(_)) => {
+            Some(RequestKind::Commit(_)) => self.commit(*last_block).await?,
+            Some(RequestKind::ListSnapshots(_)) => {
                 application.snapshots(exchange.peers(|peers, now| peers.rejoin_heights(now)))
             }
-            Some(Ask::OfferSnapshot(offer)) => application.judge_snapshot(&offer, self.anchor),
+            Some(RequestKind::OfferSnapshot(offer)) => {
+                application.judge_snapshot(&offer, self.anchor)
+            }
             other => application.answer(other),
         })
     }
 
-    fn check(&self, ask: &CheckTx) -> Coded {
-        let check = match ask.kind {
-            CheckTx::RECHECK => Check::Again,
+    fn check(&self, request: &CheckTx) -> ResultCode {
+        let check = match request.kind {
+            CheckTx::RECHECK => Check::Recheck,
             _ => {
                 Check::New { bare: !self.parts.exchange.peers(|it, now| it.are_all_upgraded(now)) }
             }
         };
-        match locked(&self.pool).check(&ask.tx, check) {
-            Ok(()) => Coded::default(),
-            Err(refusal) => Coded { code: refusal as u32, log: refusal.to_string() },
+        match locked(&self.pool).check(&request.tx, check) {
+            Ok(()) => ResultCode::default(),
+            Err(refusal) => ResultCode { code: refusal as u32, log: refusal.to_string() },
         }
     }
 
-    fn propose(&self, ask: PrepareProposal) -> Answer {
+    fn propose(&self, request: PrepareProposal) -> ResponseKind {
         let pool = locked(&self.pool);
         let txs = match &self.parts.outcomes {
-            None => pool.unseal(ask.txs),
+            None => pool.unseal(request.txs),
             Some(outcomes) => {
-                let waiting = pool.unseal(ask.txs.into_iter().chain(pool.waiting()).collect());
-                outcomes.room().select(waiting, |it| outcomes.is_valid(&self.parts.domain, it))
+                let waiting = pool.unseal(request.txs.into_iter().chain(pool.waiting()).collect());
+                outcomes.capacity().select(waiting, |it| outcomes.is_valid(&self.parts.domain, it))
             }
         };
         drop(pool);
-        let txs = self.parts.bodies.vouch(ask.height.unsigned_abs(), txs);
-        Answer::PrepareProposal(application::propose(txs, ask.max_tx_bytes, wall_clock()))
+        let txs = self.parts.bodies.vouch(request.height.unsigned_abs(), txs);
+        ResponseKind::PrepareProposal(application::propose(txs, request.max_tx_bytes, wall_clock()))
     }
 
     async fn accepts(&self, proposal: &ProcessProposal) -> bool {
@@ -249,12 +260,12 @@ impl Server {
         let is_timely = application::proposed_time(proposal)
             .is_some_and(|time| locked(&self.timeliness).accepts(height, time, wall_clock()));
         let is_overdue = locked(&self.timeliness).is_overdue();
-        let room = self.parts.outcomes.as_ref().map(Outcomes::room);
+        let capacity = self.parts.outcomes.as_ref().map(OutcomeLimits::capacity);
         match self.earlier_verdict(height, &proposal.hash) {
             Some(verdict) => verdict,
             None if proposal.txs.iter().any(|tx| Envelope::read(tx).is_some()) => false,
-            None if room.is_some_and(|it| !it.admits(&proposal.txs, is_overdue)) => false,
-            None => is_timely && self.parts.bodies.secure(height, &proposal.txs).await,
+            None if capacity.is_some_and(|it| !it.admits(&proposal.txs, is_overdue)) => false,
+            None => is_timely && self.parts.bodies.store_for_vote(height, &proposal.txs).await,
         }
     }
 
@@ -265,16 +276,16 @@ impl Server {
         prevote.as_ref()?.verdict(height, hash)
     }
 
-    async fn finalize(&self, ask: &FinalizeBlock) -> io::Result<Answer> {
-        let Parts { application, bodies, exchange, notices, .. } = &*self.parts;
-        let (mut block, outlines) = application::read_block(ask);
-        locked(&self.pool).decide(block.number, &ask.txs);
-        bodies.decided(block.number, &ask.txs);
+    async fn finalize(&self, request: &FinalizeBlock) -> io::Result<ResponseKind> {
+        let ServerParts { application, bodies, exchange, notices, .. } = &*self.parts;
+        let (mut block, outlines) = application::read_block(request);
+        locked(&self.pool).decide(block.number, &request.txs);
+        bodies.decided(block.number, &request.txs);
         for (position, outline) in outlines {
             tokio::select! {
                 biased;
                 // The log has got past it, and perhaps nobody keeps its bodies.
-                passed = self.wait_for(block.number) => {
+                passed = self.wait_for_block(block.number) => {
                     passed?;
                     block.batches.retain(Option::is_some);
                     break;
@@ -286,29 +297,31 @@ impl Server {
         let ends_evidence = exchange
             .peers(|it, now| it.is_quorum_upgraded(now) && it.committed(now) <= block.number);
         notices(CometBftNotice::Decided(block));
-        Ok(application.finalized(ask, ends_evidence))
+        Ok(application.finalized(request, ends_evidence))
     }
 
     /// CometBFT has stored the block and its results by now, so `Info` may name the block.
-    async fn commit(&self, block: u64) -> io::Result<Answer> {
-        let Parts { home, exchange, .. } = &*self.parts;
+    async fn commit(&self, block: u64) -> io::Result<ResponseKind> {
+        let ServerParts { home, exchange, .. } = &*self.parts;
         home.heights.update(|heights| heights.committed = heights.committed.max(block))?;
         if home.is_rejoining() {
             home.finish_rejoin()?;
             exchange.set_rejoin(None);
         }
         locked(&self.pool).commit();
-        self.wait_for(block).await?;
+        self.wait_for_block(block).await?;
         let retain_height = self.prune(block).await.unwrap_or_else(|error| {
             warn!(%error, code = "cometbft-folder", "no block is pruned");
             0
         });
-        Ok(Answer::Commit(Committed { retain_height: retain_height.try_into().unwrap_or(0) }))
+        Ok(ResponseKind::Commit(CommitResponse {
+            retain_height: retain_height.try_into().unwrap_or(0),
+        }))
     }
 
     /// The height below which CometBFT may prune now, or 0.
     async fn prune(&self, block: u64) -> io::Result<u64> {
-        let Parts { home, exchange, keep_blocks, certified, .. } = &*self.parts;
+        let ServerParts { home, exchange, keep_blocks, certified, .. } = &*self.parts;
         let (base, certified) = (home.heights.get().base, block.min(*certified.borrow()));
         let height = exchange.peers(|peers, now| peers.retain_height(now, certified, *keep_blocks));
         let height = height.min(base.saturating_add(PRUNE_BLOCKS_MAX));
@@ -326,10 +339,10 @@ impl Server {
     }
 
     /// Waits until the replica has passed on all blocks through this one; tells how many it has.
-    async fn wait_for(&self, block: u64) -> io::Result<u64> {
+    async fn wait_for_block(&self, block: u64) -> io::Result<u64> {
         let mut passed = self.parts.passed.clone();
-        let is_there = |it: &Option<u64>| it.is_some_and(|passed| passed >= block);
-        let passed = passed.wait_for(is_there).await.map_err(io::Error::other)?;
+        let is_reached = |it: &Option<u64>| it.is_some_and(|passed| passed >= block);
+        let passed = passed.wait_for(is_reached).await.map_err(io::Error::other)?;
         Ok(passed.unwrap_or(0))
     }
 }

@@ -8,12 +8,12 @@
 //! record of its signatures stays, so it never signs twice for one round.
 
 use super::{
-    Figures,
+    CometBftStatus,
     anchor::Anchor,
     failure,
     home::{ANCHOR_SOCKET, RPC_SOCKET, RUNNING_LOCK},
     rpc::Rpc,
-    server::{Parts, Server},
+    server::{Server, ServerParts},
     watchdog::{HANG_TIMEOUT, Observation, Verdict, Watchdog},
 };
 use crate::inbox::CometBftNotice;
@@ -30,12 +30,12 @@ use tokio::{
 use tracing::{info, warn};
 
 /// How often CometBFT is asked how it is: while it does not work, and while it does.
-const PROBE_SOON: Duration = Duration::from_millis(100);
-const PROBE_EVERY: Duration = Duration::from_millis(500);
+const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often it is told to connect to running peers that it lacks. Its own pauses between attempts
 /// grow to hours, so the chain would not resume after a long partition.
-const DIAL_EVERY: Duration = Duration::from_secs(10);
+const DIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause before a restart doubles while CometBFT fails without making progress.
 const RESTART: Restart = Restart::backing_off(Duration::from_millis(250), Duration::from_secs(30));
@@ -47,8 +47,8 @@ const LONG_RUN: Duration = Duration::from_secs(600);
 /// Runs the CometBFT of one replica.
 pub(super) struct Supervisor {
     pub(super) program: PathBuf,
-    pub(super) parts: Arc<Parts>,
-    pub(super) figures: Arc<Figures>,
+    pub(super) parts: Arc<ServerParts>,
+    pub(super) status: Arc<CometBftStatus>,
     /// The socket through which CometBFT asks its application.
     pub(super) listener: UnixListener,
 }
@@ -61,7 +61,7 @@ struct Running {
 }
 
 /// Why a run ended.
-enum End {
+enum Exit {
     /// It ended or failed by itself, for this reason.
     Failed(String),
     /// The same, and its stores are the cause.
@@ -75,33 +75,34 @@ impl Supervisor {
     pub(super) async fn supervise(self) {
         let (mut restart, mut timeout, mut must_rejoin) = (RESTART, HANG_TIMEOUT, false);
         loop {
-            let (began, before) = (Instant::now(), self.parts.home.heights.get().committed);
-            let end = match self.prepare(must_rejoin).await {
+            let (started, before) = (Instant::now(), self.parts.home.heights.get().committed);
+            let exit = match self.prepare(must_rejoin).await {
                 Ok(anchor) => self.run(anchor, timeout).await,
                 Err(error) => Err(error),
             };
-            let end = end.unwrap_or_else(|it| End::Failed(format!("it cannot be started: {it}")));
-            if self.figures.now().works || self.parts.home.heights.get().committed > before {
+            let exit =
+                exit.unwrap_or_else(|it| Exit::Failed(format!("it cannot be started: {it}")));
+            if self.status.get().works || self.parts.home.heights.get().committed > before {
                 restart.reset();
             }
-            if began.elapsed() >= LONG_RUN.max(4 * timeout) {
+            if started.elapsed() >= LONG_RUN.max(4 * timeout) {
                 timeout = HANG_TIMEOUT;
             }
-            if matches!(end, End::Hung(_)) {
+            if matches!(exit, Exit::Hung(_)) {
                 timeout = (2 * timeout).min(HANG_TIMEOUT_MAX);
             }
-            must_rejoin = matches!(end, End::Behind | End::Damaged(_));
+            must_rejoin = matches!(exit, Exit::Behind | Exit::Damaged(_));
             self.parts.exchange.set_runs(false);
             self.set_trouble(Some("starts again soon".to_owned()));
             let Some(pause) = restart.next_pause() else { return };
-            self.figures.ended(log(end, pause));
+            self.status.record_exit(log_exit(exit, pause));
             sleep(pause).await;
         }
     }
 
     /// Removes the stores for a rejoin, but only once the peers have shown that it can succeed.
     async fn prepare(&self, must_rejoin: bool) -> io::Result<Option<Anchor>> {
-        let Parts { home, exchange, .. } = &*self.parts;
+        let ServerParts { home, exchange, .. } = &*self.parts;
         // An interrupted state sync leaves stores that CometBFT cannot open.
         while must_rejoin || home.is_rejoining() {
             self.set_trouble(Some("asks the others where to rejoin".to_owned()));
@@ -118,13 +119,13 @@ impl Supervisor {
             if !home.is_rejoining() {
                 break;
             }
-            sleep(PROBE_EVERY).await;
+            sleep(PROBE_INTERVAL).await;
         }
         Ok(None)
     }
 
     /// Runs one process to its end. Nothing of it is left afterwards.
-    async fn run(&self, anchor: Option<Anchor>, timeout: Duration) -> io::Result<End> {
+    async fn run(&self, anchor: Option<Anchor>, timeout: Duration) -> io::Result<Exit> {
         let home = &self.parts.home;
         block_in_place(|| home.repair_wal().and_then(|()| home.configure(anchor.as_ref())))?;
         let (mut tasks, height) = (JoinSet::new(), anchor.as_ref().map(|anchor| anchor.height));
@@ -137,9 +138,9 @@ impl Supervisor {
         let Running { mut guard, _leash, output } = self.start()?;
         self.set_trouble(Some("starts".to_owned()));
         let id = guard.id().unwrap_or(0);
-        let end = tokio::select! {
+        let exit = tokio::select! {
             _ = guard.wait() => None,
-            end = self.watch(&server, watchdog, &output) => Some(end),
+            exit = self.watch(&server, watchdog, &output) => Some(exit),
             never = server.serve(&self.listener, id, &mut tasks) => match never {},
         };
         // A frozen process ignores gentler signals, and one whose guard was killed would stay.
@@ -148,9 +149,9 @@ impl Supervisor {
         }
         let _ = guard.wait().await;
         tasks.shutdown().await;
-        Ok(end.unwrap_or_else(|| {
+        Ok(exit.unwrap_or_else(|| {
             let output = block_in_place(|| output.all_last_words());
-            let kind = if failure::is_damage(&output) { End::Damaged } else { End::Failed };
+            let kind = if failure::is_damage(&output) { Exit::Damaged } else { Exit::Failed };
             kind(failure::summary(&output))
         }))
     }
@@ -174,42 +175,42 @@ impl Supervisor {
     }
 
     /// Reports how CometBFT is, until it must be replaced.
-    async fn watch(&self, server: &Server, mut watchdog: Watchdog, output: &Output) -> End {
-        let Parts { home, exchange, .. } = &*self.parts;
+    async fn watch(&self, server: &Server, mut watchdog: Watchdog, output: &Output) -> Exit {
+        let ServerParts { home, exchange, .. } = &*self.parts;
         let (mut rpc, mut dialled) = (Rpc::new(home.socket(RPC_SOCKET)), Instant::now());
         loop {
-            let began = Instant::now();
-            sleep(if self.figures.now().works { PROBE_EVERY } else { PROBE_SOON }).await;
+            let started = Instant::now();
+            sleep(if self.status.get().works { PROBE_INTERVAL } else { DOWN_PROBE_INTERVAL }).await;
             if let Some(line) = failure::consensus_failure(&output.last_words()) {
-                return End::Failed(line.to_owned());
+                return Exit::Failed(line.to_owned());
             }
             let report = rpc.report().await.ok();
             exchange.set_runs(report.is_some());
             let running = exchange.peers(|peers, now| peers.running(now));
-            if report.is_some_and(|it| it.peers < running) && dialled.elapsed() >= DIAL_EVERY {
+            if report.is_some_and(|it| it.peers < running) && dialled.elapsed() >= DIAL_INTERVAL {
                 dialled = Instant::now();
                 if let Err(reason) = rpc.dial(&home.peers).await {
                     warn!(reason, code = "cometbft-connection", "CometBFT did not dial its peers");
                 }
             }
-            let (asked, waits_for_replica) = server.take_activity();
+            let (had_request, waits_for_replica) = server.take_activity();
             let (peers_base, peers_committed) =
                 exchange.peers(|peers, now| (peers.base(now), peers.committed(now)));
-            let elapsed = began.elapsed();
-            let seen = Observation {
+            let elapsed = started.elapsed();
+            let observation = Observation {
                 elapsed,
                 report,
-                asked,
+                had_request,
                 waits_for_replica,
                 peers_base,
                 peers_committed,
             };
-            match watchdog.observe(&seen) {
+            match watchdog.observe(&observation) {
                 Verdict::Unchanged => {}
                 Verdict::Works => self.set_trouble(None),
                 Verdict::Waits(trouble) => self.set_trouble(Some(trouble)),
-                Verdict::Hangs(how) => return End::Hung(format!("it {how}, and was killed")),
-                Verdict::Behind => return End::Behind,
+                Verdict::Hangs(how) => return Exit::Hung(format!("it {how}, and was killed")),
+                Verdict::Behind => return Exit::Behind,
             }
         }
     }
@@ -217,24 +218,24 @@ impl Supervisor {
     /// Tells the operator why it does not work, and the engine whether it does.
     fn set_trouble(&self, trouble: Option<String>) {
         let works = trouble.is_none();
-        if self.figures.now().works != works {
+        if self.status.get().works != works {
             match &trouble {
                 Some(trouble) => info!("CometBFT {trouble}"),
                 None => info!("CometBFT works"),
             }
             (self.parts.notices)(CometBftNotice::Works(works));
         }
-        self.figures.set_trouble(trouble);
+        self.status.set_trouble(trouble);
     }
 }
 
 /// Logs the end of a run; returns its reason.
-fn log(end: End, pause: Duration) -> String {
-    let (code, reason) = match end {
-        End::Failed(reason) => ("cometbft-ended", reason),
-        End::Damaged(reason) => ("cometbft-damaged", reason),
-        End::Hung(reason) => ("cometbft-hangs", reason),
-        End::Behind => ("cometbft-behind", "the others have pruned its next block".to_owned()),
+fn log_exit(exit: Exit, pause: Duration) -> String {
+    let (code, reason) = match exit {
+        Exit::Failed(reason) => ("cometbft-ended", reason),
+        Exit::Damaged(reason) => ("cometbft-damaged", reason),
+        Exit::Hung(reason) => ("cometbft-hangs", reason),
+        Exit::Behind => ("cometbft-behind", "the others have pruned its next block".to_owned()),
     };
     let again_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
     warn!(reason, again_ms, code, "CometBFT ended; it starts again");

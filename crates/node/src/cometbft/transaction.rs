@@ -40,10 +40,10 @@ impl Transaction {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         match self {
             Self::Batch(batch) => {
-                let content = batch.to_wire();
-                let mut bytes = Vec::with_capacity(content.len() + 1);
+                let payload = batch.to_wire();
+                let mut bytes = Vec::with_capacity(payload.len() + 1);
                 bytes.push(BATCH);
-                bytes.extend(content);
+                bytes.extend(payload);
                 bytes
             }
             Self::Time(time) => [&[TIME][..], &time.0.to_be_bytes()].concat(),
@@ -55,18 +55,18 @@ impl Transaction {
     /// Reads one; `None` for anything else.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         match bytes.split_first()? {
-            (&BATCH, content) => Batch::from_wire(content, BATCH_BYTES_MAX).ok().map(Self::Batch),
-            (&TIME, content) => {
-                let time = content.try_into().map(u64::from_be_bytes).ok()?;
+            (&BATCH, payload) => Batch::from_wire(payload, BATCH_BYTES_MAX).ok().map(Self::Batch),
+            (&TIME, payload) => {
+                let time = payload.try_into().map(u64::from_be_bytes).ok()?;
                 Some(Self::Time(UnixMillis(time)))
             }
-            (&OFFERED, content) => {
+            (&OFFERED, payload) => {
                 let (attempt, outline) =
-                    <(u64, Outline)>::from_wire(content, OUTLINE_BYTES_MAX).ok()?;
+                    <(u64, Outline)>::from_wire(payload, OUTLINE_BYTES_MAX).ok()?;
                 outline.is_bounded().then_some(Self::Offered(attempt, outline))
             }
-            (&VOUCHED, content) => {
-                let outline = Outline::from_wire(content, OUTLINE_BYTES_MAX).ok();
+            (&VOUCHED, payload) => {
+                let outline = Outline::from_wire(payload, OUTLINE_BYTES_MAX).ok();
                 outline.filter(Outline::is_bounded).map(Self::Vouched)
             }
             _ => None,
@@ -106,7 +106,7 @@ mod tests {
     use quorate_replica::bodies::{Body, Encoded, encode};
 
     #[test]
-    fn what_was_written_is_read_and_nothing_else() {
+    fn transactions_are_read_back_and_other_bytes_are_refused() {
         let batch = Transaction::Batch(Batch { time: UnixMillis(7), items: Vec::new() });
         let time = Transaction::Time(UnixMillis(1 << 40));
         let large = bytes::Bytes::from(vec![7; LARGE_BYTES + 1]);

@@ -122,7 +122,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::frames::tests::numbers, *};
+    use super::{super::frames::tests::random_numbers, *};
 
     /// A record of another kind.
     const VOTE: &[u8] = b"\0\0\0\0\0\0\0\x04\x12\x02\x12\x00";
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_damaged_marker_is_never_taken_for_another() {
         for seed in 0..2_000 {
-            let (mut next, mut log) = (numbers(seed), [VOTE, &marker(7), VOTE].concat());
+            let (mut next, mut log) = (random_numbers(seed), [VOTE, &marker(7), VOTE].concat());
             let position = next() as usize % log.len();
             log[position] = next() as u8;
             log.truncate(next() as usize % (2 * log.len()));

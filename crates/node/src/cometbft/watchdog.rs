@@ -8,7 +8,7 @@
 //!    quorum has no peer ahead, so nothing is replaced there.
 //! 3. Each replacement doubles the timeouts, so a slow CometBFT soon gets the time that it needs.
 
-use super::{pool::LIFE_BLOCKS, rpc::Report};
+use super::{pool::LIFETIME_BLOCKS, rpc::NodeReport};
 use std::time::Duration;
 
 /// After this time without an answer, or without a block, it no longer counts as working.
@@ -22,16 +22,16 @@ pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(15);
 const STEP_MAX: Duration = Duration::from_secs(6);
 
 /// A CometBFT that lags more than this would sign envelopes that soon expire.
-const LAG_BLOCKS_MAX: u64 = LIFE_BLOCKS / 4;
+const LAG_BLOCKS_MAX: u64 = LIFETIME_BLOCKS / 4;
 
 /// What happened since the last observation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Observation {
     pub(super) elapsed: Duration,
     /// Its answer, if it gave one.
-    pub(super) report: Option<Report>,
+    pub(super) report: Option<NodeReport>,
     /// Whether it asked the replica anything, and whether it waits for an answer now.
-    pub(super) asked: bool,
+    pub(super) had_request: bool,
     pub(super) waits_for_replica: bool,
     /// The blocks that a correct peer keeps.
     pub(super) peers_base: u64,
@@ -71,17 +71,18 @@ impl Watchdog {
         Self { timeout, peers_min, anchor, ..Self::default() }
     }
 
-    pub(super) fn observe(&mut self, seen: &Observation) -> Verdict {
-        let elapsed = seen.elapsed.min(STEP_MAX);
-        let count = |time: Duration, goes_on| if goes_on { time + elapsed } else { Duration::ZERO };
-        self.unanswered = count(self.unanswered, seen.report.is_none());
-        self.silent = count(self.silent, seen.report.is_none() && !seen.asked);
-        let Some(report) = seen.report else { return self.without_answer() };
+    pub(super) fn observe(&mut self, observation: &Observation) -> Verdict {
+        let elapsed = observation.elapsed.min(STEP_MAX);
+        let count =
+            |time: Duration, continues| if continues { time + elapsed } else { Duration::ZERO };
+        self.unanswered = count(self.unanswered, observation.report.is_none());
+        self.silent = count(self.silent, observation.report.is_none() && !observation.had_request);
+        let Some(report) = observation.report else { return self.judge_silence() };
         let height = report.height.max(self.anchor);
         let is_unmoved = self.height.replace(height) == Some(height);
-        let lag = seen.peers_committed.saturating_sub(height);
-        self.stalled = count(self.stalled, is_unmoved && lag > 0 && !seen.waits_for_replica);
-        if seen.peers_base > height.saturating_add(1) {
+        let lag = observation.peers_committed.saturating_sub(height);
+        self.stalled = count(self.stalled, is_unmoved && lag > 0 && !observation.waits_for_replica);
+        if observation.peers_base > height.saturating_add(1) {
             Verdict::Behind
         } else if self.stalled >= 2 * self.timeout {
             let seconds = self.stalled.as_secs();
@@ -91,14 +92,14 @@ impl Watchdog {
             Verdict::Waits(format!("reaches {peers} of the others, and needs {needed}"))
         } else if self.stalled >= STALL_SHOWN_AFTER {
             Verdict::Waits(format!("gets no block after {height}, although the others have more"))
-        } else if report.catches_up || lag > LAG_BLOCKS_MAX {
+        } else if report.is_catching_up || lag > LAG_BLOCKS_MAX {
             Verdict::Waits("fetches blocks from the others".to_owned())
         } else {
             Verdict::Works
         }
     }
 
-    fn without_answer(&self) -> Verdict {
+    fn judge_silence(&self) -> Verdict {
         let has_started = self.height.is_some();
         if self.silent >= if has_started { self.timeout } else { 2 * self.timeout } {
             Verdict::Hangs(format!("did not answer for {} s", self.silent.as_secs()))
@@ -117,14 +118,14 @@ mod tests {
     const SILENT: Observation = Observation {
         elapsed: Duration::from_secs(1),
         report: None,
-        asked: false,
+        had_request: false,
         waits_for_replica: false,
         peers_base: 0,
         peers_committed: 20,
     };
 
     fn answers(height: u64, peers: usize) -> Observation {
-        Observation { report: Some(Report { peers, catches_up: false, height }), ..SILENT }
+        Observation { report: Some(NodeReport { peers, is_catching_up: false, height }), ..SILENT }
     }
 
     fn working(timeout: Duration) -> Watchdog {
@@ -134,8 +135,8 @@ mod tests {
     }
 
     /// After how many equal observations it is replaced, if within a thousand.
-    fn replaced_after(mut watchdog: Watchdog, seen: Observation) -> Option<u32> {
-        (1..1_000).find(|_| matches!(watchdog.observe(&seen), Verdict::Hangs(_)))
+    fn replaced_after(mut watchdog: Watchdog, observation: Observation) -> Option<u32> {
+        (1..1_000).find(|_| matches!(watchdog.observe(&observation), Verdict::Hangs(_)))
     }
 
     #[test]
@@ -156,11 +157,12 @@ mod tests {
 
     #[test]
     fn a_cometbft_that_waits_is_never_replaced() {
-        let for_replica = Observation { asked: true, waits_for_replica: true, ..answers(10, 3) };
-        let replays = Observation { asked: true, ..SILENT };
+        let for_replica =
+            Observation { had_request: true, waits_for_replica: true, ..answers(10, 3) };
+        let replays = Observation { had_request: true, ..SILENT };
         let (idle, without_quorum) = (answers(20, 3), answers(20, 0));
-        for seen in [idle, without_quorum, for_replica, replays] {
-            assert_eq!(replaced_after(working(HANG_TIMEOUT), seen), None, "{seen:?}");
+        for observation in [idle, without_quorum, for_replica, replays] {
+            assert_eq!(replaced_after(working(HANG_TIMEOUT), observation), None, "{observation:?}");
         }
     }
 
@@ -168,8 +170,8 @@ mod tests {
     fn a_slow_cometbft_is_never_replaced() {
         let mut watchdog = working(HANG_TIMEOUT);
         for second in 0..1_000 {
-            let seen = if second % 10 == 0 { answers(20 + second / 20, 3) } else { SILENT };
-            let verdict = watchdog.observe(&Observation { peers_committed: 5_000, ..seen });
+            let observation = if second % 10 == 0 { answers(20 + second / 20, 3) } else { SILENT };
+            let verdict = watchdog.observe(&Observation { peers_committed: 5_000, ..observation });
             assert!(matches!(verdict, Verdict::Waits(_) | Verdict::Unchanged), "{verdict:?}");
         }
     }
@@ -181,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn it_is_behind_only_when_its_next_block_is_pruned() {
+    fn cometbft_is_behind_only_when_its_next_block_is_pruned() {
         let verdict = |anchor, height, peers_base| {
-            let seen = Observation { peers_base, ..answers(height, 3) };
-            Watchdog::new(HANG_TIMEOUT, 2, anchor).observe(&seen)
+            let observation = Observation { peers_base, ..answers(height, 3) };
+            Watchdog::new(HANG_TIMEOUT, 2, anchor).observe(&observation)
         };
         assert_eq!((verdict(0, 9, 10), verdict(0, 8, 10)), (Verdict::Works, Verdict::Behind));
         assert_ne!(verdict(9, 0, 10), Verdict::Behind);

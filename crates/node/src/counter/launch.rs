@@ -61,9 +61,9 @@ pub(super) fn spawn(handles: &Handles, origin: &str, user: Option<&str>) -> Resu
     // By this path, because the other user may be kept out of the program's folder.
     let run_as = |(uid, gid)| run(Command::new("/proc/self/exe").arg0(&program).uid(uid).gid(gid));
     let Some(user) = user else {
-        let may = geteuid().is_root() && ids_of(&UNASSIGNED.to_string()).is_none();
-        let apart = may.then(|| run_as((UNASSIGNED, UNASSIGNED))).filter(Result::is_ok);
-        let child = apart.unwrap_or_else(|| run(&mut Command::new(&program)));
+        let may_switch = geteuid().is_root() && ids_of(&UNASSIGNED.to_string()).is_none();
+        let switched = may_switch.then(|| run_as((UNASSIGNED, UNASSIGNED))).filter(Result::is_ok);
+        let child = switched.unwrap_or_else(|| run(&mut Command::new(&program)));
         return child.map_err(|error| format!("{}: {error}", program.display()));
     };
     let ids = ids_of(user).ok_or_else(|| format!("counter_user: there is no user {user:?}"))?;
@@ -79,14 +79,14 @@ pub(super) fn wait_for<T>(
     mut child: Child,
     connect: impl Fn() -> io::Result<T>,
 ) -> Result<T, String> {
-    let since = Instant::now();
+    let started = Instant::now();
     let connected = loop {
         if let Ok(Some(status)) = child.try_wait() {
-            let said = child.stderr.take().and_then(|it| io::read_to_string(it).ok());
-            return Err(format!("it ended with {status}: {}", said.unwrap_or_default().trim()));
+            let output = child.stderr.take().and_then(|it| io::read_to_string(it).ok());
+            return Err(format!("it ended with {status}: {}", output.unwrap_or_default().trim()));
         }
         match connect() {
-            Err(_) if since.elapsed() < TIMEOUT => thread::sleep(Duration::from_millis(5)),
+            Err(_) if started.elapsed() < TIMEOUT => thread::sleep(Duration::from_millis(5)),
             connected => break connected,
         }
     };
@@ -97,9 +97,9 @@ pub(super) fn wait_for<T>(
 
 /// The user's id and that of its group, from wherever this system keeps its accounts.
 pub(super) fn ids_of(user: &str) -> Option<(u32, u32)> {
-    let id = |which| {
-        let said = Command::new("id").args([which, "--", user]).output().ok()?;
-        String::from_utf8(said.stdout).ok()?.trim().parse().ok()
+    let id = |flag| {
+        let output = Command::new("id").args([flag, "--", user]).output().ok()?;
+        String::from_utf8(output.stdout).ok()?.trim().parse().ok()
     };
     Some((id("-u")?, id("-g")?))
 }

@@ -1,7 +1,7 @@
 //! The counter's own process.
 
 use super::{
-    Answer, LINGER, Order, TIMEOUT,
+    CounterCommand, CounterReply, LINGER, TIMEOUT,
     launch::{self, Handles},
     peer, read, write,
 };
@@ -32,7 +32,7 @@ use std::{
 };
 
 /// How often a counter checks whether it is still wanted.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The most connections at once. A replica has one.
 const CONNECTIONS_MAX: u64 = 64;
@@ -60,7 +60,7 @@ pub fn serve_alone(socket: &Path, replica_user: &str) -> Result<(), RunError> {
     let user = user.ok_or_else(|| failed(format_args!("there is no user {replica_user:?}")))?;
     let (listener, lock) =
         listen(socket).map_err(|error| failed(format_args!("{}: {error}", socket.display())))?;
-    Served::new(None, lock, user).run(listener);
+    CounterServer::new(None, lock, user).run(listener);
     Ok(())
 }
 
@@ -68,7 +68,7 @@ pub(super) fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Resul
     rustix::net::listen(&socket, 16).map_err(without_socket)?;
     let user = lock.metadata().map_err(without_socket)?.uid();
     let chain = Chain::new(origin).map_err(failed)?;
-    Served::new(Some(chain), lock, user).run(socket.into());
+    CounterServer::new(Some(chain), lock, user).run(socket.into());
     Ok(())
 }
 
@@ -117,11 +117,11 @@ impl Chain {
     }
 }
 
-struct Served {
+struct CounterServer {
     /// `None` until the replica has named its chain.
     chain: Mutex<Option<Chain>>,
     /// Whether a service manager decides when it ends.
-    is_alone: bool,
+    is_standalone: bool,
     lock: File,
     /// The replica's user.
     user: u32,
@@ -129,23 +129,23 @@ struct Served {
     ended: AtomicBool,
 }
 
-impl Served {
+impl CounterServer {
     fn new(chain: Option<Chain>, lock: File, user: u32) -> Arc<Self> {
-        let (is_alone, (connected, ended)) = (chain.is_none(), Default::default());
-        Arc::new(Self { chain: Mutex::new(chain), is_alone, lock, user, connected, ended })
+        let (is_standalone, (connected, ended)) = (chain.is_none(), Default::default());
+        Arc::new(Self { chain: Mutex::new(chain), is_standalone, lock, user, connected, ended })
     }
 
     fn run(self: Arc<Self>, listener: UnixListener) {
         let accepting = Arc::clone(&self);
         thread::spawn(move || accepting.accept(&listener));
-        let mut last = Instant::now();
+        let mut last_used = Instant::now();
         while !self.ended.load(SeqCst)
             && self.lock.metadata().is_ok_and(|lock| lock.nlink() > 0)
-            && last.elapsed() < LINGER
+            && last_used.elapsed() < LINGER
         {
-            thread::sleep(LOOK);
-            if self.is_alone || self.connected.load(SeqCst) > 0 {
-                last = Instant::now();
+            thread::sleep(CHECK_INTERVAL);
+            if self.is_standalone || self.connected.load(SeqCst) > 0 {
+                last_used = Instant::now();
             }
         }
     }
@@ -157,11 +157,11 @@ impl Served {
                 continue;
             }
             self.connected.fetch_add(1, SeqCst);
-            let served = Arc::clone(&self);
+            let server = Arc::clone(&self);
             let spawned = thread::Builder::new().spawn(move || {
                 // Every connection ends with an error, at the latest when its replica does.
-                let _ = served.converse(stream);
-                served.connected.fetch_sub(1, SeqCst);
+                let _ = server.serve_connection(stream);
+                server.connected.fetch_sub(1, SeqCst);
             });
             if spawned.is_err() {
                 self.connected.fetch_sub(1, SeqCst);
@@ -169,7 +169,7 @@ impl Served {
         }
     }
 
-    fn converse(&self, mut stream: UnixStream) -> io::Result<()> {
+    fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         if !peer::has_opened(&stream, &self.lock)? {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -182,28 +182,28 @@ impl Served {
     }
 
     /// `None` for an order that must not come, or not yet.
-    fn answer(&self, order: &Order) -> Option<Answer> {
+    fn answer(&self, command: &CounterCommand) -> Option<CounterReply> {
         // Nothing that holds the lock can panic half-way through a change.
         let mut chain = self.chain.lock().unwrap_or_else(PoisonError::into_inner);
-        if let (Order::Open(origin), None) = (order, &*chain) {
+        if let (CounterCommand::Open(origin), None) = (command, &*chain) {
             *chain = Chain::new(origin).ok();
         }
         let Chain { origin, counter } = chain.as_mut()?;
-        Some(match order {
-            Order::Open(_) => Answer::Serves(origin.clone()),
-            Order::Key => Answer::Key(counter.key()),
-            Order::Certify(request) => Answer::Certified(counter.certify(request)),
-            Order::Reserved(_) => return None,
-            Order::Endorse(path) => {
+        Some(match command {
+            CounterCommand::Open(_) => CounterReply::Serves(origin.clone()),
+            CounterCommand::Key => CounterReply::Key(counter.key()),
+            CounterCommand::Certify(request) => CounterReply::Certified(counter.certify(request)),
+            CounterCommand::Reserved(_) => return None,
+            CounterCommand::Endorse(path) => {
                 let identity = SecretKey::read(Path::new(OsStr::from_bytes(path)), Role::Counter);
                 let bytes = Domain::new(origin).endorsement(&counter.key());
                 let endorsed = identity.map(|identity| (identity.public(), identity.sign(&bytes)));
-                Answer::Endorsed(endorsed.map_err(|error| error.to_string()))
+                CounterReply::Endorsed(endorsed.map_err(|error| error.to_string()))
             }
-            Order::End if self.is_alone => return None,
-            Order::End => {
+            CounterCommand::End if self.is_standalone => return None,
+            CounterCommand::End => {
                 self.ended.store(true, SeqCst);
-                Answer::Ended
+                CounterReply::Ended
             }
         })
     }

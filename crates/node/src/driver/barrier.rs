@@ -7,7 +7,7 @@
 //! next group gathers. So a lone request pays for one fsync and no delay, and under load one fsync
 //! serves many.
 
-use crate::{status::BarrierFigures, storage::full_disk::patiently};
+use crate::{status::BarrierMetrics, storage::full_disk::retry_while_full};
 use quorate_ledger::{Disk, Wal, WalError};
 use quorate_types::Slot;
 use std::{
@@ -70,15 +70,15 @@ pub(crate) struct Barrier<A, O> {
 }
 
 struct Shared<A> {
-    waiting: Mutex<Waiting<A>>,
+    waiting: Mutex<Queue<A>>,
     /// Something came for the barrier's thread.
     wake: Condvar,
     /// There is room again for the driver.
-    room: Condvar,
-    figures: Arc<BarrierFigures>,
+    has_room: Condvar,
+    metrics: Arc<BarrierMetrics>,
 }
 
-struct Waiting<A> {
+struct Queue<A> {
     steps: Vec<Step<A>>,
     /// The barrier's thread works on an earlier group.
     busy: bool,
@@ -90,11 +90,11 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
     pub(crate) fn start<D: Disk>(
         wal: Wal<D>,
         outlet: Arc<O>,
-        figures: Arc<BarrierFigures>,
+        metrics: Arc<BarrierMetrics>,
     ) -> std::io::Result<Self> {
-        let waiting = Mutex::new(Waiting { steps: Vec::new(), busy: false, closed: false });
+        let waiting = Mutex::new(Queue { steps: Vec::new(), busy: false, closed: false });
         let shared =
-            Arc::new(Shared { waiting, wake: Condvar::new(), room: Condvar::new(), figures });
+            Arc::new(Shared { waiting, wake: Condvar::new(), has_room: Condvar::new(), metrics });
         let worker = Worker { wal, shared: Arc::clone(&shared), outlet: Arc::clone(&outlet) };
         let thread = thread::Builder::new().name("wal".into()).spawn(move || worker.run())?;
         Ok(Self { shared, outlet, thread: Some(thread) })
@@ -111,7 +111,7 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
         }
         let mut waiting = self.shared.lock();
         while waiting.steps.len() >= WAITING_MAX && !waiting.closed {
-            waiting = self.shared.room.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            waiting = self.shared.has_room.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
         // Whoever works looks again before it sleeps, and who was woken is on its way.
         let asleep = !waiting.busy && waiting.steps.is_empty();
@@ -141,7 +141,7 @@ impl<A> Shared<A> {
     }
 
     // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Waiting<A>> {
+    fn lock(&self) -> MutexGuard<'_, Queue<A>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -158,7 +158,7 @@ impl<A> Shared<A> {
         waiting.busy = true;
         mem::swap(&mut waiting.steps, steps);
         drop(waiting);
-        self.room.notify_one();
+        self.has_room.notify_one();
         true
     }
 }
@@ -170,16 +170,16 @@ struct Worker<A, O, D: Disk> {
 }
 
 /// Why nothing may follow.
-enum Broken {
+enum Failure {
     /// The write-ahead log.
-    Votes(WalError),
+    Wal(WalError),
     /// The log of entries; the outlet has said so.
-    Entries,
+    Log,
 }
 
-impl From<WalError> for Broken {
+impl From<WalError> for Failure {
     fn from(error: WalError) -> Self {
-        Self::Votes(error)
+        Self::Wal(error)
     }
 }
 
@@ -187,8 +187,8 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     fn run(mut self) {
         let mut steps = Vec::new();
         while self.shared.next(&mut steps) {
-            if let Err(broken) = self.group(&mut steps) {
-                if let Broken::Votes(error) = broken {
+            if let Err(failure) = self.process_group(&mut steps) {
+                if let Failure::Wal(error) = failure {
                     error!(%error, code = error.code(), "the write-ahead log cannot go on");
                     self.outlet.halt(error.code(), error.to_string());
                 }
@@ -196,7 +196,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                 let mut waiting = self.shared.lock();
                 waiting.closed = true;
                 drop(waiting);
-                self.shared.room.notify_one();
+                self.shared.has_room.notify_one();
                 return;
             }
         }
@@ -208,7 +208,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
 
     /// Does a group. What changes the log's segments splits it, since it counts records before it
     /// and after it differently.
-    fn group(&mut self, steps: &mut Vec<Step<A>>) -> Result<(), Broken> {
+    fn process_group(&mut self, steps: &mut Vec<Step<A>>) -> Result<(), Failure> {
         while !steps.is_empty() {
             let is_split = |step: &Step<A>| matches!(step, Step::Forget { .. } | Step::Rejoined);
             let end = steps.iter().position(is_split).unwrap_or(steps.len());
@@ -236,7 +236,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                     Step::Rejoined => {
                         // What the replica rejoined with must not be lost after it votes again.
                         self.sync_log()?;
-                        patiently(&self.shared.figures.stuck, || self.wal.rejoined())?;
+                        retry_while_full(&self.shared.metrics.stuck, || self.wal.rejoined())?;
                     }
                     Step::Persist { .. } | Step::Note { .. } | Step::Release(_) => {}
                 }
@@ -247,23 +247,23 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
 
     fn sync(&mut self, records: u64) -> Result<(), WalError> {
         let started = Instant::now();
-        let figures = Arc::clone(&self.shared.figures);
-        patiently(&figures.stuck, || self.wal.sync())?;
-        let took = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        figures.syncs.fetch_add(1, Relaxed);
-        figures.records.fetch_add(records, Relaxed);
-        figures.sync_us.fetch_add(took, Relaxed);
+        let metrics = Arc::clone(&self.shared.metrics);
+        retry_while_full(&metrics.stuck, || self.wal.sync())?;
+        let elapsed_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        metrics.syncs.fetch_add(1, Relaxed);
+        metrics.records.fetch_add(records, Relaxed);
+        metrics.sync_us.fetch_add(elapsed_us, Relaxed);
         Ok(())
     }
 
     /// The write-ahead log can repeat what the log of entries lost, until it forgets.
-    fn forget(&mut self, below: Slot) -> Result<(), Broken> {
+    fn forget(&mut self, below: Slot) -> Result<(), Failure> {
         self.sync_log()?;
-        Ok(patiently(&self.shared.figures.stuck, || self.wal.rotate(below))?)
+        Ok(retry_while_full(&self.shared.metrics.stuck, || self.wal.rotate(below))?)
     }
 
-    fn sync_log(&self) -> Result<(), Broken> {
-        if self.outlet.sync_log() { Ok(()) } else { Err(Broken::Entries) }
+    fn sync_log(&self) -> Result<(), Failure> {
+        if self.outlet.sync_log() { Ok(()) } else { Err(Failure::Log) }
     }
 }
 

@@ -7,8 +7,8 @@ use crate::{
     error::fatal::Fatal,
     link::Links,
     peers::{faults::Faults, pages::PageSender},
-    status::BarrierFigures,
-    storage::{full_disk::patiently, log_writer::LogWriter, snapshots::SnapshotSaver},
+    status::BarrierMetrics,
+    storage::{full_disk::retry_while_full, log_writer::LogWriter, snapshots::SnapshotSaver},
 };
 use bytes::Bytes;
 use quorate_crypto::counter::{Certified, CounterError, Request};
@@ -57,7 +57,7 @@ pub(crate) enum Action {
 }
 
 /// Who hears what the trusted counter says.
-pub(crate) type Attested =
+pub(crate) type AttestationSink =
     Box<dyn Fn(Request, Result<Certified, CounterError>) + Send + Sync + 'static>;
 
 /// See the module.
@@ -73,9 +73,9 @@ pub(crate) struct Outlet {
     pub(crate) pages: PageSender,
     pub(crate) host: Option<Host>,
     /// The trusted counter, where the engine needs one, and who hears what it says.
-    pub(crate) counter: Option<(CounterProcess, Attested)>,
+    pub(crate) counter: Option<(CounterProcess, AttestationSink)>,
     pub(crate) cometbft: Option<CometBft>,
-    pub(crate) figures: Arc<BarrierFigures>,
+    pub(crate) metrics: Arc<BarrierMetrics>,
     /// Where to note that the keys have voted, if anywhere.
     pub(crate) voted_note: Option<PathBuf>,
 }
@@ -87,11 +87,11 @@ impl Outlet {
             let size = log.size();
             drop(log);
             let reason = format!("the log has {size} entries, and is to go on at {from}");
-            self.fatal.end("log-gap", reason);
+            self.fatal.halt("log-gap", reason);
             return;
         }
-        if let Err(error) = patiently(&self.figures.stuck, || log.append(items)) {
-            self.fatal.end(error.code(), error.to_string());
+        if let Err(error) = retry_while_full(&self.metrics.stuck, || log.append(items)) {
+            self.fatal.halt(error.code(), error.to_string());
         }
         drop(log);
         if let Some(host) = &self.host {
@@ -121,7 +121,7 @@ impl Outlet {
         match counter.certify(&request) {
             Err(CounterError::Gone(reason)) => {
                 let message = format!("the trusted counter does not answer: {reason}");
-                self.fatal.end("counter-lost", message);
+                self.fatal.halt("counter-lost", message);
             }
             answer => attested(request, answer),
         }
@@ -151,7 +151,7 @@ impl barrier::Outlet<Action> for Outlet {
             Action::Append { from, items } => self.append(from, &items),
             Action::Truncate { size } => {
                 if let Err(error) = self.log.truncate(size) {
-                    self.fatal.end(error.code(), error.to_string());
+                    self.fatal.halt(error.code(), error.to_string());
                 }
             }
             Action::Certify(certificate) => {
@@ -159,7 +159,7 @@ impl barrier::Outlet<Action> for Outlet {
                     // The next certificate covers this one's entries too.
                     warn!(%error, code = error.code(), "a certificate was not stored");
                     if error.is_fatal() {
-                        self.fatal.end(error.code(), error.to_string());
+                        self.fatal.halt(error.code(), error.to_string());
                     }
                 } else if let Some(cometbft) = &self.cometbft {
                     cometbft.certified(&certificate);
@@ -194,24 +194,24 @@ impl barrier::Outlet<Action> for Outlet {
                 }
             }
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),
-            Action::Halt(reason) => self.fatal.end("halted", reason),
-            Action::ToOrderer(asked) => {
+            Action::Halt(reason) => self.fatal.halt("halted", reason),
+            Action::ToOrderer(command) => {
                 if let Some(cometbft) = &self.cometbft {
-                    cometbft.tell(asked);
+                    cometbft.handle(command);
                 }
             }
         }
     }
 
     fn sync_log(&self) -> bool {
-        let synced = patiently(&self.figures.stuck, || self.log.sync());
+        let synced = retry_while_full(&self.metrics.stuck, || self.log.sync());
         if let Err(error) = &synced {
-            self.fatal.end(error.code(), error.to_string());
+            self.fatal.halt(error.code(), error.to_string());
         }
         synced.is_ok()
     }
 
     fn halt(&self, code: &'static str, reason: String) {
-        self.fatal.end(code, reason);
+        self.fatal.halt(code, reason);
     }
 }

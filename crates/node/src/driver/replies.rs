@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 /// An answer, with when it was let out.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TimedReply {
     pub(crate) reply: Reply,
     pub(crate) at: Instant,
 }
@@ -23,13 +23,13 @@ pub(crate) struct Answer {
 /// bounds.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    waiting: Mutex<BTreeMap<Ticket, oneshot::Sender<Answer>>>,
+    waiting: Mutex<BTreeMap<Ticket, oneshot::Sender<TimedReply>>>,
     next: AtomicU64,
 }
 
 impl Replies {
     /// A new ticket.
-    pub(crate) fn wait(&self) -> (Ticket, oneshot::Receiver<Answer>) {
+    pub(crate) fn register(&self) -> (Ticket, oneshot::Receiver<TimedReply>) {
         let ticket = Ticket(self.next.fetch_add(1, Relaxed));
         let (sender, receiver) = oneshot::channel();
         self.lock().insert(ticket, sender);
@@ -39,12 +39,12 @@ impl Replies {
     /// Answers whoever holds the ticket, if anybody still does.
     pub(crate) fn answer(&self, ticket: Ticket, reply: Reply) {
         if let Some(sender) = self.lock().remove(&ticket) {
-            let _ = sender.send(Answer { reply, at: Instant::now() });
+            let _ = sender.send(TimedReply { reply, at: Instant::now() });
         }
     }
 
     /// Gives a ticket up; whether it was still waiting.
-    pub(crate) fn give_up(&self, ticket: Ticket) -> bool {
+    pub(crate) fn cancel(&self, ticket: Ticket) -> bool {
         self.lock().remove(&ticket).is_some()
     }
 
@@ -53,13 +53,13 @@ impl Replies {
         let waiting = std::mem::take(&mut *self.lock());
         let refused = waiting.into_iter().map(|(ticket, sender)| {
             let reply = Reply::Refused(refusal.clone());
-            let _ = sender.send(Answer { reply, at: Instant::now() });
+            let _ = sender.send(TimedReply { reply, at: Instant::now() });
             ticket
         });
         refused.collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ticket, oneshot::Sender<Answer>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ticket, oneshot::Sender<TimedReply>>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

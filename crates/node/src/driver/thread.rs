@@ -10,8 +10,8 @@ use crate::{
         barrier::{Barrier, Outlet, Step},
         outlet::Action,
     },
-    inbox::{Arrived, CometBftNotice, Inbox, Notice, Round, Submit},
-    peers::carrier::Carrier,
+    inbox::{CometBftNotice, Inbox, Notice, PeerInput, Round, Submit},
+    peers::carrier::BodyCarrier,
     status::NodeStatus,
 };
 use quorate_crypto::{Domain, Inbound, Verifier, verify_batch};
@@ -35,22 +35,22 @@ pub(crate) const MAY_TAKE_EFFECT: &str =
     "; the request waits and may still take effect: its Idempotency-Key gets the answer later";
 
 /// What stands between the replica and its links. A development cluster may be told to break it.
-pub(crate) trait Edge<M>: Send {
+pub(crate) trait OutgoingFilter<M>: Send {
     /// Pushes what is really sent in place of a message.
-    fn leaving(&self, to: To, message: Message<M>, out: &mut Vec<(To, Message<M>)>);
+    fn outgoing(&self, to: To, message: Message<M>, out: &mut Vec<(To, Message<M>)>);
 }
 
 /// What a driver is made of.
-pub(crate) struct Parts<P: Protocol<Command = Batch>, O, E> {
+pub(crate) struct DriverParts<P: Protocol<Command = Batch>, O, E> {
     pub(crate) me: ReplicaId,
     pub(crate) replica: Replica<P>,
     pub(crate) inbox: Arc<Inbox<Message<P::Message>>>,
-    pub(crate) carrier: Arc<Carrier<Message<P::Message>>>,
+    pub(crate) carrier: Arc<BodyCarrier<Message<P::Message>>>,
     pub(crate) barrier: Barrier<Action, O>,
     pub(crate) verifier: Verifier,
     pub(crate) domain: Domain,
-    pub(crate) standing: Arc<NodeStatus>,
-    pub(crate) edge: E,
+    pub(crate) status: Arc<NodeStatus>,
+    pub(crate) filter: E,
     /// How the engine's lanes are.
     pub(crate) lanes: fn(&P) -> Vec<LaneStatus>,
     /// Whose trusted counters have new keys that do not count yet.
@@ -59,14 +59,14 @@ pub(crate) struct Parts<P: Protocol<Command = Batch>, O, E> {
 
 /// See the module.
 pub(crate) struct Driver<P: Protocol<Command = Batch>, O, E> {
-    parts: Parts<P, O, E>,
+    parts: DriverParts<P, O, E>,
     started: Instant,
     timers: BTreeMap<Timer<P::Timer>, Time>,
     effects: Vec<Effect<P>>,
     steps: Vec<Step<Action>>,
     /// What follows all other effects of an input.
-    last: Vec<Action>,
-    leaving: Vec<(To, Message<P::Message>)>,
+    deferred: Vec<Action>,
+    outgoing: Vec<(To, Message<P::Message>)>,
 }
 
 impl<P, O, E> Driver<P, O, E>
@@ -74,18 +74,18 @@ where
     P: Protocol<Command = Batch>,
     P::Message: Send + 'static,
     O: Outlet<Action>,
-    E: Edge<P::Message>,
+    E: OutgoingFilter<P::Message>,
 {
     /// A driver whose replica was not started yet.
-    pub(crate) fn new(parts: Parts<P, O, E>) -> Self {
+    pub(crate) fn new(parts: DriverParts<P, O, E>) -> Self {
         Self {
             parts,
             started: Instant::now(),
             timers: BTreeMap::new(),
             effects: Vec::new(),
             steps: Vec::new(),
-            last: Vec::new(),
-            leaving: Vec::new(),
+            deferred: Vec::new(),
+            outgoing: Vec::new(),
         }
     }
 
@@ -94,9 +94,9 @@ where
         self.feed(Input::Start(Box::new(recovered)));
         let mut round = Round::default();
         loop {
-            let Parts { replica, standing, lanes, restarted_counters, .. } = &self.parts;
-            standing.update(replica.status(), lanes(replica.engine()));
-            standing.reach.counters_restarted(restarted_counters(replica.engine()));
+            let DriverParts { replica, status, lanes, restarted_counters, .. } = &self.parts;
+            status.update(replica.status(), lanes(replica.engine()));
+            status.reachability.counters_restarted(restarted_counters(replica.engine()));
             let deadline = self.timers.values().min().map(|due| self.instant(*due));
             self.parts.inbox.take(deadline, &mut round);
             self.fire_timers();
@@ -108,7 +108,7 @@ where
                     Notice::Attested { request, answer } => {
                         self.feed(Input::Attested { request, answer });
                     }
-                    Notice::CometBft(said) => self.hear_cometbft(said),
+                    Notice::CometBft(notice) => self.handle_cometbft(notice),
                     Notice::Answered { slot, answers } => {
                         self.feed(Input::Answered { slot, answers });
                     }
@@ -140,27 +140,27 @@ where
         }
     }
 
-    fn deliver(&mut self, arrived: impl Iterator<Item = Arrived<Message<P::Message>>>) {
+    fn deliver(&mut self, arrived: impl Iterator<Item = PeerInput<Message<P::Message>>>) {
         let mut shares = Vec::new();
         let mut inbound = Vec::new();
-        for Arrived { from, message, share } in arrived {
+        for PeerInput { from, message, permit: share } in arrived {
             if self.parts.replica.wants(from, &message) {
                 inbound.push(Inbound { via: from, message });
                 // The bytes stay counted until the message was handled.
                 shares.push(share);
             } else {
-                self.parts.standing.figures.messages_unwanted.inc();
+                self.parts.status.metrics.messages_unwanted.inc();
             }
         }
         if inbound.is_empty() {
             return;
         }
-        self.parts.standing.figures.messages.inc_by(inbound.len() as u64);
+        self.parts.status.metrics.messages.inc_by(inbound.len() as u64);
         for verified in verify_batch(&self.parts.verifier, &self.parts.domain, inbound) {
             match verified {
                 Ok(delivery) => self.feed(Input::Deliver(delivery)),
                 Err(forged) => {
-                    self.parts.standing.figures.messages_forged.inc();
+                    self.parts.status.metrics.messages_forged.inc();
                     let (via, signer, fault) = (forged.via, forged.signer, forged.fault);
                     warn!(%via, %signer, ?fault, code = "forged", "a message does not verify");
                 }
@@ -169,8 +169,8 @@ where
     }
 
     /// Takes what CometBFT says. Every replica finds the same signatures of a block to be wrong.
-    fn hear_cometbft(&mut self, said: CometBftNotice) {
-        let block = match said {
+    fn handle_cometbft(&mut self, notice: CometBftNotice) {
+        let block = match notice {
             CometBftNotice::Works(works) => {
                 return self.feed(Input::FromOrderer(FromOrderer::Works(works)));
             }
@@ -201,14 +201,14 @@ where
         let via = self.parts.me;
         let (tickets, inbound): (Vec<_>, Vec<_>) = submits
             .drain(..)
-            .map(|Submit { ticket, request, instead }| {
-                ((ticket, instead), Inbound { via, message: request })
+            .map(|Submit { ticket, request, refusal }| {
+                ((ticket, refusal), Inbound { via, message: request })
             })
             .unzip();
         let verified = verify_batch(&self.parts.verifier, &self.parts.domain, inbound);
         let mut submissions = Vec::with_capacity(tickets.len());
-        for ((ticket, instead), verified) in tickets.into_iter().zip(verified) {
-            match (verified, instead) {
+        for ((ticket, refusal), verified) in tickets.into_iter().zip(verified) {
+            match (verified, refusal) {
                 (Ok(delivery), None) => {
                     submissions.push(Submission { ticket, request: delivery.message });
                 }
@@ -247,13 +247,13 @@ where
         for effect in effects.drain(..) {
             self.carry_out(now, effect);
         }
-        self.steps.extend(self.last.drain(..).map(Step::Release));
+        self.steps.extend(self.deferred.drain(..).map(Step::Release));
         self.effects = effects;
         self.parts.barrier.pass(&mut self.steps);
     }
 
     fn carry_out(&mut self, now: Time, effect: Effect<P>) {
-        let standing = &self.parts.standing;
+        let status = &self.parts.status;
         let action = match effect {
             Effect::Persist { slot, record } => {
                 self.steps.push(Step::Persist { slot, bytes: record.to_wire() });
@@ -275,8 +275,8 @@ where
                 Action::DiskLost
             }
             Effect::Send { to, message } => {
-                self.parts.edge.leaving(to, message, &mut self.leaving);
-                for (to, message) in self.leaving.drain(..) {
+                self.parts.filter.outgoing(to, message, &mut self.outgoing);
+                for (to, message) in self.outgoing.drain(..) {
                     let bytes = self.parts.carrier.encode(&message);
                     self.steps.push(Step::Release(Action::Send { to, bytes }));
                 }
@@ -289,17 +289,17 @@ where
                 };
                 return;
             }
-            Effect::View { view, primary } => return standing.moved(view, primary),
-            Effect::Accuse(accusation) => return standing.accused(&accusation),
-            Effect::Ready(ready) => return standing.set_works(ready),
-            Effect::Heard { slot, replica, heard } => return standing.heard(slot, replica, heard),
+            Effect::View { view, primary } => return status.record_view(view, primary),
+            Effect::Accuse(accusation) => return status.record_accusation(&accusation),
+            Effect::Ready(ready) => return status.set_works(ready),
+            Effect::Heard { slot, replica, heard } => return status.heard(slot, replica, heard),
             Effect::Append { from, items } => {
-                standing.executed(from, items.len() as u64, self.instant(now));
+                status.executed(from, items.len() as u64, self.instant(now));
                 Action::Append { from, items }
             }
             Effect::Truncate { size } => Action::Truncate { size },
             Effect::Certify(certificate) => {
-                standing.certified(&certificate);
+                status.certified(&certificate);
                 Action::Certify(certificate)
             }
             Effect::Snapshot(snapshot) => Action::Snapshot(snapshot),
@@ -312,7 +312,7 @@ where
                 let agreed = Action::Agreed { slot, kept_up };
                 if !kept_up {
                     // The host looks at what the log says, which a later effect appends.
-                    self.last.push(agreed);
+                    self.deferred.push(agreed);
                     return;
                 }
                 // Before the log grows: the host would else read there what it is told here.
@@ -320,7 +320,7 @@ where
             }
             Effect::Reply { ticket, reply } => Action::Reply { ticket, reply },
             Effect::Halt(reason) => Action::Halt(reason),
-            Effect::ToOrderer(asked) => Action::ToOrderer(asked),
+            Effect::ToOrderer(command) => Action::ToOrderer(command),
         };
         self.steps.push(Step::Release(action));
     }

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tracing::error;
 
 /// How long the orderly end may take before the process is ended where it stands.
-const ORDERLY_END_MAX: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the process has to end.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -24,7 +24,7 @@ pub(crate) struct Fatal(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     reason: Mutex<Option<Reason>>,
-    ended: Notify,
+    halted: Notify,
 }
 
 impl Fatal {
@@ -32,7 +32,7 @@ impl Fatal {
     ///
     /// The caller must not go on to let anything out that rests on what failed; others may, until
     /// the process has ended.
-    pub(crate) fn end(&self, code: &'static str, message: String) {
+    pub(crate) fn halt(&self, code: &'static str, message: String) {
         error!(code, message, "the replica halts");
         let mut reason = self.0.reason.lock().unwrap_or_else(PoisonError::into_inner);
         if reason.is_some() {
@@ -40,7 +40,7 @@ impl Fatal {
         }
         *reason = Some(Reason { code, message });
         drop(reason);
-        self.0.ended.notify_one();
+        self.0.halted.notify_one();
     }
 
     /// Whether anybody ended it.
@@ -49,19 +49,19 @@ impl Fatal {
     }
 
     /// Waits until somebody ends it; tells why.
-    pub(crate) async fn ended(&self) -> Reason {
+    pub(crate) async fn halted(&self) -> Reason {
         loop {
             if let Some(reason) = self.reason() {
                 return reason;
             }
-            self.0.ended.notified().await;
+            self.0.halted.notified().await;
         }
     }
 
     /// Ends the process even when its threads do not: one may hang in the very disk that failed.
-    pub(crate) fn insist(code: i32) {
+    pub(crate) fn force_exit_later(code: i32) {
         std::thread::spawn(move || {
-            std::thread::sleep(ORDERLY_END_MAX);
+            std::thread::sleep(EXIT_TIMEOUT);
             std::process::exit(code);
         });
     }

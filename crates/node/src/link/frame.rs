@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_come_out_as_they_went_in() {
+    async fn frames_are_read_back_unchanged() {
         let mut buffer = Vec::new();
         for bytes in [&b"one"[..], b"", b"three"] {
             put_frame(&mut buffer, bytes);

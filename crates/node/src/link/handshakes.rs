@@ -25,10 +25,10 @@ pub(super) struct Handshakes(Mutex<Pending>);
 struct Pending {
     next: u64,
     /// Oldest first.
-    begun: VecDeque<Begun>,
+    handshakes: VecDeque<Handshake>,
 }
 
-struct Begun {
+struct Handshake {
     number: u64,
     address: IpAddr,
     /// Dropped when the handshake is given up.
@@ -36,33 +36,34 @@ struct Begun {
 }
 
 /// A handshake's place, given back by a drop.
-pub(super) struct Place {
+pub(super) struct Permit {
     all: Arc<Handshakes>,
     number: u64,
-    given_up: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
 impl Handshakes {
     /// Begins a handshake; gives up an older one where there are too many.
-    pub(super) fn begin(self: &Arc<Self>, from: IpAddr) -> Place {
+    pub(super) fn begin(self: &Arc<Self>, from: IpAddr) -> Permit {
         let address = network_of(from);
-        let (held, given_up) = oneshot::channel();
+        let (held, evicted) = oneshot::channel();
         let mut pending = self.lock();
         let number = pending.next;
         pending.next += 1;
-        let same = |begun: &Begun| begun.address == address;
-        let oldest =
-            if pending.begun.iter().filter(|b| same(b)).count() >= HANDSHAKES_PER_ADDRESS_MAX {
-                pending.begun.iter().position(same)
-            } else {
-                (pending.begun.len() >= HANDSHAKES_MAX).then_some(0)
-            };
+        let same = |handshakes: &Handshake| handshakes.address == address;
+        let oldest = if pending.handshakes.iter().filter(|b| same(b)).count()
+            >= HANDSHAKES_PER_ADDRESS_MAX
+        {
+            pending.handshakes.iter().position(same)
+        } else {
+            (pending.handshakes.len() >= HANDSHAKES_MAX).then_some(0)
+        };
         if let Some(oldest) = oldest {
-            pending.begun.remove(oldest);
+            pending.handshakes.remove(oldest);
         }
-        pending.begun.push_back(Begun { number, address, _held: held });
+        pending.handshakes.push_back(Handshake { number, address, _held: held });
         drop(pending);
-        Place { all: Arc::clone(self), number, given_up }
+        Permit { all: Arc::clone(self), number, evicted }
     }
 
     // Nothing that holds the lock can panic half-way through a change.
@@ -71,16 +72,16 @@ impl Handshakes {
     }
 }
 
-impl Place {
+impl Permit {
     /// Completes when the handshake is given up for a newer one.
-    pub(super) async fn given_up(&mut self) {
-        let _ = (&mut self.given_up).await;
+    pub(super) async fn evicted(&mut self) {
+        let _ = (&mut self.evicted).await;
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.all.lock().begun.retain(|begun| begun.number != self.number);
+        self.all.lock().handshakes.retain(|handshakes| handshakes.number != self.number);
     }
 }
 
@@ -100,30 +101,30 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn is_given_up(place: &mut Place) -> bool {
-        place.given_up.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+    fn is_evicted(permit: &mut Permit) -> bool {
+        permit.evicted.try_recv() == Err(oneshot::error::TryRecvError::Closed)
     }
 
     #[test]
-    fn one_address_has_a_share_of_the_handshakes_and_loses_its_own_oldest() {
+    fn an_address_above_its_limit_loses_its_own_oldest_handshakes() {
         let all = Arc::new(Handshakes::default());
         let mut other = all.begin(address("10.0.0.1"));
         let mut many: Vec<_> = (0..100).map(|_| all.begin(address("10.0.0.2"))).collect();
-        assert!(!is_given_up(&mut other));
-        let lost: Vec<_> = many.iter_mut().map(is_given_up).collect();
+        assert!(!is_evicted(&mut other));
+        let lost: Vec<_> = many.iter_mut().map(is_evicted).collect();
         let kept = 100 - HANDSHAKES_PER_ADDRESS_MAX;
         assert!(lost[..kept].iter().all(|lost| *lost) && !lost[kept..].contains(&true));
     }
 
     #[test]
-    fn all_addresses_together_lose_the_oldest() {
+    fn above_the_total_limit_the_oldest_handshakes_are_evicted() {
         let all = Arc::new(Handshakes::default());
         let from = |n: usize| address(&format!("10.0.{}.{}", n / 256, n % 256));
         let mut many: Vec<_> = (0..HANDSHAKES_MAX + 3).map(|n| all.begin(from(n))).collect();
-        let lost: Vec<_> = many.iter_mut().map(is_given_up).collect();
+        let lost: Vec<_> = many.iter_mut().map(is_evicted).collect();
         assert!(lost[..3].iter().all(|lost| *lost) && !lost[3..].contains(&true));
         drop(many);
-        assert!(all.lock().begun.is_empty(), "what ended is given back");
+        assert!(all.lock().handshakes.is_empty(), "what ended is given back");
     }
 
     #[test]

@@ -19,8 +19,8 @@ pub(crate) mod frame;
 mod handshakes;
 mod queue;
 mod settings;
+mod takeovers;
 pub(crate) mod tls;
-mod twins;
 
 use bytes::Bytes;
 use frame::{put_frame, read_bytes, read_length};
@@ -39,6 +39,7 @@ use std::{
     },
     time::Duration,
 };
+use takeovers::Takeovers;
 use tls::{Acceptor, Connector, Identity, code_of};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, split},
@@ -48,13 +49,12 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tracing::{debug, info, warn};
-use twins::Takeovers;
 
 /// The least and the most time between two attempts to reach a peer.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// How long a connection and its handshake may take.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a link says that it is alive.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -63,13 +63,13 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Strangers are told of so often at most, whatever their number.
-const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(1);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One write carries about so many bytes at most.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// The code for whoever came without being a member of this chain.
-const STRANGER: &str = "link-stranger";
+const UNKNOWN_PEER: &str = "link-stranger";
 
 /// Another replica, as a link sees it.
 #[derive(Clone, Debug)]
@@ -98,22 +98,22 @@ pub(crate) struct Links {
 
 struct Outgoing {
     queue: Arc<SendQueue>,
-    state: Arc<Dialling>,
+    state: Arc<DialState>,
 }
 
 /// How the dialling of a peer goes.
 #[derive(Default)]
-struct Dialling {
+struct DialState {
     up: AtomicBool,
     /// Whether the peer, when it was last reached, ran a release that takes quoted keys only.
     needs_quoted_keys: AtomicBool,
     /// Why the two were not made for the same cluster, if that is what keeps them apart.
-    differs: Mutex<Option<String>>,
+    mismatch: Mutex<Option<String>>,
 }
 
-impl Dialling {
-    fn set_differs(&self, reason: Option<String>) {
-        *self.differs.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+impl DialState {
+    fn set_mismatch(&self, reason: Option<String>) {
+        *self.mismatch.lock().unwrap_or_else(PoisonError::into_inner) = reason;
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct LinkState {
     /// Whether the peer can be reached now.
     pub(crate) up: bool,
     /// Why it is refused, where its settings are others than this replica's.
-    pub(crate) differs: Option<String>,
+    pub(crate) mismatch: Option<String>,
     /// Bytes that wait for it.
     pub(crate) waiting_bytes: usize,
     /// Frames that were forgotten because too many waited.
@@ -148,20 +148,26 @@ impl Links {
         let mut outgoing: Vec<Option<Outgoing>> = (0..size).map(|_| None).collect();
         for peer in peers {
             let queue = Arc::new(SendQueue::new());
-            let state = Arc::new(Dialling::default());
+            let state = Arc::new(DialState::default());
             let connector = identity.connector(peer.id, peer.key)?;
-            let tell = (Arc::clone(&state), Arc::clone(&receive));
-            runtime.spawn(keep_dialling(peer.clone(), connector, queue.clone(), tell));
+            let dialling = keep_dialling(
+                peer.clone(),
+                connector,
+                queue.clone(),
+                state.clone(),
+                receive.clone(),
+            );
+            runtime.spawn(dialling);
             outgoing[peer.id.position()] = Some(Outgoing { queue, state });
         }
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
-        let accepting = Accepting {
+        let incoming = IncomingLinks {
             acceptor: identity.acceptor(members)?,
             receive,
             current: Mutex::new((0..size).map(|_| None).collect()),
-            strangers: Mutex::default(),
+            refusals: Mutex::default(),
         };
-        runtime.spawn(keep_accepting(listener, Arc::new(accepting)));
+        runtime.spawn(keep_accepting(listener, Arc::new(incoming)));
         Ok(Self { peers: outgoing.into() })
     }
 
@@ -205,7 +211,7 @@ impl Links {
             Some(LinkState {
                 peer,
                 up: outgoing.state.up.load(Relaxed),
-                differs: outgoing.state.differs.lock().ok().and_then(|reason| reason.clone()),
+                mismatch: outgoing.state.mismatch.lock().ok().and_then(|reason| reason.clone()),
                 waiting_bytes: outgoing.queue.bytes(),
                 dropped: outgoing.queue.dropped(),
             })
@@ -217,12 +223,13 @@ async fn keep_dialling(
     peer: Peer,
     connector: Connector,
     queue: Arc<SendQueue>,
-    (state, receive): (Arc<Dialling>, Arc<impl Receive>),
+    state: Arc<DialState>,
+    receive: Arc<impl Receive>,
 ) {
-    let tell = |now| {
-        state.up.store(now, Relaxed);
-        queue.set_up(now);
-        receive.link(peer.id, now);
+    let set_up = |up| {
+        state.up.store(up, Relaxed);
+        queue.set_up(up);
+        receive.link(peer.id, up);
     };
     let mut backoff = BACKOFF.0;
     let mut last_reason = String::new();
@@ -230,13 +237,13 @@ async fn keep_dialling(
         match dial(&peer, &connector).await {
             Ok(link) => {
                 info!(peer = %peer.id, address = peer.address, "link up");
-                state.set_differs(None);
+                state.set_mismatch(None);
                 state.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
-                tell(true);
+                set_up(true);
                 backoff = BACKOFF.0;
-                let ended = send_all(link, &queue).await;
-                tell(false);
-                last_reason = ended.to_string();
+                let cause = send_all(link, &queue).await;
+                set_up(false);
+                last_reason = cause.to_string();
                 info!(peer = %peer.id, reason = last_reason, "link down");
             }
             // A peer that stays away is news once, not at every attempt.
@@ -246,7 +253,7 @@ async fn keep_dialling(
             Err(error) => {
                 last_reason = error.to_string();
                 let (address, code) = (&peer.address, code_of(&error, "link-refused"));
-                state.set_differs((code != "link-refused").then(|| last_reason.clone()));
+                state.set_mismatch((code != "link-refused").then(|| last_reason.clone()));
                 warn!(peer = %peer.id, address, %error, code, "peer not reached");
             }
         }
@@ -265,7 +272,7 @@ async fn dial(
         connector.connect(stream).await
     };
     let too_slow = |_| io::Error::new(io::ErrorKind::TimedOut, "no handshake in time");
-    timeout(HANDSHAKE_MAX, connecting).await.map_err(too_slow)?
+    timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(too_slow)?
 }
 
 /// Sends what the queue gives until the link ends; tells why it did.
@@ -274,13 +281,13 @@ async fn send_all(link: impl AsyncRead + AsyncWrite + Unpin, queue: &SendQueue) 
     let mut heartbeat = interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut frames, mut buffer) = (Vec::new(), Vec::new());
-    let answers = hear_answers(&mut reader);
-    tokio::pin!(answers);
-    let mut beaten = Instant::now();
+    let replies = read_heartbeats(&mut reader);
+    tokio::pin!(replies);
+    let mut last_heartbeat = Instant::now();
     loop {
         buffer.clear();
         tokio::select! {
-            error = &mut answers => return error,
+            error = &mut replies => return error,
             () = queue.pushed() => {}
             _ = heartbeat.tick() => put_frame(&mut buffer, &[]),
         }
@@ -290,17 +297,17 @@ async fn send_all(link: impl AsyncRead + AsyncWrite + Unpin, queue: &SendQueue) 
             if buffer.is_empty() {
                 break;
             }
-            if beaten.elapsed() >= HEARTBEAT {
+            if last_heartbeat.elapsed() >= HEARTBEAT {
                 // Else a link that is busy for long would pass for a silent one.
                 put_frame(&mut buffer, &[]);
-                beaten = Instant::now();
+                last_heartbeat = Instant::now();
             }
             let written = async {
                 writer.write_all(&buffer).await?;
                 writer.flush().await
             };
             tokio::select! {
-                error = &mut answers => return error,
+                error = &mut replies => return error,
                 done = written => if let Err(error) = done { return error },
             }
             buffer.clear();
@@ -309,7 +316,7 @@ async fn send_all(link: impl AsyncRead + AsyncWrite + Unpin, queue: &SendQueue) 
 }
 
 /// Ends when the peer closed the link, spoke out of turn, or was silent for too long.
-async fn hear_answers(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
+async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
     loop {
         match timeout(SILENCE_MAX, read_length(reader)).await {
             Ok(Ok(Some(0))) => {}
@@ -321,16 +328,16 @@ async fn hear_answers(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
     }
 }
 
-struct Accepting<R> {
+struct IncomingLinks<R> {
     acceptor: Acceptor,
     receive: Arc<R>,
     /// The newest link of each peer. A peer that dials again has lost the one before.
-    current: Mutex<Vec<Option<Incoming>>>,
-    strangers: Mutex<Strangers>,
+    current: Mutex<Vec<Option<IncomingLink>>>,
+    refusals: Mutex<RefusalLog>,
 }
 
 /// A peer's newest link.
-struct Incoming {
+struct IncomingLink {
     link: AbortHandle,
     from: SocketAddr,
     takeovers: Takeovers,
@@ -338,12 +345,12 @@ struct Incoming {
 
 /// Those who came without a member's key.
 #[derive(Default)]
-struct Strangers {
-    told: Option<Instant>,
+struct RefusalLog {
+    logged_at: Option<Instant>,
     untold: u64,
 }
 
-async fn keep_accepting(listener: TcpListener, accepting: Arc<Accepting<impl Receive>>) {
+async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl Receive>>) {
     let handshakes = Arc::new(Handshakes::default());
     loop {
         let (stream, address) = match listener.accept().await {
@@ -355,32 +362,33 @@ async fn keep_accepting(listener: TcpListener, accepting: Arc<Accepting<impl Rec
                 continue;
             }
         };
-        let mut place = handshakes.begin(address.ip());
-        let accepting = Arc::clone(&accepting);
+        let mut permit = handshakes.begin(address.ip());
+        let incoming = Arc::clone(&incoming);
         tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
-            let shaken = tokio::select! {
-                shaken = timeout(HANDSHAKE_MAX, accepting.acceptor.accept(stream)) => shaken,
-                () = place.given_up() => {
+            let handshake = tokio::select! {
+                handshake = timeout(HANDSHAKE_TIMEOUT, incoming.acceptor.accept(stream)) => handshake,
+                () = permit.evicted() => {
                     let reason = "its handshake was given up for newer ones";
-                    accepting.refuse(address, STRANGER, reason);
+                    incoming.refuse(address, UNKNOWN_PEER, reason);
                     return;
                 }
             };
-            drop(place);
-            match shaken {
-                Ok(Ok((from, link))) => accepting.begin((from, address), link),
-                Ok(Err(error)) => accepting.refuse(address, code_of(&error, STRANGER), error),
-                Err(_) => accepting.refuse(address, STRANGER, "it shook no hands in time"),
+            drop(permit);
+            match handshake {
+                Ok(Ok((from, link))) => incoming.begin(from, address, link),
+                Ok(Err(error)) => incoming.refuse(address, code_of(&error, UNKNOWN_PEER), error),
+                Err(_) => incoming.refuse(address, UNKNOWN_PEER, "it shook no hands in time"),
             }
         });
     }
 }
 
-impl<R: Receive> Accepting<R> {
+impl<R: Receive> IncomingLinks<R> {
     fn begin(
         &self,
-        (from, address): (ReplicaId, SocketAddr),
+        from: ReplicaId,
+        address: SocketAddr,
         link: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) {
         let receive = Arc::clone(&self.receive);
@@ -390,31 +398,31 @@ impl<R: Receive> Accepting<R> {
             }
         });
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(place) = current.get_mut(from.position()) else { return };
+        let Some(newest) = current.get_mut(from.position()) else { return };
         let mut takeovers = Takeovers::default();
-        if let Some(before) = place.take() {
-            takeovers = before.takeovers;
-            if !before.link.is_finished() && takeovers.count(Instant::now()) {
-                let (one, other) = (before.from, address);
+        if let Some(previous) = newest.take() {
+            takeovers = previous.takeovers;
+            if !previous.link.is_finished() && takeovers.count(Instant::now()) {
+                let (one, other) = (previous.from, address);
                 let code = "link-key-twice";
                 warn!(peer = %from, %one, %other, code, "two processes seem to use a peer's keys");
             }
-            before.link.abort();
+            previous.link.abort();
         }
-        *place = Some(Incoming { link: task.abort_handle(), from: address, takeovers });
+        *newest = Some(IncomingLink { link: task.abort_handle(), from: address, takeovers });
     }
 
     /// Tells of a stranger, now and then: a log that strangers can fill is a weapon.
     fn refuse(&self, address: SocketAddr, code: &str, reason: impl std::fmt::Display) {
-        let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
-        if strangers.told.is_some_and(|told| told.elapsed() < STRANGERS_TOLD_EVERY) {
-            strangers.untold += 1;
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refusals.logged_at.is_some_and(|logged_at| logged_at.elapsed() < REFUSAL_LOG_INTERVAL) {
+            refusals.untold += 1;
             debug!(%address, %reason, code, "a link was refused");
             return;
         }
-        let untold = std::mem::take(&mut strangers.untold);
-        strangers.told = Some(Instant::now());
-        warn!(%address, %reason, untold, code, "a link was refused");
+        let suppressed = std::mem::take(&mut refusals.untold);
+        refusals.logged_at = Some(Instant::now());
+        warn!(%address, %reason, untold = suppressed, code, "a link was refused");
     }
 }
 

@@ -21,12 +21,12 @@ const QUEUE_FRAMES_MAX: usize = 65_536;
 /// a peer that went away gets nothing of what was said meanwhile: suspicions and positions that
 /// have long passed would only mislead it when it is back.
 pub(crate) struct SendQueue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<State>,
     wake: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct State {
     frames: VecDeque<Bytes>,
     bytes: usize,
     dropped: u64,
@@ -36,7 +36,7 @@ struct Waiting {
 impl SendQueue {
     /// An empty queue.
     pub(crate) fn new() -> Self {
-        let waiting = Waiting { up: true, ..Waiting::default() };
+        let waiting = State { up: true, ..State::default() };
         Self { waiting: Mutex::new(waiting), wake: Notify::new() }
     }
 
@@ -100,7 +100,7 @@ impl SendQueue {
     }
 
     // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_queue_forgets_its_oldest_frames_and_counts_them() {
+    fn a_full_queue_drops_its_oldest_frames_and_counts_them() {
         let queue = SendQueue::new();
         let megabyte = Bytes::from(vec![0; 1 << 20]);
         queue.push(Bytes::from_static(b"oldest"));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_went_away_gets_only_what_is_said_after_it_came_back() {
+    fn a_peer_that_was_down_gets_only_frames_sent_after_its_return() {
         let queue = SendQueue::new();
         queue.push(Bytes::from_static(b"before"));
         queue.set_up(false);

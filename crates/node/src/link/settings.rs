@@ -30,13 +30,13 @@ pub(super) async fn compare(
     dials: bool,
 ) -> io::Result<()> {
     if dials {
-        show(link, ours).await?;
+        send(link, ours).await?;
     }
     let length = read_length(link).await?.filter(|length| *length <= TEXT_BYTES_MAX);
     let length = length.ok_or_else(malformed)?;
     let bytes = read_bytes(link, length).await?;
     if !dials {
-        show(link, ours).await?;
+        send(link, ours).await?;
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
     let theirs = SharedSettings::parse(text).ok_or_else(malformed)?;
@@ -54,7 +54,7 @@ pub(super) async fn compare(
     Ok(())
 }
 
-async fn show(link: &mut (impl AsyncWrite + Unpin), ours: &SharedSettings) -> io::Result<()> {
+async fn send(link: &mut (impl AsyncWrite + Unpin), ours: &SharedSettings) -> io::Result<()> {
     let mut buffer = Vec::new();
     put_frame(&mut buffer, ours.text().as_bytes());
     link.write_all(&buffer).await?;

@@ -7,7 +7,7 @@ use tokio::{
     sync::mpsc::{Receiver, Sender, channel},
 };
 
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The policy that all members of a chain were made for.
 const POLICY: Digest = Digest([7; 32]);
@@ -30,7 +30,7 @@ struct Node {
 
 impl Node {
     async fn expect(&mut self) -> (ReplicaId, Bytes) {
-        timeout(SOON, self.received.recv()).await.expect("in time").expect("open")
+        timeout(TIMEOUT, self.received.recv()).await.expect("in time").expect("open")
     }
 }
 
@@ -73,7 +73,7 @@ async fn pair() -> (Node, Node) {
 }
 
 #[tokio::test]
-async fn messages_arrive_in_order_from_whom_they_came() {
+async fn messages_arrive_in_order_with_their_sender() {
     let (mut a, mut b) = pair().await;
     for number in 0_u32..100 {
         a.links.send(ReplicaId(1), number.to_be_bytes().to_vec().into());
@@ -96,7 +96,7 @@ async fn the_largest_frame_arrives_whole() {
 }
 
 #[tokio::test]
-async fn a_peer_that_comes_late_or_again_is_found() {
+async fn a_peer_that_starts_late_is_reached() {
     let ((a, at_a), (b, at_b)) = (listener().await, listener().await);
     drop(b);
     let mut a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
@@ -130,7 +130,10 @@ async fn only_members_of_the_same_chain_are_heard() {
 }
 
 /// What came of a handshake, at the one who dialled and the one who accepted.
-async fn shake(dialler: &Identity, acceptor: &Identity) -> (Option<io::Error>, Option<io::Error>) {
+async fn handshake(
+    dialler: &Identity,
+    acceptor: &Identity,
+) -> (Option<io::Error>, Option<io::Error>) {
     let (listener, address) = listener().await;
     let connector = dialler.connector(ReplicaId(1), key(1).public()).unwrap();
     let acceptor = acceptor.acceptor(vec![(ReplicaId(0), key(0).public())]).unwrap();
@@ -145,21 +148,21 @@ async fn shake(dialler: &Identity, acceptor: &Identity) -> (Option<io::Error>, O
 async fn a_member_that_was_made_for_another_policy_is_refused_by_a_code_of_its_own() {
     let acceptor = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(1)).unwrap();
     let same = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(0)).unwrap();
-    let (dialled, accepted) = shake(&same, &acceptor).await;
+    let (dialled, accepted) = handshake(&same, &acceptor).await;
     assert!(dialled.is_none() && accepted.is_none(), "{dialled:?} {accepted:?}");
 
     let other =
         Identity::new(ours(), &Digest([8; 32]), SharedSettings::default(), &key(0)).unwrap();
-    let (dialled, accepted) = shake(&other, &acceptor).await;
+    let (dialled, accepted) = handshake(&other, &acceptor).await;
     assert_eq!(code_of(&dialled.unwrap(), "link-refused"), "link-policy-differs");
-    assert_eq!(code_of(&accepted.unwrap(), STRANGER), "link-policy-differs");
+    assert_eq!(code_of(&accepted.unwrap(), UNKNOWN_PEER), "link-policy-differs");
 
     let foreign =
         Identity::new(chain("fedcba9876543210"), &POLICY, SharedSettings::default(), &key(0))
             .unwrap();
-    let (dialled, accepted) = shake(&foreign, &acceptor).await;
+    let (dialled, accepted) = handshake(&foreign, &acceptor).await;
     assert_eq!(code_of(&dialled.unwrap(), "link-refused"), "link-refused");
-    assert_eq!(code_of(&accepted.unwrap(), STRANGER), STRANGER);
+    assert_eq!(code_of(&accepted.unwrap(), UNKNOWN_PEER), UNKNOWN_PEER);
 }
 
 #[tokio::test]
@@ -169,22 +172,22 @@ async fn members_with_another_setting_are_refused_by_its_name_and_released_ones_
         Identity::new(ours(), &POLICY, settings, &key(seed)).unwrap()
     };
     let acceptor = with("genesis_ms", "1", 1);
-    let (dialled, accepted) = shake(&with("genesis_ms", "2", 0), &acceptor).await;
+    let (dialled, accepted) = handshake(&with("genesis_ms", "2", 0), &acceptor).await;
     for refused in [dialled.unwrap(), accepted.unwrap()] {
         assert_eq!(code_of(&refused, "link-refused"), "link-settings-differ");
         assert!(refused.to_string().contains("`genesis_ms`"), "{refused}");
     }
     for same in [with("genesis_ms", "1", 0), Identity::released(ours(), &POLICY, &key(0))] {
-        let (dialled, accepted) = shake(&same, &acceptor).await;
+        let (dialled, accepted) = handshake(&same, &acceptor).await;
         assert!(dialled.is_none() && accepted.is_none(), "{dialled:?} {accepted:?}");
     }
     let slower = with("ordering.view_timeout_ms", "1", 1);
-    let (dialled, accepted) = shake(&with("ordering.view_timeout_ms", "2", 0), &slower).await;
+    let (dialled, accepted) = handshake(&with("ordering.view_timeout_ms", "2", 0), &slower).await;
     assert!(dialled.is_none() && accepted.is_none(), "{dialled:?} {accepted:?}");
     let released = Identity::released(ours(), &Digest([8; 32]), &key(0));
-    let (dialled, accepted) = shake(&released, &acceptor).await;
+    let (dialled, accepted) = handshake(&released, &acceptor).await;
     assert_eq!(code_of(&dialled.unwrap(), "link-refused"), "link-policy-differs");
-    assert_eq!(code_of(&accepted.unwrap(), STRANGER), "link-policy-differs");
+    assert_eq!(code_of(&accepted.unwrap(), UNKNOWN_PEER), "link-policy-differs");
 }
 
 #[tokio::test]
@@ -229,7 +232,7 @@ async fn garbage_and_plain_text_end_the_connection_and_nothing_else() {
         stream.write_all(garbage).await.unwrap();
         let mut answer = Vec::new();
         // An alert may come; the end does, at the latest when the handshake takes too long.
-        let ended = timeout(HANDSHAKE_MAX + SOON, stream.read_to_end(&mut answer)).await;
+        let ended = timeout(HANDSHAKE_TIMEOUT + TIMEOUT, stream.read_to_end(&mut answer)).await;
         assert!(ended.is_ok(), "{garbage:?} is still connected");
     }
     b.links.send(ReplicaId(0), Bytes::from_static(b"still here"));
@@ -251,7 +254,7 @@ async fn an_oversized_frame_of_a_member_ends_its_link_and_the_next_one_works() {
     let length = u32::try_from(FRAME_BYTES_MAX + 1).unwrap();
     link.write_all(&length.to_be_bytes()).await.unwrap();
     let mut end = Vec::new();
-    let _ = timeout(SOON, link.read_to_end(&mut end)).await.expect("the link ends");
+    let _ = timeout(TIMEOUT, link.read_to_end(&mut end)).await.expect("the link ends");
     let mut link = raw(&at_b).await;
     let mut frame = Vec::new();
     put_frame(&mut frame, b"well");
@@ -271,7 +274,7 @@ async fn a_second_link_of_a_member_replaces_the_first() {
     second.flush().await.unwrap();
     assert_eq!(b.expect().await.1, &b"second"[..]);
     let mut end = Vec::new();
-    let _ = timeout(SOON, first.read_to_end(&mut end)).await.expect("the first link ends");
+    let _ = timeout(TIMEOUT, first.read_to_end(&mut end)).await.expect("the first link ends");
 }
 
 #[tokio::test]
@@ -280,10 +283,10 @@ async fn strangers_who_hold_handshakes_open_do_not_keep_a_member_out() {
     let mut b = node(b, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
     let mut held = Vec::new();
     for _ in 0..200 {
-        let mut stranger = TcpStream::connect(&at_b).await.unwrap();
+        let mut unknown_peer = TcpStream::connect(&at_b).await.unwrap();
         // The beginning of a handshake whose rest never comes.
-        stranger.write_all(&[0x16, 3, 1, 2, 0]).await.unwrap();
-        held.push(stranger);
+        unknown_peer.write_all(&[0x16, 3, 1, 2, 0]).await.unwrap();
+        held.push(unknown_peer);
     }
     let mut link = raw(&at_b).await;
     let mut frame = Vec::new();
@@ -292,8 +295,9 @@ async fn strangers_who_hold_handshakes_open_do_not_keep_a_member_out() {
     link.flush().await.unwrap();
     assert_eq!(b.expect().await.1, &b"member"[..]);
     // All but a share of them are gone already, the others with their time.
-    for mut stranger in held {
-        let _ = timeout(SOON, stranger.read_to_end(&mut Vec::new())).await.expect("given up");
+    for mut unknown_peer in held {
+        let _ =
+            timeout(TIMEOUT, unknown_peer.read_to_end(&mut Vec::new())).await.expect("given up");
     }
 }
 

@@ -69,22 +69,22 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0
 pub(super) struct OtherPolicy(pub(super) Option<Difference>);
 
 /// The code of a handshake that failed: the usual one, or one that says more.
-pub(crate) fn code_of(failed: &io::Error, usual: &'static str) -> &'static str {
+pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'static str {
     match failed.get_ref() {
         Some(inner) if inner.is::<OtherPolicy>() => "link-policy-differs",
         Some(inner) if inner.is::<SettingsDiffer>() => "link-settings-differ",
-        _ => usual,
+        _ => default_code,
     }
 }
 
 /// What a side of a link calls what it speaks: with settings, with the policy, then without both.
 #[derive(Clone)]
-struct Protocol {
+struct LinkProtocol {
     offered: Vec<Vec<u8>>,
     settings: Arc<SharedSettings>,
 }
 
-impl Protocol {
+impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
         let any_policy = format!("quorate-replica/{LINK_VERSION}/{chain}");
         let with_policy = format!("{any_policy}/{policy}");
@@ -106,10 +106,10 @@ impl Protocol {
         dials: bool,
     ) -> io::Result<()> {
         match self.offered.iter().position(|name| agreed.as_ref() == Some(name)) {
-            Some(place) if self.offered[place].ends_with(SETTINGS) => {
+            Some(position) if self.offered[position].ends_with(SETTINGS) => {
                 settings::compare(link, &self.settings, dials).await
             }
-            Some(place) if place + 1 < self.offered.len() => Ok(()),
+            Some(position) if position + 1 < self.offered.len() => Ok(()),
             Some(_) => Err(io::Error::other(OtherPolicy(None))),
             None => Err(io::Error::other(
                 "the peer speaks for another chain or another version of the link",
@@ -120,7 +120,7 @@ impl Protocol {
 
 /// This replica's side of every handshake.
 pub(crate) struct Identity {
-    protocol: Protocol,
+    protocol: LinkProtocol,
     key: Arc<CertifiedKey>,
     provider: Arc<CryptoProvider>,
 }
@@ -138,7 +138,7 @@ impl Identity {
         let signer = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&der[..]))?;
         let public = CertificateDer::from(spki(&key.public()));
         Ok(Self {
-            protocol: Protocol::new(chain, policy, settings),
+            protocol: LinkProtocol::new(chain, policy, settings),
             key: Arc::new(CertifiedKey::new(vec![public], signer)),
             provider,
         })
@@ -166,7 +166,8 @@ impl Identity {
     /// What accepts links from any of `members`, each by its own key.
     pub(crate) fn acceptor(&self, members: Vec<(ReplicaId, PublicKey)>) -> Result<Acceptor, Error> {
         let members: Arc<[_]> = members.into();
-        let verifier = Pinned { members: Arc::clone(&members), provider: self.provider.clone() };
+        let verifier =
+            PinnedKeys { members: Arc::clone(&members), provider: self.provider.clone() };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
@@ -180,7 +181,7 @@ impl Identity {
     /// What dials the one replica that holds `key`.
     pub(crate) fn connector(&self, peer: ReplicaId, key: PublicKey) -> Result<Connector, Error> {
         let members = Arc::from([(peer, key)]);
-        let verifier = Pinned { members, provider: self.provider.clone() };
+        let verifier = PinnedKeys { members, provider: self.provider.clone() };
         let resolver = AlwaysResolvesClientRawPublicKeys::new(self.key.clone());
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -197,7 +198,7 @@ impl Identity {
 /// Accepts links.
 pub(crate) struct Acceptor {
     tls: TlsAcceptor,
-    protocol: Protocol,
+    protocol: LinkProtocol,
     members: Arc<[(ReplicaId, PublicKey)]>,
 }
 
@@ -211,17 +212,17 @@ impl Acceptor {
         let agreed = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
         self.protocol.check(agreed, &mut stream, false).await?;
         let (_, session) = stream.get_ref();
-        let shown = session.peer_certificates().and_then(|all| all.first());
-        let who = shown.and_then(|key| member_of(&self.members, key.as_ref()));
-        let who = who.ok_or_else(|| io::Error::other("the peer showed no member's key"))?;
-        Ok((who, stream))
+        let presented = session.peer_certificates().and_then(|all| all.first());
+        let peer = presented.and_then(|key| member_of(&self.members, key.as_ref()));
+        let peer = peer.ok_or_else(|| io::Error::other("the peer showed no member's key"))?;
+        Ok((peer, stream))
     }
 }
 
 /// Dials one replica.
 pub(crate) struct Connector {
     tls: TlsConnector,
-    protocol: Protocol,
+    protocol: LinkProtocol,
 }
 
 impl Connector {
@@ -260,21 +261,21 @@ fn spki(key: &PublicKey) -> Vec<u8> {
     [&SPKI_PREFIX[..], &key.0].concat()
 }
 
-fn member_of(members: &[(ReplicaId, PublicKey)], shown: &[u8]) -> Option<ReplicaId> {
-    let key = shown.strip_prefix(&SPKI_PREFIX)?;
+fn member_of(members: &[(ReplicaId, PublicKey)], presented: &[u8]) -> Option<ReplicaId> {
+    let key = presented.strip_prefix(&SPKI_PREFIX)?;
     members.iter().find(|(_, member)| member.0 == key).map(|(id, _)| *id)
 }
 
 /// Believes whoever holds one of the pinned keys, and nobody else.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedKeys {
     members: Arc<[(ReplicaId, PublicKey)]>,
     provider: Arc<CryptoProvider>,
 }
 
-impl Pinned {
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        if member_of(&self.members, shown.as_ref()).is_some() {
+impl PinnedKeys {
+    fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
+        if member_of(&self.members, presented.as_ref()).is_some() {
             return Ok(());
         }
         let reason = OtherError(Arc::new(io::Error::other("the peer's key is no member's")));
@@ -284,12 +285,12 @@ impl Pinned {
     fn check_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature_with_raw_key(
             message,
-            &SubjectPublicKeyInfoDer::from(shown.as_ref()),
+            &SubjectPublicKeyInfoDer::from(presented.as_ref()),
             signature,
             &self.provider.signature_verification_algorithms,
         )
@@ -300,16 +301,16 @@ fn only_tls13() -> Error {
     Error::General("links speak TLS 1.3 only".to_owned())
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedKeys {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
+        self.check(presented).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -324,10 +325,10 @@ impl ServerCertVerifier for Pinned {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, shown, signature)
+        self.check_signature(message, presented, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -339,18 +340,18 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-impl ClientCertVerifier for Pinned {
+impl ClientCertVerifier for PinnedKeys {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
+        self.check(presented).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -365,10 +366,10 @@ impl ClientCertVerifier for Pinned {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, shown, signature)
+        self.check_signature(message, presented, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

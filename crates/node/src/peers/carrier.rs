@@ -22,13 +22,13 @@ use tokio::{
 use tracing::debug;
 
 /// What frames about bodies begin with, and no message of a replica does.
-const MARK: &[u8] = b"quorate-body/1 ";
+const PREFIX: &[u8] = b"quorate-body/1 ";
 
 /// How often a body is offered to those who have not said that they have it.
-const OFFER_EVERY: Duration = Duration::from_secs(1);
+const OFFER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a forwarded request waits for a quorum to have its body.
-const FORWARD_PATIENCE: Duration = Duration::from_secs(60);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a whole message takes of its sender's share of the inbox at most: votes must still fit.
 const INBOX_BYTES_MAX: usize = 20 << 20;
@@ -38,24 +38,24 @@ const ORDERED_BYTES_MAX: usize = BODY_BYTES_MAX + (1 << 20);
 const _: () = assert!(ORDERED_BYTES_MAX < quorate_ledger::wal::RECORD_BYTES_MAX);
 
 /// How often, and how many times, a body is looked for before a peer is asked again.
-const LOOK_EVERY: Duration = Duration::from_millis(25);
-const LOOKS_A_PEER: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const POLLS_PER_PEER: u32 = 20;
 
 /// Hears of a body that a peer asked for and that is not in memory.
-pub(crate) type Missing = Box<dyn Fn(Name) + Send + Sync>;
+pub(crate) type MissingBodyHandler = Box<dyn Fn(Name) + Send + Sync>;
 
 /// Hears an aside: a message that is not for the replica's pipeline.
-pub(crate) type Aside = Box<dyn Fn(ReplicaId, &[u8]) + Send + Sync>;
+pub(crate) type SideMessageHandler = Box<dyn Fn(ReplicaId, &[u8]) + Send + Sync>;
 
 /// An aside travels as a piece at this offset, which no body has. Earlier releases ignore such a
 /// piece, whereas a frame of a new kind would make them close the link.
-const ASIDE_OFFSET: u64 = u64::MAX;
+const SIDE_MESSAGE_OFFSET: u64 = u64::MAX;
 
 /// Sends a frame to a peer.
 pub(crate) type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
 /// What a carrier is made of; `M` is what replicas exchange.
-pub(crate) struct Parts<M> {
+pub(crate) struct CarrierParts<M> {
     pub(crate) me: ReplicaId,
     pub(crate) committee: Committee,
     /// Whether all peers read outlines. A chain of the first rules may have older replicas.
@@ -69,25 +69,25 @@ pub(crate) struct Parts<M> {
 }
 
 /// See the module.
-pub(crate) struct Carrier<M> {
-    parts: Parts<M>,
+pub(crate) struct BodyCarrier<M> {
+    parts: CarrierParts<M>,
     runtime: Handle,
     started: Instant,
     bodies: Mutex<Bodies>,
     send: OnceLock<Sender>,
-    missing: OnceLock<Missing>,
-    aside: OnceLock<Aside>,
+    missing: OnceLock<MissingBodyHandler>,
+    side_message: OnceLock<SideMessageHandler>,
     /// Who has the bodies that are being offered.
     holders: Mutex<BTreeMap<Name, watch::Sender<Tally>>>,
     /// Bytes of the own gateway's large bodies between offer and answer: peers' stores hold them.
-    turns: Semaphore,
+    offered_bytes: Semaphore,
     /// Bytes of each peer's whole messages on their way into the inbox.
     arriving: Vec<Semaphore>,
 }
 
-impl<M: Wire + Send + 'static> Carrier<M> {
+impl<M: Wire + Send + 'static> BodyCarrier<M> {
     /// A carrier that sends nothing before [`Self::start`].
-    pub(crate) fn new(parts: Parts<M>) -> Arc<Self> {
+    pub(crate) fn new(parts: CarrierParts<M>) -> Arc<Self> {
         let n = parts.committee.n();
         Arc::new(Self {
             runtime: Handle::current(),
@@ -95,9 +95,9 @@ impl<M: Wire + Send + 'static> Carrier<M> {
             bodies: Mutex::new(Bodies::new(parts.me, n)),
             send: OnceLock::new(),
             missing: OnceLock::new(),
-            aside: OnceLock::new(),
+            side_message: OnceLock::new(),
             holders: Mutex::default(),
-            turns: Semaphore::new(BODY_BYTES_MAX),
+            offered_bytes: Semaphore::new(BODY_BYTES_MAX),
             arriving: (0..n).map(|_| Semaphore::new(2 * MESSAGE_BYTES_MAX)).collect(),
             parts,
         })
@@ -130,8 +130,8 @@ impl<M: Wire + Send + 'static> Carrier<M> {
             return Encoded::Plain(value.to_wire());
         }
         bodies::encode(value, |bytes| {
-            let alike = locked(&self.bodies).of_length(bytes.len());
-            let known = alike.into_iter().find(|body| body.bytes() == bytes);
+            let candidates = locked(&self.bodies).of_length(bytes.len());
+            let known = candidates.into_iter().find(|body| body.bytes() == bytes);
             let body = known.unwrap_or_else(|| Body::new(Bytes::copy_from_slice(bytes)));
             self.keep(body.clone());
             body.name()
@@ -151,13 +151,13 @@ impl<M: Wire + Send + 'static> Carrier<M> {
     /// Asks the peers in turn until one gives this body. Each is asked twice: after the first time
     /// it may have read it from its disk.
     pub(crate) async fn obtain(self: &Arc<Self>, name: Name) -> Body {
-        let Parts { me, committee, .. } = self.parts;
+        let CarrierParts { me, committee, .. } = self.parts;
         loop {
             let peers = committee.replicas().filter(|peer| *peer != me);
             for peer in peers.flat_map(|peer| [peer; 2]).collect::<Vec<_>>() {
                 self.handle(Input::Message(peer, Message::Offer(name)));
-                for _ in 0..LOOKS_A_PEER {
-                    sleep(LOOK_EVERY).await;
+                for _ in 0..POLLS_PER_PEER {
+                    sleep(POLL_INTERVAL).await;
                     if let Some(body) = self.find(&name) {
                         return body;
                     }
@@ -167,37 +167,40 @@ impl<M: Wire + Send + 'static> Carrier<M> {
     }
 
     /// Says who hears of bodies that peers ask for in vain. It must not wait.
-    pub(crate) fn on_missing(&self, hear: Missing) {
-        let _ = self.missing.set(hear);
+    pub(crate) fn on_missing(&self, handler: MissingBodyHandler) {
+        let _ = self.missing.set(handler);
     }
 
     /// Says who hears the asides of peers. It must not wait.
-    pub(crate) fn on_aside(&self, hear: Aside) {
-        let _ = self.aside.set(hear);
+    pub(crate) fn on_side_message(&self, handler: SideMessageHandler) {
+        let _ = self.side_message.set(handler);
     }
 
     /// Sends an aside, on a chain whose replicas all read pieces.
-    pub(crate) fn send_aside(&self, to: ReplicaId, bytes: &[u8]) {
+    pub(crate) fn send_side_message(&self, to: ReplicaId, bytes: &[u8]) {
         if self.parts.outlines {
             let name = Body::new(Bytes::new()).name();
-            self.tell(to, &Message::Piece(name, ASIDE_OFFSET, Bytes::copy_from_slice(bytes)));
+            self.send_to(
+                to,
+                &Message::Piece(name, SIDE_MESSAGE_OFFSET, Bytes::copy_from_slice(bytes)),
+            );
         }
     }
 
     /// Takes a frame if it is about bodies.
     pub(crate) fn receive(self: &Arc<Self>, from: ReplicaId, frame: &[u8]) -> bool {
-        let bytes = frame.strip_prefix(MARK).filter(|_| self.parts.outlines);
+        let bytes = frame.strip_prefix(PREFIX).filter(|_| self.parts.outlines);
         let message = bytes.and_then(|bytes| Message::from_wire(bytes, bytes.len()).ok());
-        if let (Some(Message::Piece(_, ASIDE_OFFSET, aside)), Some(hear)) =
-            (&message, self.aside.get())
+        if let (Some(Message::Piece(_, SIDE_MESSAGE_OFFSET, side_message)), Some(handler)) =
+            (&message, self.side_message.get())
         {
-            hear(from, aside);
+            handler(from, side_message);
             return true;
         }
-        if let (Some(Message::Ask(name, 0)), Some(hear)) = (&message, self.missing.get())
+        if let (Some(Message::Ask(name, 0)), Some(handler)) = (&message, self.missing.get())
             && self.find(name).is_none()
         {
-            hear(*name);
+            handler(*name);
         }
         message.map(|message| self.handle(Input::Message(from, message))).is_some()
     }
@@ -208,15 +211,16 @@ impl<M: Wire + Send + 'static> Carrier<M> {
         if !self.parts.outlines || !is_offered(bytes) {
             return None;
         }
-        let turn = self.turns.acquire_many(u32::try_from(bytes.len()).ok()?).await.ok()?;
+        let permit =
+            self.offered_bytes.acquire_many(u32::try_from(bytes.len()).ok()?).await.ok()?;
         let bytes = bytes.clone();
         self.spread(&spawn_blocking(|| Body::new(bytes)).await.ok()?, self.parts.me).await;
-        Some(turn)
+        Some(permit)
     }
 
     /// Offers a body until a quorum has it. It stays in the share of the gateway that it came to.
     async fn spread(self: &Arc<Self>, body: &Body, gateway: ReplicaId) {
-        let Parts { me, committee, .. } = self.parts;
+        let CarrierParts { me, committee, .. } = self.parts;
         let mut alone = Tally::new(committee);
         alone.add(me);
         let new = || watch::Sender::new(alone);
@@ -226,7 +230,7 @@ impl<M: Wire + Send + 'static> Carrier<M> {
                 self.keep(body.clone());
             }
             self.offer(body.name());
-            if timeout(OFFER_EVERY, holders.wait_for(|it| it.is_quorum())).await.is_ok() {
+            if timeout(OFFER_INTERVAL, holders.wait_for(|it| it.is_quorum())).await.is_ok() {
                 return;
             }
         }
@@ -235,14 +239,14 @@ impl<M: Wire + Send + 'static> Carrier<M> {
     /// Tells all peers that a body will be needed, and is here.
     pub(crate) fn offer(&self, name: Name) {
         let others = self.parts.committee.replicas().filter(|peer| *peer != self.parts.me);
-        others.for_each(|peer| self.tell(peer, &Message::Offer(name)));
+        others.for_each(|peer| self.send_to(peer, &Message::Offer(name)));
     }
 
     fn now(&self) -> Time {
         Time::default().plus(self.started.elapsed())
     }
 
-    fn tell(&self, to: ReplicaId, message: &Message) {
+    fn send_to(&self, to: ReplicaId, message: &Message) {
         if let Some(send) = self.send.get() {
             send(to, frame(message));
         }
@@ -254,7 +258,7 @@ impl<M: Wire + Send + 'static> Carrier<M> {
         bodies.handle(self.now(), input, &mut out);
         for effect in out {
             match effect {
-                Effect::Send(to, message) => self.tell(to, &message),
+                Effect::Send(to, message) => self.send_to(to, &message),
                 Effect::Deliver(from, whole) => {
                     self.runtime.spawn(Arc::clone(self).deliver(from, whole));
                 }
@@ -263,12 +267,12 @@ impl<M: Wire + Send + 'static> Carrier<M> {
                         holders.send_if_modified(|holders| holders.add(peer));
                     }
                 }
-                Effect::Malformed(peer) => self.blame(peer),
+                Effect::Malformed(peer) => self.count_malformed(peer),
             }
         }
     }
 
-    fn blame(&self, peer: ReplicaId) {
+    fn count_malformed(&self, peer: ReplicaId) {
         self.parts.malformed.inc();
         debug!(%peer, "a large body, or the message around it, is not what was announced");
     }
@@ -281,17 +285,17 @@ impl<M: Wire + Send + 'static> Carrier<M> {
         let decoded = spawn_blocking(|| whole.decode::<M>()).await.ok()?;
         let fits = |message: &M| bytes <= ORDERED_BYTES_MAX || (self.parts.is_transfer)(message);
         let Some(message) = decoded.ok().filter(fits) else {
-            self.blame(from);
+            self.count_malformed(from);
             return None;
         };
         if (self.parts.is_forward)(&message) {
             // A Byzantine gateway may have offered it to nobody else, to make the order wait.
             for body in bodies.iter().filter(|body| is_offered(body.bytes())) {
-                timeout(FORWARD_PATIENCE, self.spread(body, from)).await.ok()?;
+                timeout(FORWARD_TIMEOUT, self.spread(body, from)).await.ok()?;
             }
         }
-        let room = self.parts.inbox.room(from, bytes.min(INBOX_BYTES_MAX)).await?;
-        self.parts.inbox.put(from, message, room);
+        let permit = self.parts.inbox.reserve(from, bytes.min(INBOX_BYTES_MAX)).await?;
+        self.parts.inbox.put(from, message, permit);
         Some(())
     }
 }
@@ -301,7 +305,7 @@ fn is_offered(body: &[u8]) -> bool {
 }
 
 fn frame(message: &Message) -> Bytes {
-    let mut frame = MARK.to_vec();
+    let mut frame = PREFIX.to_vec();
     // Appending to a Vec cannot fail; see `Wire::to_wire`.
     let _ = borsh::to_writer(&mut frame, message);
     frame.into()
@@ -321,7 +325,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_state_transfer_may_be_longer_than_one_request() {
         let (inbox, malformed) = (Arc::new(Inbox::new(4, 1)), Counter::default());
-        let carrier = Carrier::<(bool, Vec<Bytes>)>::new(Parts {
+        let carrier = BodyCarrier::<(bool, Vec<Bytes>)>::new(CarrierParts {
             me: ReplicaId(0),
             committee: Committee::new(4, FaultModel::Bft).unwrap(),
             outlines: true,

@@ -37,7 +37,7 @@ use tokio::{
 use tracing::{info, warn};
 
 /// The first bytes of such a frame, which begins no message of a replica.
-const MARK: &[u8] = b"quorate-state/1 ";
+const PREFIX: &[u8] = b"quorate-state/1 ";
 
 /// How often replicas say what they hold.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -46,16 +46,16 @@ const PERIOD: Duration = Duration::from_secs(2);
 const PART_BYTES: u64 = 1 << 20;
 
 /// The most states that one replica names: the newest, and those that are still needed.
-const NAMED_MAX: usize = 8;
+const ANNOUNCED_MAX: usize = 8;
 
 /// How many frames wait here; who asks more gets no answer, and asks again.
 const WAITING_MAX: usize = 16;
 
 /// How long a part is waited for, in periods, before another replica is asked.
-const PATIENCE: u32 = 3;
+const TIMEOUT_PERIODS: u32 = 3;
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-enum Word {
+enum CheckpointMessage {
     /// What the sender holds.
     Holds(Vec<State>),
     /// Send a part of this state.
@@ -70,10 +70,10 @@ pub(crate) struct Checkpoints {
     /// How many replicas include a correct one.
     one_correct: usize,
     /// After how many entries there is one.
-    every: u64,
+    interval_entries: u64,
     vouched: AtomicU64,
-    words: Sender<(ReplicaId, Word)>,
-    waiting: Mutex<Option<Receiver<(ReplicaId, Word)>>>,
+    messages: Sender<(ReplicaId, CheckpointMessage)>,
+    waiting: Mutex<Option<Receiver<(ReplicaId, CheckpointMessage)>>>,
 }
 
 /// A state that is being fetched.
@@ -82,23 +82,34 @@ struct Fetch {
     state: State,
     source: ReplicaId,
     /// How much of it is here.
-    here: u64,
+    received: u64,
     /// Since how many periods nothing came.
-    silent: u32,
+    silent_periods: u32,
 }
 
 impl Checkpoints {
     /// Those of a replica's program; `None` where it has none.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(Reset::Program(plan)) = &config.instance()?.reset else { return None };
-        let every = plan.checkpoint_entries?;
-        Some(Self::new(Versions::beside(&plan.home), config.committee().one_correct(), every))
+        let interval_entries = plan.checkpoint_entries?;
+        Some(Self::new(
+            Versions::beside(&plan.home),
+            config.committee().one_correct(),
+            interval_entries,
+        ))
     }
 
-    fn new(versions: Versions, one_correct: usize, every: u64) -> Arc<Self> {
-        let (words, waiting) = channel(WAITING_MAX);
+    fn new(versions: Versions, one_correct: usize, interval_entries: u64) -> Arc<Self> {
+        let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
-        Arc::new(Self { versions, one_correct, every, vouched: AtomicU64::new(0), words, waiting })
+        Arc::new(Self {
+            versions,
+            one_correct,
+            interval_entries,
+            vouched: AtomicU64::new(0),
+            messages,
+            waiting,
+        })
     }
 
     /// Before which entry no request is needed any more.
@@ -108,15 +119,15 @@ impl Checkpoints {
 
     /// Whether replicas should hold a later state alike by now, after so many entries without one.
     pub(crate) fn is_overdue(&self, entries: u64) -> bool {
-        entries > self.every.saturating_mul(3)
+        entries > self.interval_entries.saturating_mul(3)
     }
 
     /// Takes a frame of this kind; `false` for any other.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
-        let Some(bytes) = frame.strip_prefix(MARK) else { return false };
-        match Word::from_wire(bytes, frame.len()) {
+        let Some(bytes) = frame.strip_prefix(PREFIX) else { return false };
+        match CheckpointMessage::from_wire(bytes, frame.len()) {
             // Who is not heard says it again.
-            Ok(word) => _ = self.words.try_send((from, word)),
+            Ok(message) => _ = self.messages.try_send((from, message)),
             Err(error) => warn!(%from, %error, code = "state-malformed", "a frame is malformed"),
         }
         true
@@ -131,49 +142,49 @@ impl Checkpoints {
     ) {
         let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(mut waiting) = waiting else { return };
-        let mut talk = Talk::new(self);
+        let mut sync = CheckpointSync::new(self);
         let mut period = interval(PERIOD);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let said = tokio::select! {
+            let outgoing = tokio::select! {
                 _ = period.tick() => {
                     let up = links.states().filter(|link| link.up).map(|link| link.peer).collect();
                     let blocked = status.instance().and_then(InstanceFigures::blocked_at);
                     let needed = blocked.map_or(0, |entry| entry.next().0);
-                    talk.tick(up, needed.max(log.pruned())).await
+                    sync.tick(up, needed.max(log.pruned())).await
                 }
-                Some((from, word)) = waiting.recv() => talk.hear(from, word).await,
+                Some((from, message)) = waiting.recv() => sync.handle(from, message).await,
             };
-            for (to, word) in said {
-                links.send(to, frame(&word));
+            for (to, message) in outgoing {
+                links.send(to, frame(&message));
             }
         }
     }
 }
 
-fn frame(word: &Word) -> Bytes {
-    [MARK, &word.to_wire()].concat().into()
+fn frame(message: &CheckpointMessage) -> Bytes {
+    [PREFIX, &message.to_wire()].concat().into()
 }
 
 /// What is known of the others.
-struct Talk {
+struct CheckpointSync {
     checkpoints: Arc<Checkpoints>,
-    heard: BTreeMap<ReplicaId, Vec<State>>,
+    announced: BTreeMap<ReplicaId, Vec<State>>,
     fetch: Option<Fetch>,
     /// Who was asked last. The next time it is another one, if there is.
-    asked: Option<ReplicaId>,
+    last_source: Option<ReplicaId>,
 }
 
-type Said = Vec<(ReplicaId, Word)>;
+type Outgoing = Vec<(ReplicaId, CheckpointMessage)>;
 
-impl Talk {
+impl CheckpointSync {
     fn new(checkpoints: Arc<Checkpoints>) -> Self {
-        Self { checkpoints, heard: BTreeMap::new(), fetch: None, asked: None }
+        Self { checkpoints, announced: BTreeMap::new(), fetch: None, last_source: None }
     }
 
     /// Looks what changed; tells the replicas that are up what this one holds, and asks for what it
     /// lacks: a state that replaces the requests before entry `pruned`.
-    async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64) -> Said {
+    async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64) -> Outgoing {
         let own = self.in_background(|versions| {
             versions.pack_newest().map_err(io::Error::other)?;
             Ok(versions.states())
@@ -187,73 +198,81 @@ impl Talk {
             self.in_background(old).await;
         }
         let newest = own.last().map_or(Index(1), |state| state.next);
-        let mut said: Said = Vec::new();
+        let mut outgoing: Outgoing = Vec::new();
         if newest.0 < pruned {
-            said.extend(self.ask(&up, Index(pruned)));
+            outgoing.extend(self.request_part(&up, Index(pruned)));
         }
-        let named: Vec<_> = own.into_iter().rev().take(NAMED_MAX).collect();
-        said.extend(up.into_iter().map(|peer| (peer, Word::Holds(named.clone()))));
-        said
+        let named: Vec<_> = own.into_iter().rev().take(ANNOUNCED_MAX).collect();
+        outgoing.extend(up.into_iter().map(|peer| (peer, CheckpointMessage::Holds(named.clone()))));
+        outgoing
     }
 
     /// Whether f + 1 replicas name a state, this one included if it holds it.
     fn is_vouched(&self, state: &State, own: bool) -> bool {
-        let others = self.heard.values().filter(|held| held.contains(state)).count();
+        let others = self.announced.values().filter(|held| held.contains(state)).count();
         others + usize::from(own) >= self.checkpoints.one_correct
     }
 
     /// Goes on fetching a state that replaces everything before an entry, or begins to.
-    fn ask(&mut self, up: &[ReplicaId], pruned: Index) -> Option<(ReplicaId, Word)> {
+    fn request_part(
+        &mut self,
+        up: &[ReplicaId],
+        pruned: Index,
+    ) -> Option<(ReplicaId, CheckpointMessage)> {
         if let Some(fetch) = &mut self.fetch {
-            fetch.silent += 1;
-            if fetch.silent < PATIENCE && up.contains(&fetch.source) {
+            fetch.silent_periods += 1;
+            if fetch.silent_periods < TIMEOUT_PERIODS && up.contains(&fetch.source) {
                 return None;
             }
         }
-        let before = self.fetch.take();
-        let named = self.heard.values().flatten().filter(|state| state.next >= pruned);
+        let previous = self.fetch.take();
+        let named = self.announced.values().flatten().filter(|state| state.next >= pruned);
         let state = *named.filter(|state| self.is_vouched(state, false)).max()?;
-        let has = |peer: &&ReplicaId| self.heard.get(*peer).is_some_and(|it| it.contains(&state));
+        let has =
+            |peer: &&ReplicaId| self.announced.get(*peer).is_some_and(|it| it.contains(&state));
         let mut sources = up.iter().filter(has).copied();
         let first = sources.next()?;
-        let source = [first].into_iter().chain(sources).find(|it| Some(*it) > self.asked);
+        let source = [first].into_iter().chain(sources).find(|it| Some(*it) > self.last_source);
         let source = source.unwrap_or(first);
-        let here = before.filter(|fetch| fetch.state == state).map_or(0, |fetch| fetch.here);
-        if here == 0 {
+        let received =
+            previous.filter(|fetch| fetch.state == state).map_or(0, |fetch| fetch.received);
+        if received == 0 {
             info!(next = state.next.0, bytes = state.bytes, "the instance's state is fetched");
         }
-        (self.fetch, self.asked) = (Some(Fetch { state, source, here, silent: 0 }), Some(source));
-        Some((source, Word::Ask { state, from: here }))
+        (self.fetch, self.last_source) =
+            (Some(Fetch { state, source, received, silent_periods: 0 }), Some(source));
+        Some((source, CheckpointMessage::Ask { state, from: received }))
     }
 
-    async fn hear(&mut self, from: ReplicaId, word: Word) -> Said {
-        match word {
-            Word::Holds(mut states) => {
-                states.truncate(NAMED_MAX);
-                self.heard.insert(from, states);
+    async fn handle(&mut self, from: ReplicaId, message: CheckpointMessage) -> Outgoing {
+        match message {
+            CheckpointMessage::Holds(mut states) => {
+                states.truncate(ANNOUNCED_MAX);
+                self.announced.insert(from, states);
                 Vec::new()
             }
-            Word::Ask { state, from: at } => {
+            CheckpointMessage::Ask { state, from: at } => {
                 let part = move |versions: &Versions| versions.part(&state, at, PART_BYTES);
                 let part = self.in_background(part).await;
-                let part = part.map(|bytes| (from, Word::Part { state, from: at, bytes }));
+                let part =
+                    part.map(|bytes| (from, CheckpointMessage::Part { state, from: at, bytes }));
                 part.into_iter().collect()
             }
-            Word::Part { state, from: at, bytes } => {
+            CheckpointMessage::Part { state, from: at, bytes } => {
                 let is_next = |it: &&mut Fetch| {
-                    it.source == from && it.state == state && it.here == at && !bytes.is_empty()
+                    it.source == from && it.state == state && it.received == at && !bytes.is_empty()
                 };
                 let Some(fetch) = self.fetch.as_mut().filter(is_next) else { return Vec::new() };
                 let length = bytes.len() as u64;
-                (fetch.here, fetch.silent) = (at.saturating_add(length), 0);
-                let here = fetch.here;
+                (fetch.received, fetch.silent_periods) = (at.saturating_add(length), 0);
+                let received = fetch.received;
                 let written = move |versions: &Versions| versions.fetched(at, &bytes);
                 if self.in_background(written).await.is_none() {
                     self.fetch = None;
                     return Vec::new();
                 }
-                if here < state.bytes {
-                    return vec![(from, Word::Ask { state, from: here })];
+                if received < state.bytes {
+                    return vec![(from, CheckpointMessage::Ask { state, from: received })];
                 }
                 self.fetch = None;
                 let adopt =
@@ -295,85 +314,87 @@ mod tests {
     use super::*;
     use quorate_proof::sha256;
 
-    struct Scene {
+    struct Cluster {
         folders: Vec<tempfile::TempDir>,
-        talks: Vec<Talk>,
+        replicas: Vec<CheckpointSync>,
     }
 
-    impl Scene {
+    impl Cluster {
         /// Replicas of which the first ones hold a state, and the others nothing.
         fn new(texts: &[&str], n: usize) -> Self {
             let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
-            let talks = folders.iter().enumerate().map(|(i, folder)| {
+            let replicas = folders.iter().enumerate().map(|(i, folder)| {
                 let home = folder.path().join("program");
                 let versions = match texts.get(i) {
                     Some(text) => Versions::kept_for_test(&home, 9, text),
                     None => Versions::beside(&home),
                 };
                 std::fs::create_dir_all(folder.path().join("versions")).unwrap();
-                Talk::new(Checkpoints::new(versions, 2, 10))
+                CheckpointSync::new(Checkpoints::new(versions, 2, 10))
             });
-            Self { talks: talks.collect(), folders }
+            Self { replicas: replicas.collect(), folders }
         }
 
         /// Lets all say what they have to, until nobody answers; `forge` may change what is said.
-        async fn turn(&mut self, pruned: &[u64], forge: impl Fn(u16, &mut Word)) {
-            let all: Vec<_> = (0..).map(ReplicaId).take(self.talks.len()).collect();
-            let mut said = Vec::new();
-            for (i, talk) in self.talks.iter_mut().enumerate() {
+        async fn run_round(&mut self, pruned: &[u64], forge: impl Fn(u16, &mut CheckpointMessage)) {
+            let all: Vec<_> = (0..).map(ReplicaId).take(self.replicas.len()).collect();
+            let mut outgoing = Vec::new();
+            for (i, sync) in self.replicas.iter_mut().enumerate() {
                 let me = all[i];
                 let up = all.iter().copied().filter(|it| *it != me).collect();
-                let words = talk.tick(up, pruned[i]).await;
-                said.extend(words.into_iter().map(|(to, word)| (me, to, word)));
+                let messages = sync.tick(up, pruned[i]).await;
+                outgoing.extend(messages.into_iter().map(|(to, message)| (me, to, message)));
             }
-            while let Some((from, to, mut word)) = said.pop() {
-                forge(from.0, &mut word);
-                let answers = self.talks[to.position()].hear(from, word).await;
-                said.extend(answers.into_iter().map(|(next, word)| (to, next, word)));
+            while let Some((from, to, mut message)) = outgoing.pop() {
+                forge(from.0, &mut message);
+                let answers = self.replicas[to.position()].handle(from, message).await;
+                outgoing.extend(answers.into_iter().map(|(next, message)| (to, next, message)));
             }
         }
 
         fn vouched(&self) -> Vec<u64> {
-            self.talks.iter().map(|talk| talk.checkpoints.vouched()).collect()
+            self.replicas.iter().map(|sync| sync.checkpoints.vouched()).collect()
         }
     }
 
     #[tokio::test]
-    async fn requests_are_needed_until_one_correct_replica_holds_what_they_led_to() {
-        let mut scene = Scene::new(&["tea", "coffee", "tea"], 4);
-        assert_eq!(scene.vouched(), [0; 4]);
-        scene.turn(&[0; 4], |_, _| {}).await;
-        scene.turn(&[0; 4], |_, _| {}).await;
-        assert_eq!(scene.vouched(), [9, 0, 9, 0], "one stands alone, and one has none");
+    async fn requests_are_needed_until_a_correct_replica_holds_their_checkpoint() {
+        let mut cluster = Cluster::new(&["tea", "coffee", "tea"], 4);
+        assert_eq!(cluster.vouched(), [0; 4]);
+        cluster.run_round(&[0; 4], |_, _| {}).await;
+        cluster.run_round(&[0; 4], |_, _| {}).await;
+        assert_eq!(cluster.vouched(), [9, 0, 9, 0], "one stands alone, and one has none");
     }
 
     #[tokio::test]
-    async fn a_replica_without_its_disk_fetches_what_the_others_hold_though_one_lies() {
-        let mut scene = Scene::new(&["tea", "tea", "tea"], 4);
+    async fn a_replica_without_its_disk_fetches_a_checkpoint_despite_a_byzantine_peer() {
+        let mut cluster = Cluster::new(&["tea", "tea", "tea"], 4);
         let pruned = [9, 9, 9, 9];
-        let forge = |from: u16, word: &mut Word| match word {
-            Word::Part { bytes, .. } if from == 0 => bytes[30] ^= 1,
+        let forge = |from: u16, message: &mut CheckpointMessage| match message {
+            CheckpointMessage::Part { bytes, .. } if from == 0 => bytes[30] ^= 1,
             _ => {}
         };
         for _ in 0..3 {
-            scene.turn(&pruned, forge).await;
+            cluster.run_round(&pruned, forge).await;
         }
-        let versions = &scene.talks[3].checkpoints.versions;
+        let versions = &cluster.replicas[3].checkpoints.versions;
         let state = versions.states();
-        assert_eq!(state, scene.talks[1].checkpoints.versions.states());
-        let kept = scene.folders[3].path().join("versions/kept-9/work/shop.db");
+        assert_eq!(state, cluster.replicas[1].checkpoints.versions.states());
+        let kept = cluster.folders[3].path().join("versions/kept-9/work/shop.db");
         assert_eq!(std::fs::read_to_string(kept).unwrap(), "tea");
     }
 
     #[test]
     fn other_frames_are_left_alone_and_malformed_ones_are_dropped() {
-        let scene = Scene::new(&[], 1);
-        let checkpoints = &scene.talks[0].checkpoints;
+        let cluster = Cluster::new(&[], 1);
+        let checkpoints = &cluster.replicas[0].checkpoints;
         assert!(!checkpoints.receive(ReplicaId(1), b"quorate-share/1 ?"));
         assert!(checkpoints.receive(ReplicaId(1), b"quorate-state/1 ?"));
         let state = State { next: Index(9), digest: sha256(b""), bytes: 7 };
-        for word in [Word::Holds(vec![state]), Word::Ask { state, from: 3 }] {
-            assert!(checkpoints.receive(ReplicaId(1), &frame(&word)));
+        for message in
+            [CheckpointMessage::Holds(vec![state]), CheckpointMessage::Ask { state, from: 3 }]
+        {
+            assert!(checkpoints.receive(ReplicaId(1), &frame(&message)));
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     inbox::{Inbox, Notice},
     link::Receive,
-    peers::{carrier::Carrier, checkpoints::Checkpoints, secret_shares::Shares},
+    peers::{carrier::BodyCarrier, checkpoints::Checkpoints, secret_shares::SecretShares},
     status::NodeStatus,
 };
 use bytes::Bytes;
@@ -15,20 +15,20 @@ use tracing::debug;
 
 /// A link is not read for so long while its peer's share of the inbox is full; then what it brings
 /// is dropped, so that its heartbeats are heard.
-const PATIENCE: Duration = Duration::from_secs(2);
+const INBOX_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See the module.
-pub(crate) struct FromPeers<M> {
+pub(crate) struct Dispatcher<M> {
     pub(crate) inbox: Arc<Inbox<M>>,
-    pub(crate) carrier: Arc<Carrier<M>>,
-    pub(crate) standing: Arc<NodeStatus>,
+    pub(crate) carrier: Arc<BodyCarrier<M>>,
+    pub(crate) status: Arc<NodeStatus>,
     /// `None` in clusters that were made without shares.
-    pub(crate) shares: Option<Arc<Shares>>,
+    pub(crate) shares: Option<Arc<SecretShares>>,
     /// `None` where the service has none.
     pub(crate) checkpoints: Option<Arc<Checkpoints>>,
 }
 
-impl<M: Wire + Send + 'static> Receive for FromPeers<M> {
+impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
         if self.carrier.receive(from, &bytes) {
             return Ok(());
@@ -40,11 +40,11 @@ impl<M: Wire + Send + 'static> Receive for FromPeers<M> {
             return Ok(());
         }
         let message = M::from_wire(&bytes, FRAME_BYTES_MAX).map_err(|error| {
-            self.standing.figures.messages_malformed.inc();
+            self.status.metrics.messages_malformed.inc();
             io::Error::new(io::ErrorKind::InvalidData, error.to_string())
         })?;
-        match timeout(PATIENCE, self.inbox.room(from, bytes.len())).await {
-            Ok(Some(room)) => self.inbox.put(from, message, room),
+        match timeout(INBOX_TIMEOUT, self.inbox.reserve(from, bytes.len())).await {
+            Ok(Some(permit)) => self.inbox.put(from, message, permit),
             Ok(None) => return Err(io::Error::other("the sender has no share of the inbox")),
             Err(_) => debug!(%from, "a message was dropped: the sender's share is full"),
         }
@@ -52,7 +52,7 @@ impl<M: Wire + Send + 'static> Receive for FromPeers<M> {
     }
 
     fn link(&self, peer: ReplicaId, up: bool) {
-        self.standing.reach.link(peer, up);
+        self.status.reachability.link(peer, up);
         self.inbox.notify(Notice::Link { peer, up });
     }
 }
@@ -62,27 +62,27 @@ mod tests {
     use super::*;
     use crate::{
         inbox::Round,
-        status::{evidence::Evidence, reach::Reach},
+        status::{evidence::Evidence, reachability::Reachability},
     };
     use quorate_types::{Committee, FaultModel, Slot};
     use std::path::Path;
 
     #[tokio::test]
-    async fn what_is_no_message_ends_the_link_and_is_counted() {
+    async fn a_malformed_frame_closes_the_link_and_is_counted() {
         let inbox = Arc::new(Inbox::<Slot>::new(2, 1));
         let evidence = Evidence::open(Path::new("/nonexistent"));
         let (me, committee) = (ReplicaId(0), Committee::new(4, FaultModel::Bft).unwrap());
-        let reach = Reach::new(me, committee);
-        let standing = Arc::new(NodeStatus::new(Arc::default(), evidence, None, reach));
-        let peers = FromPeers {
+        let reach = Reachability::new(me, committee);
+        let status = Arc::new(NodeStatus::new(Arc::default(), evidence, None, reach));
+        let peers = Dispatcher {
             inbox: Arc::clone(&inbox),
-            standing: Arc::clone(&standing),
-            carrier: Carrier::new(crate::peers::carrier::Parts {
+            status: Arc::clone(&status),
+            carrier: BodyCarrier::new(crate::peers::carrier::CarrierParts {
                 me,
                 committee,
                 outlines: true,
                 inbox: Arc::clone(&inbox),
-                malformed: standing.figures.messages_malformed.clone(),
+                malformed: status.metrics.messages_malformed.clone(),
                 is_forward: |_| false,
                 is_transfer: |_| false,
             }),
@@ -94,15 +94,15 @@ mod tests {
         let malformed =
             [&wire[..wire.len() - 1], &longer, b"GET / HTTP/1.1\r\n\r\n", b"quorate-body/1 x"];
         for bytes in malformed {
-            let taken = peers.receive(ReplicaId(1), Bytes::copy_from_slice(bytes)).await;
-            assert!(taken.is_err(), "{bytes:?}");
+            let received = peers.receive(ReplicaId(1), Bytes::copy_from_slice(bytes)).await;
+            assert!(received.is_err(), "{bytes:?}");
         }
-        assert_eq!(standing.figures.messages_malformed.get(), malformed.len() as u64);
+        assert_eq!(status.metrics.messages_malformed.get(), malformed.len() as u64);
         peers.receive(ReplicaId(1), wire.clone().into()).await.unwrap();
         assert!(peers.receive(ReplicaId(2), wire.into()).await.is_err(), "a stranger has no room");
         let mut round = Round::default();
         inbox.take(None, &mut round);
-        let taken: Vec<_> = round.messages.iter().map(|arrived| arrived.message).collect();
-        assert_eq!(taken, [Slot(7)], "only the message arrived");
+        let received: Vec<_> = round.messages.iter().map(|arrived| arrived.message).collect();
+        assert_eq!(received, [Slot(7)], "only the message arrived");
     }
 }

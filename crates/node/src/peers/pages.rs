@@ -23,15 +23,15 @@ use tracing::debug;
 const WAITING_MAX: usize = 32;
 
 /// Hands questions for pages to a thread of their own.
-pub(crate) struct PageSender(SyncSender<Asked>);
+pub(crate) struct PageSender(SyncSender<PageRequest>);
 
-struct Asked {
+struct PageRequest {
     to: ReplicaId,
     question: Question,
 }
 
 /// What answers them.
-pub(crate) struct Pages {
+pub(crate) struct PageReader {
     pub(crate) reader: LogReader<FileDisk>,
     pub(crate) links: Links,
     pub(crate) faults: Arc<Faults>,
@@ -41,7 +41,7 @@ pub(crate) struct Pages {
 
 impl PageSender {
     /// Starts the thread.
-    pub(crate) fn start(pages: Pages) -> io::Result<Self> {
+    pub(crate) fn start(pages: PageReader) -> io::Result<Self> {
         let (sender, receiver) = sync_channel(WAITING_MAX);
         thread::Builder::new().name("pages".into()).spawn(move || pages.run(&receiver))?;
         Ok(Self(sender))
@@ -49,19 +49,19 @@ impl PageSender {
 
     /// Has a page sent, unless too many questions wait.
     pub(crate) fn send(&self, to: ReplicaId, question: Question) {
-        if self.0.try_send(Asked { to, question }).is_err() {
+        if self.0.try_send(PageRequest { to, question }).is_err() {
             debug!(%to, "a question for a page is passed over: others wait");
         }
     }
 }
 
-impl Pages {
-    fn run(&self, questions: &Receiver<Asked>) {
-        while let Ok(Asked { to, question }) = questions.recv() {
+impl PageReader {
+    fn run(&self, requests: &Receiver<PageRequest>) {
+        while let Ok(PageRequest { to, question }) = requests.recv() {
             let item = |index| self.reader.item(index).ok().flatten();
             let path = |index, size| self.reader.path(index, size).ok().flatten();
-            let seal = |place| {
-                let Seal { size, signatures } = self.reader.seal_behind(place)?;
+            let seal = |position| {
+                let Seal { size, signatures } = self.reader.seal_behind(position)?;
                 Some((size, Signatures::from_digest(signatures)))
             };
             match answer(question, item, path, seal) {

@@ -19,28 +19,28 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 /// The first bytes of a frame with a share, which begins no message of a replica.
-const MARK: &[u8] = b"quorate-share/1 ";
+const PREFIX: &[u8] = b"quorate-share/1 ";
 
 /// What stands between mark and share: whether the sender wants that of the other.
-const ASKS: u8 = b'?';
-const GIVES: u8 = b'!';
+const REQUEST: u8 = b'?';
+const REPLY: u8 = b'!';
 
 /// How often those who have not answered are asked.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
 /// A replica's share, and those of the others that came so far.
-pub(crate) struct Shares {
+pub(crate) struct SecretShares {
     keys: PathBuf,
     own: Share,
     hashes: Vec<Digest>,
     /// By replica; `None` once the secret is there.
-    found: Mutex<Option<Vec<Option<Share>>>>,
+    collected: Mutex<Option<Vec<Option<Share>>>>,
     send: OnceLock<Sender>,
 }
 
-impl Shares {
+impl SecretShares {
     /// The replica's own share; `None` in clusters that were made without shares.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let hashes = config.members().iter().map(|member| member.share).collect::<Option<_>>()?;
@@ -56,7 +56,7 @@ impl Shares {
 
     fn read(keys: PathBuf, me: ReplicaId, hashes: Vec<Digest>) -> Result<Self, KeyError> {
         let own = Share::read(&keys)?;
-        let found = match CommonSecret::read(&keys) {
+        let collected = match CommonSecret::read(&keys) {
             Err(KeyError::Missing { .. }) => {
                 let share = |i| (i == me.position()).then(|| own.clone());
                 Some((0..hashes.len()).map(share).collect())
@@ -64,7 +64,7 @@ impl Shares {
             // One that cannot be read is not replaced: the program that needs it says why.
             Ok(_) | Err(_) => None,
         };
-        Ok(Self { keys, own, hashes, found: Mutex::new(found), send: OnceLock::new() })
+        Ok(Self { keys, own, hashes, collected: Mutex::new(collected), send: OnceLock::new() })
     }
 
     /// Asks for shares over these links until the secret is there, and answers who asks.
@@ -77,46 +77,46 @@ impl Shares {
                 return;
             }
             for link in links.states().filter(|link| link.up && missing.contains(&link.peer)) {
-                links.send(link.peer, self.frame(ASKS));
+                links.send(link.peer, self.frame(REQUEST));
             }
-            sleep(ASK_EVERY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Takes a frame that holds a share; `false` for any other.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
-        let Some([kind, bytes @ ..]) = frame.strip_prefix(MARK) else { return false };
+        let Some([kind, bytes @ ..]) = frame.strip_prefix(PREFIX) else { return false };
         let hash = self.hashes.get(from.position());
         let Some(share) = hash.and_then(|hash| Share::received(bytes, hash)) else {
             let code = "share-differs";
             warn!(%from, code, "a replica's share is not the one that its hash names");
             return true;
         };
-        if *kind == ASKS
+        if *kind == REQUEST
             && let Some(send) = self.send.get()
         {
-            send(from, self.frame(GIVES));
+            send(from, self.frame(REPLY));
         }
         self.add(from, share);
         true
     }
 
     fn frame(&self, kind: u8) -> Bytes {
-        [MARK, &[kind], self.own.bytes()].concat().into()
+        [PREFIX, &[kind], self.own.bytes()].concat().into()
     }
 
     /// Whose shares are not there yet.
     fn missing(&self) -> Vec<ReplicaId> {
-        let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        let all = (0..).map(ReplicaId).zip(found.iter().flatten());
+        let collected = self.collected.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = (0..).map(ReplicaId).zip(collected.iter().flatten());
         all.filter(|(_, share)| share.is_none()).map(|(replica, _)| replica).collect()
     }
 
     fn add(&self, from: ReplicaId, share: Share) {
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(shares) = &mut *found else { return };
-        if let Some(place) = shares.get_mut(from.position()) {
-            *place = Some(share);
+        let mut collected = self.collected.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(shares) = &mut *collected else { return };
+        if let Some(entry) = shares.get_mut(from.position()) {
+            *entry = Some(share);
         }
         if shares.iter().any(Option::is_none) {
             return;
@@ -124,7 +124,7 @@ impl Shares {
         match save_common_secret(&CommonSecret::of(shares.iter().flatten()), &self.keys) {
             Ok(()) => {
                 info!("the secret of all replicas is there");
-                *found = None;
+                *collected = None;
             }
             Err(error) => {
                 // The next answer is the next attempt.
@@ -141,7 +141,7 @@ mod tests {
     use tempfile::TempDir;
 
     /// Replicas with a folder of keys each.
-    fn replicas(n: u16) -> Vec<(TempDir, Arc<Shares>)> {
+    fn replicas(n: u16) -> Vec<(TempDir, Arc<SecretShares>)> {
         let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
         let shares = folders.iter().map(|folder| {
             let share = Share::generate().unwrap();
@@ -151,14 +151,14 @@ mod tests {
         let hashes: Vec<_> = shares.collect();
         let open = |(i, folder): (u16, TempDir)| {
             let keys = folder.path().to_owned();
-            let shares = Shares::read(keys, ReplicaId(i), hashes.clone()).unwrap();
+            let shares = SecretShares::read(keys, ReplicaId(i), hashes.clone()).unwrap();
             (folder, Arc::new(shares))
         };
         (0..n).zip(folders).map(open).collect()
     }
 
     #[test]
-    fn replicas_that_ask_each_other_come_to_the_same_secret() {
+    fn replicas_that_exchange_shares_derive_the_same_secret() {
         let replicas = replicas(3);
         for (i, (_, asked)) in replicas.iter().enumerate() {
             let all: Vec<_> = replicas.iter().map(|(_, shares)| Arc::clone(shares)).collect();
@@ -172,25 +172,25 @@ mod tests {
         let (_, last) = &replicas[2];
         assert_eq!(last.missing(), [ReplicaId(0), ReplicaId(1)]);
         for i in [0, 1] {
-            assert!(replicas[i].1.receive(ReplicaId(2), &last.frame(ASKS)));
+            assert!(replicas[i].1.receive(ReplicaId(2), &last.frame(REQUEST)));
         }
         assert!(last.missing().is_empty());
         assert_eq!(replicas[0].1.missing(), [ReplicaId(1)]);
-        assert!(replicas[1].1.receive(ReplicaId(0), &replicas[0].1.frame(ASKS)));
+        assert!(replicas[1].1.receive(ReplicaId(0), &replicas[0].1.frame(REQUEST)));
         let secrets: Vec<_> =
             replicas.iter().map(|(folder, _)| CommonSecret::read(folder.path()).unwrap()).collect();
         assert!(secrets.iter().all(|secret| *secret == secrets[0]));
     }
 
     #[test]
-    fn a_share_chosen_later_is_not_taken_and_other_frames_are_left_alone() {
+    fn a_share_chosen_later_is_refused_and_other_frames_are_ignored() {
         let replicas = replicas(2);
         let (_, shares) = &replicas[0];
         let other = Share::generate().unwrap();
-        let frame = [MARK, &[GIVES], other.bytes()].concat();
+        let frame = [PREFIX, &[REPLY], other.bytes()].concat();
         assert!(shares.receive(ReplicaId(1), &frame));
-        assert!(!shares.receive(ReplicaId(1), MARK.split_last().unwrap().1));
-        assert!(shares.receive(ReplicaId(9), &replicas[1].1.frame(GIVES)), "no member");
+        assert!(!shares.receive(ReplicaId(1), PREFIX.split_last().unwrap().1));
+        assert!(shares.receive(ReplicaId(9), &replicas[1].1.frame(REPLY)), "no member");
         assert_eq!(shares.missing(), [ReplicaId(1)]);
         assert!(!shares.receive(ReplicaId(1), b"\x01message"));
     }

@@ -8,14 +8,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 /// Files, listeners, the runtime's own, handshakes of peers, a service instance.
-const OWN: usize = 160;
+const RESERVED: usize = 160;
 
 /// What a peer takes: links both ways, one of them twice while it is dialled anew.
-const OF_A_PEER: usize = 4;
+const PER_PEER: usize = 4;
 
 /// How many connections each listener may hold open.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Shares {
+pub(crate) struct ConnectionLimits {
     pub(crate) gateway: usize,
     pub(crate) operations: usize,
 }
@@ -30,31 +30,31 @@ pub(crate) fn raise_limit() {
 }
 
 /// The connections that leave this replica of `n` descriptors enough, of those that are asked for.
-pub(crate) fn shares(n: usize, connections_max: usize) -> Shares {
+pub(crate) fn connection_limits(n: usize, connections_max: usize) -> ConnectionLimits {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
-        return Shares { gateway: connections_max, operations: connections_max };
+        return ConnectionLimits { gateway: connections_max, operations: connections_max };
     };
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let shares = shares_of(limit, n, connections_max);
-    if shares.gateway < connections_max {
+    let connection_limits = split_limit(limit, n, connections_max);
+    if connection_limits.gateway < connections_max {
         warn!(
             limit,
             connections_max,
-            clients = shares.gateway,
+            clients = connection_limits.gateway,
             code = "descriptors-few",
             "fewer clients than configured: the limit of open files is too low"
         );
     }
-    shares
+    connection_limits
 }
 
-fn shares_of(limit: usize, n: usize, connections_max: usize) -> Shares {
-    let own = OWN + OF_A_PEER * n;
+fn split_limit(limit: usize, n: usize, connections_max: usize) -> ConnectionLimits {
+    let reserved = RESERVED + PER_PEER * n;
     // Where that is nearly all, clients get a quarter: a replica that serves nobody is of no use.
-    let room = limit.saturating_sub(own).max(limit / 4);
-    let operations = (room / 8).max(1);
-    Shares {
-        gateway: connections_max.min((room - operations.min(room)).max(1)),
+    let available = limit.saturating_sub(reserved).max(limit / 4);
+    let operations = (available / 8).max(1);
+    ConnectionLimits {
+        gateway: connections_max.min((available - operations.min(available)).max(1)),
         operations: connections_max.min(operations),
     }
 }
@@ -64,10 +64,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_what_the_replica_can_spare() {
+    fn clients_get_the_descriptors_that_the_replica_can_spare() {
         let of = |limit, n| {
-            let shares = shares_of(limit, n, 8_192);
-            (shares.gateway, shares.operations)
+            let connection_limits = split_limit(limit, n, 8_192);
+            (connection_limits.gateway, connection_limits.operations)
         };
         assert_eq!(of(1 << 20, 4), (8_192, 8_192));
         assert_eq!(of(16_384, 4), (8_192, 2_026));
@@ -75,8 +75,11 @@ mod tests {
         assert_eq!(of(256, 4), (70, 10));
         assert_eq!(of(1, 4), (1, 1));
         for limit in [300, 1_024, 4_096] {
-            let shares = shares_of(limit, 13, 8_192);
-            assert!(limit - shares.gateway - shares.operations >= 212, "{limit}");
+            let connection_limits = split_limit(limit, 13, 8_192);
+            assert!(
+                limit - connection_limits.gateway - connection_limits.operations >= 212,
+                "{limit}"
+            );
         }
     }
 }

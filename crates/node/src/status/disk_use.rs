@@ -9,7 +9,7 @@ use std::{
 };
 
 /// For how long an answer is given again: a folder's files are counted one by one.
-const KEPT: Duration = Duration::from_secs(10);
+const CACHE_TIME: Duration = Duration::from_secs(10);
 
 /// More folders and files than a replica ever makes are not counted.
 const FILES_MAX: usize = 100_000;
@@ -18,7 +18,7 @@ const FILES_MAX: usize = 100_000;
 #[derive(Debug)]
 pub(crate) struct DiskUse {
     folder: PathBuf,
-    last: Mutex<Option<(Instant, DiskBytes)>>,
+    cached: Mutex<Option<(Instant, DiskBytes)>>,
 }
 
 /// Bytes of a disk.
@@ -33,21 +33,21 @@ pub(crate) struct DiskBytes {
 impl DiskUse {
     /// That of a data folder.
     pub(crate) fn of(folder: PathBuf) -> Self {
-        Self { folder, last: Mutex::default() }
+        Self { folder, cached: Mutex::default() }
     }
 
     /// The bytes as they are now, or were a moment ago. What cannot be read counts as nothing.
     pub(crate) fn bytes(&self) -> DiskBytes {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, bytes)) = *last
-            && at.elapsed() < KEPT
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((at, bytes)) = *cached
+            && at.elapsed() < CACHE_TIME
         {
             return bytes;
         }
         let disk = rustix::fs::statvfs(&self.folder);
         let free = disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let bytes = DiskBytes { used: used(&self.folder), free };
-        *last = Some((Instant::now(), bytes));
+        *cached = Some((Instant::now(), bytes));
         bytes
     }
 }

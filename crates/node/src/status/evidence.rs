@@ -50,7 +50,7 @@ impl EvidenceFile {
     /// # Errors
     /// Those of writing a file.
     pub fn acknowledge(&self) -> io::Result<()> {
-        write(&mark(&self.path), "")
+        write(&ack_path(&self.path), "")
     }
 }
 
@@ -65,7 +65,7 @@ pub fn evidence_in(data: &Path) -> io::Result<Vec<EvidenceFile>> {
     for path in files(&data.join(FOLDER)) {
         match read(&path) {
             Ok(divergent) => {
-                let acknowledged = mark(&path).exists();
+                let acknowledged = ack_path(&path).exists();
                 found.push(EvidenceFile { path, divergent, acknowledged });
             }
             Err(error) => warn!(path = %path.display(), %error, "evidence cannot be read"),
@@ -79,11 +79,11 @@ pub fn evidence_in(data: &Path) -> io::Result<Vec<EvidenceFile>> {
 pub(crate) struct Evidence {
     folder: PathBuf,
     /// By the name of its file.
-    kept: Mutex<BTreeMap<String, Kept>>,
+    items: Mutex<BTreeMap<String, Item>>,
 }
 
 #[derive(Clone, Debug)]
-struct Kept {
+struct Item {
     divergent: Divergent,
     /// Whether it outlives the process.
     saved: bool,
@@ -91,7 +91,7 @@ struct Kept {
 
 /// How much there is.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct EvidenceFigures {
+pub(crate) struct EvidenceCounts {
     /// Replicas against which there is evidence, acknowledged or not.
     pub(crate) convicted: usize,
     /// Pieces that nobody acknowledged.
@@ -105,9 +105,9 @@ impl Evidence {
     pub(crate) fn open(data: &Path) -> Self {
         let found = evidence_in(data).unwrap_or_default().into_iter().filter_map(|file| {
             let name = file.path.file_name()?.to_str()?.to_owned();
-            Some((name, Kept { divergent: file.divergent, saved: true }))
+            Some((name, Item { divergent: file.divergent, saved: true }))
         });
-        Self { folder: data.join(FOLDER), kept: Mutex::new(found.collect()) }
+        Self { folder: data.join(FOLDER), items: Mutex::new(found.collect()) }
     }
 
     /// Keeps an accusation that convinces others, unless one of its kind is news already. What came
@@ -118,14 +118,14 @@ impl Evidence {
             return;
         }
         let stem = format!("r{replica}-{charge}", replica = replica.0);
-        let number = |nth: usize| match nth {
+        let file_name = |nth: usize| match nth {
             1 => format!("{stem}.json"),
             nth => format!("{stem}.{nth}.json"),
         };
-        let mut kept = self.lock();
-        let before = (1..).take_while(|nth| kept.contains_key(&number(*nth))).count();
-        let is_news = |nth: usize| !self.is_acknowledged(&number(nth));
-        if kept.len() >= FILES_MAX || (before > 0 && is_news(before)) {
+        let mut items = self.lock();
+        let before = (1..).take_while(|nth| items.contains_key(&file_name(*nth))).count();
+        let is_unacknowledged = |nth: usize| !self.is_acknowledged(&file_name(nth));
+        if items.len() >= FILES_MAX || (before > 0 && is_unacknowledged(before)) {
             return;
         }
         let messages: Vec<_> = evidence.iter().map(|bytes| STANDARD.encode(bytes)).collect();
@@ -133,43 +133,43 @@ impl Evidence {
         let divergent = Divergent { id: replica.0, evidence };
         // The same again proves no further deed.
         if (1..=before)
-            .any(|nth| kept.get(&number(nth)).is_some_and(|it| it.divergent == divergent))
+            .any(|nth| items.get(&file_name(nth)).is_some_and(|it| it.divergent == divergent))
         {
             return;
         }
-        let name = number(before + 1);
+        let name = file_name(before + 1);
         let written = self.write(&name, &divergent);
         if let Err(error) = &written {
             warn!(name, %error, "evidence could not be written; it is kept until the process ends");
         }
-        kept.insert(name, Kept { divergent, saved: written.is_ok() });
+        items.insert(name, Item { divergent, saved: written.is_ok() });
     }
 
     /// What nobody acknowledged, and what somebody did.
     pub(crate) fn all(&self) -> (Vec<Divergent>, Vec<Divergent>) {
-        let kept = self.lock();
-        let (known, news): (Vec<_>, Vec<_>) =
-            kept.iter().partition(|(name, _)| self.is_acknowledged(name));
-        let divergent = |kept: Vec<(&String, &Kept)>| {
-            kept.into_iter().map(|(_, kept)| kept.divergent.clone()).collect()
+        let items = self.lock();
+        let (acknowledged, unacknowledged): (Vec<_>, Vec<_>) =
+            items.iter().partition(|(name, _)| self.is_acknowledged(name));
+        let divergent = |items: Vec<(&String, &Item)>| {
+            items.into_iter().map(|(_, items)| items.divergent.clone()).collect()
         };
-        (divergent(news), divergent(known))
+        (divergent(unacknowledged), divergent(acknowledged))
     }
 
     /// How much there is.
-    pub(crate) fn figures(&self) -> EvidenceFigures {
-        let kept = self.lock();
-        let convicted: BTreeSet<u16> = kept.values().map(|kept| kept.divergent.id).collect();
-        EvidenceFigures {
+    pub(crate) fn counts(&self) -> EvidenceCounts {
+        let items = self.lock();
+        let convicted: BTreeSet<u16> = items.values().map(|items| items.divergent.id).collect();
+        EvidenceCounts {
             convicted: convicted.len(),
-            unacknowledged: kept.keys().filter(|name| !self.is_acknowledged(name)).count(),
-            unsaved: kept.values().filter(|kept| !kept.saved).count(),
+            unacknowledged: items.keys().filter(|name| !self.is_acknowledged(name)).count(),
+            unsaved: items.values().filter(|items| !items.saved).count(),
         }
     }
 
     /// Asked of the disk each time: the operator's command is another process.
     fn is_acknowledged(&self, name: &str) -> bool {
-        mark(&self.folder.join(name)).exists()
+        ack_path(&self.folder.join(name)).exists()
     }
 
     fn write(&self, name: &str, divergent: &Divergent) -> io::Result<()> {
@@ -177,8 +177,8 @@ impl Evidence {
         write(&self.folder.join(name), serde_json::to_vec_pretty(divergent)?)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Kept>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Item>> {
+        self.items.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -187,7 +187,7 @@ fn charge(divergent: &Divergent) -> &str {
 }
 
 /// The file that says that a piece of evidence was acknowledged.
-fn mark(path: &Path) -> PathBuf {
+fn ack_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(".ack");
     name.into()
@@ -236,38 +236,38 @@ mod tests {
     }
 
     #[test]
-    fn what_is_acknowledged_stays_on_record_and_a_further_deed_is_news() {
+    fn acknowledged_evidence_is_kept_and_a_further_offence_is_reported() {
         let folder = tempfile::tempdir().unwrap();
         let evidence = Evidence::open(folder.path());
         evidence.keep(&accusation(2, "wrong-result", &[b"first"]));
         evidence_in(folder.path()).unwrap()[0].acknowledge().unwrap();
-        let (news, known) = evidence.all();
-        assert_eq!((news.len(), known.len()), (0, 1));
+        let (unacknowledged, acknowledged) = evidence.all();
+        assert_eq!((unacknowledged.len(), acknowledged.len()), (0, 1));
         evidence.keep(&accusation(2, "wrong-result", &[b"first"]));
         assert_eq!(evidence.all().0.len(), 0, "the same again is no news");
         evidence.keep(&accusation(2, "wrong-result", &[b"second"]));
         evidence.keep(&accusation(2, "wrong-result", &[b"third"]));
-        let (news, known) = Evidence::open(folder.path()).all();
+        let (unacknowledged, acknowledged) = Evidence::open(folder.path()).all();
         assert_eq!(
-            news.iter().map(|it| &it.evidence["messages"][0]).collect::<Vec<_>>(),
+            unacknowledged.iter().map(|it| &it.evidence["messages"][0]).collect::<Vec<_>>(),
             [&STANDARD.encode("second")]
         );
-        assert_eq!(known.len(), 1);
-        let figures = EvidenceFigures { convicted: 1, unacknowledged: 1, unsaved: 0 };
-        assert_eq!(evidence.figures(), figures);
+        assert_eq!(acknowledged.len(), 1);
+        let counts = EvidenceCounts { convicted: 1, unacknowledged: 1, unsaved: 0 };
+        assert_eq!(evidence.counts(), counts);
     }
 
     #[test]
-    fn what_cannot_be_written_is_counted() {
+    fn evidence_that_cannot_be_written_is_counted() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(FOLDER), "no folder").unwrap();
         let evidence = Evidence::open(folder.path());
         evidence.keep(&accusation(2, "wrong-result", &[b"first"]));
-        assert_eq!((evidence.all().0.len(), evidence.figures().unsaved), (1, 1));
+        assert_eq!((evidence.all().0.len(), evidence.counts().unsaved), (1, 1));
     }
 
     #[test]
-    fn what_is_no_evidence_is_passed_over() {
+    fn files_that_are_not_evidence_are_skipped() {
         let folder = tempfile::tempdir().unwrap();
         Evidence::open(folder.path()).keep(&accusation(2, "wrong-result", &[b"first"]));
         let inside = folder.path().join(FOLDER);

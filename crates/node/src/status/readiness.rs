@@ -24,7 +24,7 @@ pub(crate) struct Readiness {
     /// Whether it was behind, or could not vote, since it was ready last.
     was_behind: bool,
     /// Since when it works, where it is not ready; since when it does not, where it is.
-    turned: Option<Instant>,
+    changed_at: Option<Instant>,
 }
 
 impl Readiness {
@@ -36,18 +36,18 @@ impl Readiness {
             self.was_behind = true;
         }
         if works == self.ready && status.votes {
-            self.turned = None;
+            self.changed_at = None;
             return;
         }
-        let since = *self.turned.get_or_insert(now);
-        let patience = match (self.ready, self.was_behind) {
+        let since = *self.changed_at.get_or_insert(now);
+        let delay = match (self.ready, self.was_behind) {
             (true, _) if !status.votes => Duration::ZERO,
             (true, _) => TROUBLE_MAX,
             (false, true) => KEPT_UP_MIN,
             (false, false) => Duration::ZERO,
         };
-        if now.saturating_duration_since(since) >= patience && (works || self.ready) {
-            *self = Self { ready: works, was_behind: false, turned: None };
+        if now.saturating_duration_since(since) >= delay && (works || self.ready) {
+            *self = Self { ready: works, was_behind: false, changed_at: None };
         }
     }
 
@@ -81,29 +81,29 @@ mod tests {
     }
 
     /// Tells, every 100 ms, whether it is ready.
-    fn told(story: &[(ReplicaStatus, bool, usize)]) -> Vec<bool> {
+    fn simulate(steps: &[(ReplicaStatus, bool, usize)]) -> Vec<bool> {
         let (mut readiness, mut now) = (Readiness::default(), Instant::now());
-        let mut told = Vec::new();
-        for (status, works, times) in story {
+        let mut samples = Vec::new();
+        for (status, works, times) in steps {
             for _ in 0..*times {
                 readiness.update(status, *works, now);
-                told.push(readiness.is_ready());
+                samples.push(readiness.is_ready());
                 now += Duration::from_millis(100);
             }
         }
-        told
+        samples
     }
 
     #[test]
-    fn a_new_cluster_is_ready_as_soon_as_its_replicas_heard_of_each_other() {
-        let told = told(&[(status(None), true, 3), (status(Some(0)), true, 1)]);
-        assert_eq!(told, [false, false, false, true]);
+    fn a_new_cluster_is_ready_as_soon_as_its_replicas_exchange_progress() {
+        let samples = simulate(&[(status(None), true, 3), (status(Some(0)), true, 1)]);
+        assert_eq!(samples, [false, false, false, true]);
     }
 
     #[test]
-    fn a_replica_that_was_away_is_ready_once_when_it_has_caught_up() {
+    fn a_replica_that_was_down_becomes_ready_once_after_it_catches_up() {
         let syncing = ReplicaStatus { syncing: true, ..status(Some(300)) };
-        let told = told(&[
+        let samples = simulate(&[
             (status(None), true, 2),
             (status(Some(500)), true, 5),
             (syncing, false, 5),
@@ -112,18 +112,20 @@ mod tests {
             (status(Some(200)), true, 4),
             (status(Some(0)), true, 40),
         ]);
-        let first = told.iter().position(|ready| *ready).unwrap();
+        let first = samples.iter().position(|ready| *ready).unwrap();
         assert!((30..34).contains(&first), "{first}");
-        assert!(told[first..].iter().all(|ready| *ready));
+        assert!(samples[first..].iter().all(|ready| *ready));
     }
 
     #[test]
-    fn a_view_change_does_not_flap_and_an_end_of_work_shows() {
-        let well = (status(Some(0)), true, 1);
+    fn readiness_survives_a_view_change_but_not_a_long_failure() {
+        let healthy = (status(Some(0)), true, 1);
         let view_change = (status(Some(0)), false, 20);
-        assert!(told(&[well.clone(), view_change, well.clone()]).iter().all(|ready| *ready));
-        assert_eq!(told(&[well.clone(), (status(Some(0)), false, 40)]).last(), Some(&false));
+        assert!(
+            simulate(&[healthy.clone(), view_change, healthy.clone()]).iter().all(|ready| *ready)
+        );
+        assert_eq!(simulate(&[healthy.clone(), (status(Some(0)), false, 40)]).last(), Some(&false));
         let lost = ReplicaStatus { votes: false, ..status(Some(0)) };
-        assert_eq!(told(&[well, (lost, false, 1)]), [true, false]);
+        assert_eq!(simulate(&[healthy, (lost, false, 1)]), [true, false]);
     }
 }

@@ -28,10 +28,10 @@ use quorate_types::{Index, LogItem, Slot, StableCertificate, UnixMillis};
 use std::{fs, io, path::Path};
 
 /// Items that are read before they are written.
-const BATCH: usize = 64;
+const BATCH_ITEMS: usize = 64;
 
 /// What a file system puts into an empty folder of its own.
-const OF_THE_SYSTEM: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Where a log and snapshots lie.
 #[derive(Clone, Debug)]
@@ -178,18 +178,21 @@ fn copy_log<S: Disk, T: Disk>(
     }
     let mut items = reader.items(Index(0))?;
     let mut next = reader.certificate_from(Slot(0))?;
-    let mut batch: Vec<LogItem> = Vec::with_capacity(BATCH);
-    let begins = reader.pruned() == 0;
-    let mut opened = Opened { signatures: begins.then_some(Signatures::NONE), waits: None };
+    let mut batch: Vec<LogItem> = Vec::with_capacity(BATCH_ITEMS);
+    let is_complete = reader.pruned() == 0;
+    let mut chain =
+        SignatureChain { signatures: is_complete.then_some(Signatures::NONE), open_slot: None };
     let seal = |index: Index| {
         let seal = reader.seal_up_to(index.0).filter(|seal| seal.size == index.0)?;
         Some(Signatures::from_digest(seal.signatures))
     };
     while log.size() < newest.head.size {
         let left = newest.head.size - log.size();
-        for item in items.by_ref().take(BATCH.min(usize::try_from(left).unwrap_or(BATCH))) {
+        for item in
+            items.by_ref().take(BATCH_ITEMS.min(usize::try_from(left).unwrap_or(BATCH_ITEMS)))
+        {
             let item = item?;
-            opened.take(&item, seal)?;
+            chain.add(&item, seal)?;
             batch.push(item);
         }
         if batch.is_empty() {
@@ -202,7 +205,7 @@ fn copy_log<S: Disk, T: Disk>(
             next = reader.certificate_from(certificate.slot().next())?;
         }
     }
-    opened.end()?;
+    chain.finish()?;
     let mut size = 0;
     while let Some(seal) = reader.seal_behind(size).filter(|seal| seal.size <= log.size()) {
         log.put_seal(seal)?;
@@ -217,16 +220,16 @@ fn copy_log<S: Disk, T: Disk>(
 
 /// The clients' signatures so far, which no exchange covers: each slot's opening leads by them to
 /// the state that its entries state. Peers would take wrong ones for a lie of this replica.
-struct Opened {
+struct SignatureChain {
     /// `None` behind exchanges that were pruned, until the next seal.
     signatures: Option<Signatures>,
     /// The slot whose opening is still to come, by its time: entries of one slot share it.
-    waits: Option<UnixMillis>,
+    open_slot: Option<UnixMillis>,
 }
 
-impl Opened {
+impl SignatureChain {
     /// Takes the next item; `seal` tells the signatures before an entry, where they are known.
-    fn take(
+    fn add(
         &mut self,
         item: &LogItem,
         seal: impl Fn(Index) -> Option<Signatures>,
@@ -234,7 +237,7 @@ impl Opened {
         let entry = Entry::parse(&item.entry)
             .map_err(|error| BackupError::NotCertified(format!("an entry: {error}")))?;
         if lacks_exchange(item) {
-            *self = Self { signatures: None, waits: None };
+            *self = Self { signatures: None, open_slot: None };
             return Ok(());
         }
         self.signatures = self.signatures.or_else(|| seal(entry.index));
@@ -243,7 +246,7 @@ impl Opened {
             let index = entry.index;
             Err(BackupError::NotCertified(format!("entry {index}: {what}")))
         };
-        if self.waits.is_some_and(|time| time != entry.time) {
+        if self.open_slot.is_some_and(|time| time != entry.time) {
             return wrong("the slot before it has no opening");
         }
         let signature = item.exchange.as_ref().and_then(|it| it.request.signature.as_ref());
@@ -252,18 +255,18 @@ impl Opened {
         }
         let Some(opening) = item.opening else {
             // Genesis answers nobody and is no slot's.
-            self.waits = (entry.index > Index(0)).then_some(entry.time);
+            self.open_slot = (entry.index > Index(0)).then_some(entry.time);
             return Ok(());
         };
-        self.waits = None;
+        self.open_slot = None;
         if state_digest(&record_of(&entry, &opening, *signatures)) != entry.state {
             return wrong("the clients' signatures and the opening are not those of its state");
         }
         Ok(())
     }
 
-    fn end(&self) -> Result<(), BackupError> {
-        match self.waits {
+    fn finish(&self) -> Result<(), BackupError> {
+        match self.open_slot {
             None => Ok(()),
             Some(_) => Err(BackupError::NotCertified("the last slot has no opening".to_owned())),
         }
@@ -307,7 +310,7 @@ pub fn check_empty(folder: &Path) -> Result<(), BackupError> {
     };
     for entry in entries {
         let entry = entry.map_err(unreadable)?;
-        if entry.file_name() != OF_THE_SYSTEM && entry.file_name() != *Staging::name(RESTORE) {
+        if entry.file_name() != LOST_AND_FOUND && entry.file_name() != *Staging::name(RESTORE) {
             return Err(BackupError::Exists(entry.path().display().to_string()));
         }
     }
@@ -366,36 +369,36 @@ mod tests {
     }
 
     fn check(items: &[LogItem]) -> Result<(), BackupError> {
-        let mut opened = Opened { signatures: Some(Signatures::NONE), waits: None };
-        items.iter().try_for_each(|item| opened.take(item, |_| None))?;
-        opened.end()
+        let mut chain = SignatureChain { signatures: Some(Signatures::NONE), open_slot: None };
+        items.iter().try_for_each(|item| chain.add(item, |_| None))?;
+        chain.finish()
     }
 
     #[test]
     fn signatures_that_do_not_lead_to_the_certified_state_are_refused() {
         let mut signatures = Signatures::NONE;
-        let sound = [slot(&mut signatures, 1), slot(&mut signatures, 2)];
-        assert!(check(&sound).is_ok());
-        for place in 0..2 {
-            let mut unsigned = sound.clone();
-            let exchange = unsigned[place].exchange.as_mut().unwrap();
+        let valid = [slot(&mut signatures, 1), slot(&mut signatures, 2)];
+        assert!(check(&valid).is_ok());
+        for position in 0..2 {
+            let mut unsigned = valid.clone();
+            let exchange = unsigned[position].exchange.as_mut().unwrap();
             Arc::make_mut(&mut exchange.request).signature = None;
-            assert_eq!(check(&unsigned).unwrap_err().code(), "backup-not-certified", "{place}");
-            let mut closed = sound.clone();
-            closed[place].opening = None;
-            assert!(check(&closed).unwrap_err().is_damage(), "{place}");
-            let mut other = sound.clone();
-            other[place].opening.as_mut().unwrap().table = Digest([2; 32]);
-            assert!(check(&other).unwrap_err().is_damage(), "{place}");
+            assert_eq!(check(&unsigned).unwrap_err().code(), "backup-not-certified", "{position}");
+            let mut closed = valid.clone();
+            closed[position].opening = None;
+            assert!(check(&closed).unwrap_err().is_damage(), "{position}");
+            let mut other = valid.clone();
+            other[position].opening.as_mut().unwrap().table = Digest([2; 32]);
+            assert!(check(&other).unwrap_err().is_damage(), "{position}");
         }
     }
 
     #[test]
-    fn a_folder_is_empty_where_only_the_system_put_something() {
+    fn a_folder_with_only_lost_and_found_counts_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("data");
         assert!(check_empty(&folder).is_ok(), "it need not be there");
-        fs::create_dir_all(folder.join(OF_THE_SYSTEM)).unwrap();
+        fs::create_dir_all(folder.join(LOST_AND_FOUND)).unwrap();
         assert!(check_empty(&folder).is_ok());
         fs::create_dir(folder.join("wal")).unwrap();
         assert_eq!(check_empty(&folder).unwrap_err().code(), "restore-exists");

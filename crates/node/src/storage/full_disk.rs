@@ -16,40 +16,40 @@ use tracing::{info, warn};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// An error that may be one of a disk without room.
-pub(crate) trait DiskTrouble {
+pub(crate) trait DiskFailure {
     /// The disk's own error, if that is all there is to it.
-    fn of_disk(&self) -> Option<&DiskError>;
+    fn disk_error(&self) -> Option<&DiskError>;
 
     /// The disk's error, if what was asked may be asked again.
-    fn no_room(&self) -> Option<&DiskError> {
-        self.of_disk().filter(|error| error.is_passing())
+    fn transient(&self) -> Option<&DiskError> {
+        self.disk_error().filter(|error| error.is_passing())
     }
 }
 
-impl DiskTrouble for WalError {
-    fn of_disk(&self) -> Option<&DiskError> {
+impl DiskFailure for WalError {
+    fn disk_error(&self) -> Option<&DiskError> {
         if let Self::Disk(error) = self { Some(error) } else { None }
     }
 }
 
-impl DiskTrouble for LogError {
-    fn of_disk(&self) -> Option<&DiskError> {
+impl DiskFailure for LogError {
+    fn disk_error(&self) -> Option<&DiskError> {
         if let Self::Disk(error) = self { Some(error) } else { None }
     }
 }
 
 /// Tries again for as long as the disk is only full or read-only. `stuck` is 1 meanwhile.
-pub(crate) fn patiently<E: DiskTrouble>(
+pub(crate) fn retry_while_full<E: DiskFailure>(
     stuck: &AtomicU64,
     mut write: impl FnMut() -> Result<(), E>,
 ) -> Result<(), E> {
     loop {
-        let done = write();
-        let Some(full) = done.as_ref().err().and_then(DiskTrouble::no_room) else {
-            if stuck.swap(0, Relaxed) == 1 && done.is_ok() {
+        let result = write();
+        let Some(full) = result.as_ref().err().and_then(DiskFailure::transient) else {
+            if stuck.swap(0, Relaxed) == 1 && result.is_ok() {
                 info!("the disk takes writes again");
             }
-            return done;
+            return result;
         };
         if stuck.swap(1, Relaxed) == 0 {
             warn!(error = %full, code = full.code(), "nothing can be written; waiting");

@@ -16,7 +16,7 @@ impl LogWriter {
 
     /// Makes everything appended before the call durable, while other threads keep appending.
     pub(crate) fn sync(&self) -> Result<(), LogError> {
-        let _one = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let point = self.lock().sync_point();
         point.sync()
     }
@@ -29,21 +29,21 @@ impl LogWriter {
 
     /// Drops the exchanges before the newest seal within `size`, and returns that position.
     pub(crate) fn prune(&self, size: u64) -> Result<u64, LogError> {
-        let _one = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let pruning = self.lock().pruning();
         pruning.prune(size)
     }
 
     /// Frees some disk space of pruned exchanges. Returns whether more is left to free.
     pub(crate) fn free(&self) -> Result<bool, LogError> {
-        let _one = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let room = self.lock().room();
         room.free()
     }
 
     /// Truncates the log while no other thread syncs it.
     pub(crate) fn truncate(&self, size: u64) -> Result<(), LogError> {
-        let _one = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         self.lock().truncate_to(size)
     }
 

@@ -31,9 +31,9 @@ pub(crate) fn check_location(config: &Config) -> Result<(), RunError> {
     check_not_left_behind(config)?;
     let (setting, data) = (&config.file().data, config.data());
     match noted_location(config) {
-        Some(before) if before != *setting && !data.exists() => {
+        Some(previous) if previous != *setting && !data.exists() => {
             let message = format!(
-                "data = {setting:?} names no folder, and the last start had data = {before:?}; \
+                "data = {setting:?} names no folder, and the last start had data = {previous:?}; \
                  correct the setting or, if the disk was lost, create {}",
                 data.display()
             );
@@ -45,16 +45,16 @@ pub(crate) fn check_location(config: &Config) -> Result<(), RunError> {
 
 /// Refuses a `data` setting without a vote log while the folder that it named before has one.
 pub(crate) fn check_not_left_behind(config: &Config) -> Result<(), RunError> {
-    let before = noted_location(config).unwrap_or_else(|| DEFAULT_LOCATION.into());
-    let before = config.folder().join(before);
-    if has_vote_log(&config.data()) || !has_vote_log(&before) {
+    let previous = noted_location(config).unwrap_or_else(|| DEFAULT_LOCATION.into());
+    let previous = config.folder().join(previous);
+    if has_vote_log(&config.data()) || !has_vote_log(&previous) {
         return Ok(());
     }
     let message = format!(
         "data = {:?} names no data of this replica, which is in {}; correct the setting or move \
          that folder (to give it up as a lost disk, rename it)",
         config.file().data,
-        before.display()
+        previous.display()
     );
     Err(RunError::new("config-data-moved", message))
 }
@@ -179,8 +179,11 @@ mod tests {
         let cart = with(&config, |file| file.service = "cart".to_owned());
         assert_eq!(changed_settings(&cart), None);
         note_settings(&config);
-        let said = changed_settings(&cart).unwrap();
-        assert!(said.starts_with("`service` is \"cart\"") && said.contains("was \"kv\""), "{said}");
+        let message = changed_settings(&cart).unwrap();
+        assert!(
+            message.starts_with("`service` is \"cart\"") && message.contains("was \"kv\""),
+            "{message}"
+        );
         assert_eq!(changed_settings(&with(&config, |file| file.ordering.pipeline = 1)), None);
         assert_eq!(check_engine(&cart), Ok(()));
         let lanes = with(&config, |file| file.engine = "dqpbft".to_owned());

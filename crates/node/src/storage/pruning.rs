@@ -56,21 +56,21 @@ impl PruningStatus {
 
     /// Notes an obstacle, and says so once.
     fn set(&self, obstacle: Option<Obstacle>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if *known == obstacle {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if *current == obstacle {
             return;
         }
         match &obstacle {
             Some(Obstacle { code, reason }) => warn!(code, "the log is not pruned: {reason}"),
             None => info!("the log is pruned again"),
         }
-        *known = obstacle;
+        *current = obstacle;
     }
 }
 
 /// What is kept whatever `[log]` says.
 #[derive(Clone, Copy, Debug)]
-struct Needed {
+struct MinimumRetention {
     /// Entries at the log's end.
     entries: u64,
     /// Agreed time before its end.
@@ -81,8 +81,8 @@ struct Needed {
 pub(crate) struct Pruner {
     log: Arc<LogWriter>,
     reader: LogReader<FileDisk>,
-    keep: Keep,
-    needed: Needed,
+    keep: RetentionLimits,
+    needed: MinimumRetention,
     archive: Option<PathBuf>,
     writer: String,
     status: Arc<PruningStatus>,
@@ -96,12 +96,12 @@ pub(crate) struct Pruner {
 
 /// The limits.
 #[derive(Clone, Copy, Debug)]
-struct Keep {
+struct RetentionLimits {
     age: Option<Duration>,
     bytes: Option<u64>,
 }
 
-impl Keep {
+impl RetentionLimits {
     fn is_limited(self) -> bool {
         self.age.is_some() || self.bytes.is_some()
     }
@@ -125,9 +125,9 @@ impl Pruner {
             entries => (entries.unwrap_or(retries), SIGNED_KEPT),
         };
         let age_kept = table.keep_days.map(|days| Duration::from_secs(days * 24 * 60 * 60));
-        let mut keep = Keep { age: age_kept, bytes: table.keep_bytes };
+        let mut keep = RetentionLimits { age: age_kept, bytes: table.keep_bytes };
         if table.has_limit() && config.instance().is_some() && checkpoints.is_none() {
-            keep = Keep { age: None, bytes: None };
+            keep = RetentionLimits { age: None, bytes: None };
             let reason = "a fresh instance of the service executes the log from its beginning; \
                           `checkpoint_entries` spares programs that";
             status.set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
@@ -136,7 +136,7 @@ impl Pruner {
             log: Arc::clone(log),
             reader: reader.clone(),
             keep,
-            needed: Needed { entries: entries.max(lag), age },
+            needed: MinimumRetention { entries: entries.max(lag), age },
             archive: config.archive(),
             writer: config.me().to_string(),
             status,
@@ -185,13 +185,13 @@ impl Pruner {
             return Ok(true);
         }
         let pruned = self.reader.pruned();
-        if let Some(fetched) = self.fetched_without(pruned)? {
+        if let Some(fetched) = self.fetched_without_exchanges(pruned)? {
             self.log.prune(fetched)?;
             return Ok(true);
         }
         let wanted = self.wanted()?;
         if wanted <= pruned {
-            self.miss_checkpoint();
+            self.report_overdue_checkpoint();
             return Ok(false);
         }
         let (archived, wrote) = self.archive(pruned, wanted)?;
@@ -204,7 +204,7 @@ impl Pruner {
     }
 
     /// Says so where instances of the service that differ keep the log from being pruned.
-    fn miss_checkpoint(&self) {
+    fn report_overdue_checkpoint(&self) {
         let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| self.keep.is_limited()) else {
             return;
         };
@@ -234,7 +234,7 @@ impl Pruner {
     }
 
     /// Where exchanges begin, if the log's first ones came from others without theirs.
-    fn fetched_without(&self, pruned: u64) -> Result<Option<u64>, LogError> {
+    fn fetched_without_exchanges(&self, pruned: u64) -> Result<Option<u64>, LogError> {
         let lacks = |index: u64| -> Result<bool, LogError> {
             Ok(self.reader.item(Index(index))?.is_some_and(|item| lacks_exchange(&item)))
         };
@@ -265,17 +265,17 @@ impl Pruner {
         if wanted == 0 {
             return Ok(0);
         }
-        let mut most = saved.min(size.saturating_sub(self.needed.entries));
+        let mut limit = saved.min(size.saturating_sub(self.needed.entries));
         if let Some(checkpoints) = &self.checkpoints {
-            most = most.min(checkpoints.vouched());
+            limit = limit.min(checkpoints.vouched());
         }
         if !self.needed.age.is_zero()
             && let Some(newest) = size.checked_sub(1)
         {
             let end = Duration::from_millis(self.time(newest)?.0);
-            most = most.min(self.first_since(millis(end.saturating_sub(self.needed.age)))?);
+            limit = limit.min(self.first_since(millis(end.saturating_sub(self.needed.age)))?);
         }
-        let seal = reader.seal_up_to(wanted.min(most));
+        let seal = reader.seal_up_to(wanted.min(limit));
         Ok(seal.map_or(0, |seal| seal.size))
     }
 

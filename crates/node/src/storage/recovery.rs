@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tracing::{info, warn};
 
 /// The three parts of the ledger, open, and what they held.
-pub(crate) struct Opened<R> {
+pub(crate) struct OpenedLedger<R> {
     pub(crate) wal: Wal<FileDisk>,
     pub(crate) log: Log<FileDisk>,
     pub(crate) snapshots: Snapshots<FileDisk>,
@@ -25,7 +25,7 @@ pub(crate) struct Opened<R> {
 }
 
 /// Opens the data folder, repairs what a crash left, and reads what the replica starts from.
-pub(crate) fn open<R: Wire>(config: &Config) -> Result<Opened<R>, RunError> {
+pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError> {
     notes::check_location(config)?;
     let folder = DataFolder::open(config).map_err(|error| {
         RunError::new(error.code(), format!("{}: {error}", config.data().display()))
@@ -80,7 +80,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<Opened<R>, RunError> {
     };
     let (records, items) = (recovered.records.len(), recovered.items.len());
     info!(records, items, size = reader.size(), "read the disk");
-    Ok(Opened { wal: wal.wal, log, snapshots, recovered })
+    Ok(OpenedLedger { wal: wal.wal, log, snapshots, recovered })
 }
 
 /// Notes the settings while nothing depends on them yet, and compares them from then on.
@@ -179,7 +179,7 @@ mod tests {
     /// A replica that lost its disk was sent entries without their exchanges, and stopped before
     /// the snapshot came.
     #[test]
-    fn what_cannot_be_executed_again_is_cut_and_fetched_anew() {
+    fn entries_that_cannot_be_replayed_are_truncated() {
         let folder = tempfile::tempdir().unwrap();
         let plan = quorate_config::Plan::example(folder.path());
         let config = Config::load(&quorate_config::init(&plan).unwrap().configs[0]).unwrap();

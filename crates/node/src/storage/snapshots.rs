@@ -25,7 +25,7 @@ use tracing::{info, warn};
 const WAITING_MAX: usize = 1;
 
 /// How long what was appended to the log is in memory alone at most, while no snapshot is saved.
-const WRITE_BACK: Duration = Duration::from_millis(500);
+const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Hands snapshots to a thread of their own.
 pub(crate) struct SnapshotSaver(SyncSender<Arc<Snapshot>>);
@@ -39,8 +39,8 @@ impl SnapshotSaver {
         fatal: Fatal,
     ) -> io::Result<Self> {
         let (sender, receiver) = sync_channel(WAITING_MAX);
-        let saving = Saving { snapshots, log, pruner, fatal };
-        let run = move || saving.run(&receiver);
+        let worker = Worker { snapshots, log, pruner, fatal };
+        let run = move || worker.run(&receiver);
         thread::Builder::new().name("snapshots".into()).spawn(run)?;
         Ok(Self(sender))
     }
@@ -57,45 +57,47 @@ impl SnapshotSaver {
     }
 }
 
-struct Saving {
+struct Worker {
     snapshots: Snapshots<FileDisk>,
     log: Arc<LogWriter>,
     pruner: Pruner,
     fatal: Fatal,
 }
 
-impl Saving {
+impl Worker {
     fn run(mut self, receiver: &Receiver<Arc<Snapshot>>) {
         loop {
-            let done = match receiver.recv_timeout(WRITE_BACK) {
+            let result = match receiver.recv_timeout(WRITE_BACK_INTERVAL) {
                 Ok(snapshot) => self.save(&snapshot).and_then(|()| self.prune()),
                 Err(RecvTimeoutError::Timeout) => self.write_back().and_then(|()| self.prune()),
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            if let Err(Ended) = done {
+            if let Err(Halted) = result {
                 return;
             }
         }
     }
 
-    fn write_back(&self) -> Result<(), Ended> {
+    fn write_back(&self) -> Result<(), Halted> {
         match self.log.write_back() {
-            Err(error) if error.is_fatal() => Err(self.end(error.code(), error.to_string())),
+            Err(error) if error.is_fatal() => Err(self.halt(error.code(), error.to_string())),
             // A snapshot will need it, and will say what is wrong.
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    fn prune(&mut self) -> Result<(), Ended> {
-        self.pruner.step().map_err(|error| self.end(error.code(), error.to_string()))
+    fn prune(&mut self) -> Result<(), Halted> {
+        self.pruner.step().map_err(|error| self.halt(error.code(), error.to_string()))
     }
 
-    fn save(&mut self, snapshot: &Snapshot) -> Result<(), Ended> {
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), Halted> {
         let slot = snapshot.slot();
         // A snapshot says that the log below it is whole, so the log comes first.
         match self.log.sync() {
             Ok(()) => {}
-            Err(error) if error.is_fatal() => return Err(self.end(error.code(), error.to_string())),
+            Err(error) if error.is_fatal() => {
+                return Err(self.halt(error.code(), error.to_string()));
+            }
             // The one before still stands, and the write-ahead log is kept above it.
             Err(error) => {
                 warn!(%slot, %error, code = error.code(), "no snapshot was saved");
@@ -107,17 +109,19 @@ impl Saving {
                 info!(%slot, "snapshot saved");
                 self.pruner.saved(snapshot.frontier.size());
             }
-            Err(error) if error.is_fatal() => return Err(self.end(error.code(), error.to_string())),
+            Err(error) if error.is_fatal() => {
+                return Err(self.halt(error.code(), error.to_string()));
+            }
             Err(error) => warn!(%slot, %error, code = error.code(), "no snapshot was saved"),
         }
         Ok(())
     }
 
-    fn end(&self, code: &'static str, reason: String) -> Ended {
-        self.fatal.end(code, reason);
-        Ended
+    fn halt(&self, code: &'static str, reason: String) -> Halted {
+        self.fatal.halt(code, reason);
+        Halted
     }
 }
 
 /// The process ends.
-struct Ended;
+struct Halted;

@@ -26,14 +26,14 @@ pub struct Staging {
     root: PathBuf,
     new: PathBuf,
     _lock: File,
-    _made: MadeFolders,
+    _created: CreatedFolders,
 }
 
 /// Folders that were made for a staging, innermost first. They are removed if they stay empty.
 #[derive(Debug)]
-struct MadeFolders(Vec<PathBuf>);
+struct CreatedFolders(Vec<PathBuf>);
 
-impl Drop for MadeFolders {
+impl Drop for CreatedFolders {
     fn drop(&mut self) {
         let _ = self.0.iter().try_for_each(fs::remove_dir);
     }
@@ -48,7 +48,8 @@ impl Staging {
     pub fn begin(dir: &Path, label: &str) -> io::Result<Self> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
-        let made = MadeFolders(dir.ancestors().take_while(is_missing).map(Into::into).collect());
+        let created =
+            CreatedFolders(dir.ancestors().take_while(is_missing).map(Into::into).collect());
         make_folder(dir)?;
         let root = dir.join(Self::name(label));
         let lock = lock(&root)?;
@@ -60,7 +61,7 @@ impl Staging {
                 _ => fs::remove_dir_all(&ready)?,
             }
         }
-        let staging = Self { dir: dir.to_owned(), root, new, _lock: lock, _made: made };
+        let staging = Self { dir: dir.to_owned(), root, new, _lock: lock, _created: created };
         if staging.new.exists() {
             fs::remove_dir_all(&staging.new)?;
         }
@@ -119,7 +120,7 @@ fn lock(root: &Path) -> io::Result<File> {
     let busy = || io::Error::new(ErrorKind::WouldBlock, "another command is writing there");
     let is_new = match DirBuilder::new().mode(0o700).create(root) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-        made => made.is_ok(),
+        created => created.is_ok(),
     };
     let folder = File::open(root)?;
     match folder.try_lock() {
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_kill_what_was_incomplete_is_discarded_and_what_was_complete_is_published() {
+    fn after_a_kill_incomplete_output_is_discarded_and_complete_output_is_published() {
         let home = tempfile::tempdir().unwrap();
         let root = home.path().join(Staging::name("x"));
         write(&root.join("new"));

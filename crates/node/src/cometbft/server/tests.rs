@@ -1,17 +1,17 @@
 use super::{
     super::{
-        Replica,
-        abci::Nothing,
+        ReplicaHandles,
+        abci::Empty,
         last_vote::tests::record,
-        parts,
         peers::{Message, Progress},
+        server_parts,
         transaction::Transaction,
     },
     *,
 };
 use crate::{
-    inbox::{Exchanged, Inbox},
-    peers::carrier::{self, Carrier},
+    inbox::{Inbox, PeerMessage},
+    peers::carrier::{self, BodyCarrier},
 };
 use bytes::Bytes;
 use quorate_config::Config;
@@ -24,25 +24,25 @@ use tokio::{sync::mpsc, time::timeout};
 /// What CometBFT does, in as few words.
 struct Mock {
     stream: UnixStream,
-    arrived: BytesMut,
+    buffer: BytesMut,
 }
 
 impl Mock {
-    async fn ask(&mut self, asks: &[Ask]) {
+    async fn send(&mut self, requests: &[RequestKind]) {
         let mut bytes = Vec::new();
-        for ask in asks {
-            Request { ask: Some(ask.clone()) }.encode_length_delimited(&mut bytes).unwrap();
+        for request in requests {
+            Request { kind: Some(request.clone()) }.encode_length_delimited(&mut bytes).unwrap();
         }
         self.stream.write_all(&bytes).await.unwrap();
     }
 
     /// The next answer, unless there is none yet.
-    async fn hear(&mut self) -> Option<Answer> {
+    async fn receive(&mut self) -> Option<ResponseKind> {
         loop {
-            if let Some(message) = next_message(&mut self.arrived).unwrap() {
-                return Response::decode(message).unwrap().answer;
+            if let Some(message) = next_message(&mut self.buffer).unwrap() {
+                return Response::decode(message).unwrap().kind;
             }
-            let read = self.stream.read_buf(&mut self.arrived);
+            let read = self.stream.read_buf(&mut self.buffer);
             match timeout(Duration::from_millis(200), read).await {
                 Ok(read) => assert_ne!(read.unwrap(), 0, "the server hung up"),
                 Err(_) => return None,
@@ -59,10 +59,10 @@ fn the_parent_of_a_process_is_known() {
 }
 
 /// A replica's side, whose peers say nothing.
-struct Rig {
+struct Fixture {
     server: Arc<Server>,
-    carrier: Arc<Carrier<Exchanged>>,
-    said: Arc<Mutex<Vec<CometBftNotice>>>,
+    carrier: Arc<BodyCarrier<PeerMessage>>,
+    notices: Arc<Mutex<Vec<CometBftNotice>>>,
     passed: watch::Sender<Option<u64>>,
     certified: watch::Sender<u64>,
     /// Whether the log can be synced.
@@ -81,9 +81,9 @@ fn keys(config: &Config) -> ReplicaKeys {
     load().unwrap()
 }
 
-impl Rig {
+impl Fixture {
     fn new(config: &Config) -> Self {
-        let carrier = Carrier::new(carrier::Parts {
+        let carrier = BodyCarrier::new(carrier::CarrierParts {
             me: config.me(),
             committee: config.committee(),
             outlines: true,
@@ -92,12 +92,12 @@ impl Rig {
             is_forward: |_| false,
             is_transfer: |_| false,
         });
-        let (said, syncs) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(true)));
-        let (heard, can_sync) = (Arc::clone(&said), Arc::clone(&syncs));
+        let (notices, syncs) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(true)));
+        let (received, can_sync) = (Arc::clone(&notices), Arc::clone(&syncs));
         let (passed, certified) = (watch::Sender::new(None), watch::Sender::new(0));
-        let replica = Replica {
+        let replica = ReplicaHandles {
             carrier: Arc::clone(&carrier),
-            notices: Arc::new(move |notice| heard.lock().unwrap().push(notice)),
+            notices: Arc::new(move |notice| received.lock().unwrap().push(notice)),
             passed: passed.subscribe(),
             certified: certified.subscribe(),
             backlog: watch::Sender::default().subscribe(),
@@ -106,14 +106,21 @@ impl Rig {
                 false => Err(io::ErrorKind::StorageFull.into()),
             }),
         };
-        let parts = Arc::new(parts(config, &keys(config), replica).unwrap());
-        Self { server: Arc::new(Server::new(parts, None)), carrier, said, passed, certified, syncs }
+        let parts = Arc::new(server_parts(config, &keys(config), replica).unwrap());
+        Self {
+            server: Arc::new(Server::new(parts, None)),
+            carrier,
+            notices,
+            passed,
+            certified,
+            syncs,
+        }
     }
 
     /// The height that it tells a CometBFT that starts.
     async fn info(&self) -> i64 {
-        match self.server.answer(Some(Ask::Info(Nothing {})), &mut 0).await.unwrap() {
-            Answer::Info(info) => info.last_block_height,
+        match self.server.answer(Some(RequestKind::Info(Empty {})), &mut 0).await.unwrap() {
+            ResponseKind::Info(info) => info.last_block_height,
             other => panic!("{other:?}"),
         }
     }
@@ -123,10 +130,10 @@ impl Rig {
         self.passed.send_replace(Some(block));
         for peer in 1..4 {
             let progress = Message::Progress(Progress { committed: block, ..Progress::default() });
-            self.server.parts.exchange.peers(|it, now| it.hear(now, ReplicaId(peer), progress));
+            self.server.parts.exchange.peers(|it, now| it.receive(now, ReplicaId(peer), progress));
         }
-        match self.server.answer(Some(Ask::Commit(Nothing {})), &mut block).await.unwrap() {
-            Answer::Commit(committed) => committed.retain_height,
+        match self.server.answer(Some(RequestKind::Commit(Empty {})), &mut block).await.unwrap() {
+            ResponseKind::Commit(committed) => committed.retain_height,
             other => panic!("{other:?}"),
         }
     }
@@ -134,15 +141,16 @@ impl Rig {
     fn connect(&self) -> Mock {
         let (stream, other) = UnixStream::pair().unwrap();
         let server = Arc::clone(&self.server);
-        tokio::spawn(async move { server.converse(other).await });
-        Mock { stream, arrived: BytesMut::new() }
+        tokio::spawn(async move { server.serve_connection(other).await });
+        Mock { stream, buffer: BytesMut::new() }
     }
 
     /// What it proposes of this pool.
     async fn propose(&self, pool: &[Bytes]) -> Vec<Bytes> {
-        let ask = PrepareProposal { max_tx_bytes: 1 << 20, txs: pool.to_vec(), height: 5 };
-        match self.server.answer(Some(Ask::PrepareProposal(ask)), &mut 0).await.unwrap() {
-            Answer::PrepareProposal(proposal) => proposal.txs,
+        let request = PrepareProposal { max_tx_bytes: 1 << 20, txs: pool.to_vec(), height: 5 };
+        match self.server.answer(Some(RequestKind::PrepareProposal(request)), &mut 0).await.unwrap()
+        {
+            ResponseKind::PrepareProposal(proposal) => proposal.txs,
             other => panic!("{other:?}"),
         }
     }
@@ -155,16 +163,16 @@ impl Rig {
     async fn votes_at(&self, time: UnixMillis, txs: &[Bytes]) -> bool {
         let txs = [&[Transaction::Time(time).to_bytes().into()], txs].concat();
         let hash = Bytes::from_static(b"\xab\xcd");
-        let ask = Ask::ProcessProposal(ProcessProposal { txs, hash, height: 5 });
-        let answer = self.server.answer(Some(ask), &mut 0).await.unwrap();
-        answer == Answer::ProcessProposal(Judged::ACCEPT)
+        let request = RequestKind::ProcessProposal(ProcessProposal { txs, hash, height: 5 });
+        let answer = self.server.answer(Some(request), &mut 0).await.unwrap();
+        answer == ResponseKind::ProcessProposal(Decision::ACCEPT)
     }
 
     /// The batches that the replica is given of the first block.
     async fn decide(&self, txs: &[Bytes]) -> Vec<Option<Batch>> {
         let block = FinalizeBlock { height: 1, txs: txs.to_vec(), time: None };
-        self.server.answer(Some(Ask::FinalizeBlock(block)), &mut 0).await.unwrap();
-        match self.said.lock().unwrap().pop() {
+        self.server.answer(Some(RequestKind::FinalizeBlock(block)), &mut 0).await.unwrap();
+        match self.notices.lock().unwrap().pop() {
             Some(CometBftNotice::Decided(block)) => block.batches,
             other => panic!("{other:?}"),
         }
@@ -173,12 +181,12 @@ impl Rig {
 
 fn cluster() -> (TempDir, Vec<Config>) {
     let folder = tempfile::tempdir().unwrap();
-    let made = quorate_config::init(&quorate_config::Plan::example(folder.path())).unwrap();
-    (folder, made.configs.iter().map(|path| Config::load(path).unwrap()).collect())
+    let created = quorate_config::init(&quorate_config::Plan::example(folder.path())).unwrap();
+    (folder, created.configs.iter().map(|path| Config::load(path).unwrap()).collect())
 }
 
 /// A batch with a body of 2 MiB, and the transaction that a replica makes of it.
-fn large(rig: &Rig) -> (Batch, Bytes) {
+fn large(fixture: &Fixture) -> (Batch, Bytes) {
     let request = quorate_types::Request {
         method: "PUT".to_owned(),
         path: "/kv/large".to_owned(),
@@ -190,18 +198,18 @@ fn large(rig: &Rig) -> (Batch, Bytes) {
     };
     let items = vec![Item::Request(Asked { request: Arc::new(request), since: Index(0) })];
     let batch = Batch { time: UnixMillis(1), items };
-    (batch.clone(), rig.server.parts.bodies.transaction(batch).to_bytes().into())
+    (batch.clone(), fixture.server.parts.bodies.transaction(batch).to_bytes().into())
 }
 
 #[tokio::test]
 async fn a_block_names_a_large_body_which_is_on_disk_before_the_vote() {
     let (_folder, configs) = cluster();
-    let (first, other) = (Rig::new(&configs[0]), Rig::new(&configs[1]));
+    let (first, other) = (Fixture::new(&configs[0]), Fixture::new(&configs[1]));
     let (batch, tx) = large(&first);
     let block = first.propose(&[tx]).await;
     assert!(block.iter().map(Bytes::len).sum::<usize>() < 1_000);
     assert!(first.votes_for(&block).await && !other.votes_for(&block).await);
-    assert_eq!(Rig::new(&configs[0]).decide(&block).await, [Some(batch)], "after a restart");
+    assert_eq!(Fixture::new(&configs[0]).decide(&block).await, [Some(batch)], "after a restart");
 
     // Who missed it waits, until state transfer brings it past the block.
     assert!(timeout(Duration::from_millis(200), other.decide(&block)).await.is_err());
@@ -210,17 +218,17 @@ async fn a_block_names_a_large_body_which_is_on_disk_before_the_vote() {
 }
 
 #[tokio::test]
-async fn who_missed_a_body_gets_it_from_the_disk_of_one_that_voted() {
+async fn a_replica_that_missed_a_body_gets_it_from_the_disk_of_a_voter() {
     let (_folder, configs) = cluster();
-    let first = Rig::new(&configs[0]);
+    let first = Fixture::new(&configs[0]);
     let (batch, tx) = large(&first);
     let block = first.propose(&[tx]).await;
     assert!(first.votes_for(&block).await);
-    let rigs = [Rig::new(&configs[0]), Rig::new(&configs[1])];
+    let fixtures = [Fixture::new(&configs[0]), Fixture::new(&configs[1])];
     for (from, to) in [(0, 1), (1, 0)] {
         let (frames, mut link) = mpsc::unbounded_channel::<Bytes>();
-        let receiver = Arc::clone(&rigs[usize::from(to)].carrier);
-        rigs[usize::from(from)].carrier.start(Box::new(move |peer, frame| {
+        let receiver = Arc::clone(&fixtures[usize::from(to)].carrier);
+        fixtures[usize::from(from)].carrier.start(Box::new(move |peer, frame| {
             let _ = (peer == ReplicaId(to)).then(|| frames.send(frame));
         }));
         tokio::spawn(async move {
@@ -229,14 +237,14 @@ async fn who_missed_a_body_gets_it_from_the_disk_of_one_that_voted() {
             }
         });
     }
-    let decided = timeout(Duration::from_secs(60), rigs[1].decide(&block)).await;
+    let decided = timeout(Duration::from_secs(60), fixtures[1].decide(&block)).await;
     assert_eq!(decided.unwrap(), [Some(batch)]);
 }
 
 #[tokio::test]
-async fn an_outline_of_bodies_that_the_proposer_lacks_leaves_the_pool_and_is_offered_anew() {
+async fn an_outline_of_bodies_that_the_proposer_lacks_leaves_the_pool_and_is_offered_again() {
     let (_folder, configs) = cluster();
-    let (first, other) = (Rig::new(&configs[0]), Rig::new(&configs[1]));
+    let (first, other) = (Fixture::new(&configs[0]), Fixture::new(&configs[1]));
     let (_, tx) = large(&first);
     assert_eq!(large(&first).1, tx, "CometBFT knows it by its bytes");
     let block = other.propose(std::slice::from_ref(&tx)).await;
@@ -248,7 +256,7 @@ async fn an_outline_of_bodies_that_the_proposer_lacks_leaves_the_pool_and_is_off
 #[tokio::test]
 async fn after_a_proposal_with_bodies_has_failed_the_next_one_has_none() {
     let (_folder, configs) = cluster();
-    let (first, other) = (Rig::new(&configs[0]), Rig::new(&configs[1]));
+    let (first, other) = (Fixture::new(&configs[0]), Fixture::new(&configs[1]));
     let pool = [large(&first).1];
     let failed = first.propose(&pool).await;
     assert!(first.votes_for(&failed).await && !other.votes_for(&failed).await);
@@ -257,118 +265,122 @@ async fn after_a_proposal_with_bodies_has_failed_the_next_one_has_none() {
 }
 
 #[tokio::test]
-async fn no_block_names_what_others_could_not_fetch_or_what_would_stay_in_the_pool() {
+async fn oversized_bodies_get_no_vote_and_oversized_outlines_are_junk() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
+    let fixture = Fixture::new(&configs[0]);
     let outline = |parts: Vec<Vec<u8>>| {
         let parts: Vec<Bytes> = parts.into_iter().map(Bytes::from).collect();
-        let Encoded::Outline(outline) = rig.carrier.outline(&parts) else { panic!("it is large") };
+        let Encoded::Outline(outline) = fixture.carrier.outline(&parts) else {
+            panic!("it is large")
+        };
         outline
     };
     let too_long = outline(vec![vec![7; BODY_BYTES_MAX + 1]]);
     let mut block =
-        rig.propose(&[Transaction::Offered(0, too_long.clone()).to_bytes().into()]).await;
+        fixture.propose(&[Transaction::Offered(0, too_long.clone()).to_bytes().into()]).await;
     assert_eq!(block.len(), 2, "it is not vouched for");
     block.push(Transaction::Vouched(too_long).to_bytes().into());
-    assert!(!rig.votes_for(&block).await);
+    assert!(!fixture.votes_for(&block).await);
 
     let half_a_block = outline([vec![vec![7; 1 << 20]; 11], vec![vec![7; 2 << 20]]].concat());
     assert_eq!(Transaction::read(&Transaction::Offered(0, half_a_block).to_bytes()), None);
 }
 
 #[tokio::test]
-async fn a_block_stands_for_a_bounded_number_of_bytes() {
+async fn a_block_references_a_bounded_number_of_bytes() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
-    let outline = Transaction::offered(&large(&rig).1).unwrap();
+    let fixture = Fixture::new(&configs[0]);
+    let outline = Transaction::offered(&large(&fixture).1).unwrap();
     let offer = |attempt| Transaction::Offered(attempt, outline.clone()).to_bytes().into();
-    let mut block = rig.propose(&(0..100).map(offer).collect::<Vec<_>>()).await;
+    let mut block = fixture.propose(&(0..100).map(offer).collect::<Vec<_>>()).await;
     assert_eq!(block.len(), 1 + 2 * 35);
-    assert!(rig.votes_for(&block).await);
+    assert!(fixture.votes_for(&block).await);
     block.push(block[1].clone());
-    assert!(!rig.votes_for(&block).await);
+    assert!(!fixture.votes_for(&block).await);
 }
 
 #[tokio::test]
 async fn a_block_is_passed_on_at_once_and_committed_when_the_replica_has_it() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
-    let (Rig { said, passed, .. }, connect) = (&rig, || rig.connect());
+    let fixture = Fixture::new(&configs[0]);
+    let (Fixture { notices, passed, .. }, connect) = (&fixture, || fixture.connect());
     let height = |answer| match answer {
-        Some(Answer::Info(info)) => info.last_block_height,
+        Some(ResponseKind::Info(info)) => info.last_block_height,
         other => panic!("{other:?}"),
     };
 
     let mut mock = connect();
-    mock.ask(&[Ask::Info(Nothing {}), Ask::Flush(Nothing {})]).await;
-    assert_eq!(mock.hear().await, None, "the replica does not know yet how far it is");
+    mock.send(&[RequestKind::Info(Empty {}), RequestKind::Flush(Empty {})]).await;
+    assert_eq!(mock.receive().await, None, "the replica does not know yet how far it is");
     passed.send_replace(Some(0));
-    assert_eq!(height(mock.hear().await), 0);
-    assert_eq!(mock.hear().await, Some(Answer::Flush(Nothing {})));
+    assert_eq!(height(mock.receive().await), 0);
+    assert_eq!(mock.receive().await, Some(ResponseKind::Flush(Empty {})));
 
     let block = FinalizeBlock { height: 1, ..FinalizeBlock::default() };
-    mock.ask(&[Ask::FinalizeBlock(block), Ask::Commit(Nothing {})]).await;
-    assert!(matches!(mock.hear().await, Some(Answer::FinalizeBlock(_))));
-    let blocks = |said: &Mutex<Vec<CometBftNotice>>| said.lock().unwrap().len();
-    assert_eq!((mock.hear().await, blocks(said)), (None, 1));
+    mock.send(&[RequestKind::FinalizeBlock(block), RequestKind::Commit(Empty {})]).await;
+    assert!(matches!(mock.receive().await, Some(ResponseKind::FinalizeBlock(_))));
+    let blocks = |notices: &Mutex<Vec<CometBftNotice>>| notices.lock().unwrap().len();
+    assert_eq!((mock.receive().await, blocks(notices)), (None, 1));
     passed.send_replace(Some(1));
-    assert_eq!(mock.hear().await, Some(Answer::Commit(Committed::default())));
+    assert_eq!(mock.receive().await, Some(ResponseKind::Commit(CommitResponse::default())));
 
     // State transfer brought the replica far ahead. CometBFT starts again, and would refuse an
     // application that has more blocks than itself.
     passed.send_replace(Some(900));
     let mut mock = connect();
-    mock.ask(&[Ask::Info(Nothing {})]).await;
-    assert_eq!(height(mock.hear().await), 1);
+    mock.send(&[RequestKind::Info(Empty {})]).await;
+    assert_eq!(height(mock.receive().await), 1);
 }
 
 #[tokio::test]
 async fn info_names_a_block_only_after_its_commit() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
-    rig.decide(&[]).await;
-    rig.passed.send_replace(Some(1));
-    assert_eq!(rig.info().await, 0);
-    rig.commit(1).await;
-    assert_eq!(rig.info().await, 1);
+    let fixture = Fixture::new(&configs[0]);
+    fixture.decide(&[]).await;
+    fixture.passed.send_replace(Some(1));
+    assert_eq!(fixture.info().await, 0);
+    fixture.commit(1).await;
+    assert_eq!(fixture.info().await, 1);
 }
 
 #[tokio::test]
 async fn a_backdated_proposal_gets_no_vote() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
-    assert!(!rig.votes_at(UnixMillis(wall_clock().0 - 20_000), &[]).await);
-    assert!(rig.votes_at(wall_clock(), &[]).await);
-    assert!(!rig.server.accepts(&ProcessProposal::default()).await, "it states no time");
+    let fixture = Fixture::new(&configs[0]);
+    assert!(!fixture.votes_at(UnixMillis(wall_clock().0 - 20_000), &[]).await);
+    assert!(fixture.votes_at(wall_clock(), &[]).await);
+    assert!(!fixture.server.accepts(&ProcessProposal::default()).await, "it states no time");
 }
 
 #[tokio::test]
 async fn after_a_restart_a_signed_prevote_is_repeated_whatever_the_clock_says() {
     let (_folder, configs) = cluster();
-    let path = Rig::new(&configs[0]).server.parts.home.path.join("data/priv_validator_state.json");
+    let path =
+        Fixture::new(&configs[0]).server.parts.home.path.join("data/priv_validator_state.json");
     std::fs::write(&path, record(2, Some("ABCD"))).unwrap();
-    assert!(Rig::new(&configs[0]).votes_at(UnixMillis(1), &[]).await);
+    assert!(Fixture::new(&configs[0]).votes_at(UnixMillis(1), &[]).await);
 
     std::fs::write(&path, record(2, None)).unwrap();
-    let rig = Rig::new(&configs[0]);
-    assert!(!rig.votes_at(wall_clock(), &[]).await);
+    let fixture = Fixture::new(&configs[0]);
+    assert!(!fixture.votes_at(wall_clock(), &[]).await);
     std::fs::write(&path, record(3, None)).unwrap();
-    assert!(rig.votes_at(wall_clock(), &[]).await, "the next round");
+    assert!(fixture.votes_at(wall_clock(), &[]).await, "the next round");
 }
 
 #[tokio::test]
 async fn blocks_are_pruned_in_steps_and_only_below_a_durable_certificate() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
-    assert_eq!(rig.commit(50_000).await, 0, "nothing is certified");
-    rig.certified.send_replace(11_700);
-    rig.syncs.store(false, Relaxed);
-    assert_eq!(rig.commit(50_001).await, 0);
-    rig.syncs.store(true, Relaxed);
-    let heights = [rig.commit(50_002).await, rig.commit(50_003).await, rig.commit(50_004).await];
+    let fixture = Fixture::new(&configs[0]);
+    assert_eq!(fixture.commit(50_000).await, 0, "nothing is certified");
+    fixture.certified.send_replace(11_700);
+    fixture.syncs.store(false, Relaxed);
+    assert_eq!(fixture.commit(50_001).await, 0);
+    fixture.syncs.store(true, Relaxed);
+    let heights =
+        [fixture.commit(50_002).await, fixture.commit(50_003).await, fixture.commit(50_004).await];
     assert_eq!(heights, [1_000, 1_700, 0]);
 
-    let without_log = Rig::new(&configs[0]);
+    let without_log = Fixture::new(&configs[0]);
     without_log.passed.send_replace(Some(0));
     assert_eq!(without_log.info().await, 1_699);
 }
@@ -376,8 +388,8 @@ async fn blocks_are_pruned_in_steps_and_only_below_a_durable_certificate() {
 #[tokio::test]
 async fn a_proposal_that_would_remove_envelopes_from_the_pools_gets_no_vote() {
     let (_folder, configs) = cluster();
-    let rig = Rig::new(&configs[0]);
-    let (signer, domain) = (keys(&configs[1]).vote_signer(), rig.server.parts.domain.clone());
+    let fixture = Fixture::new(&configs[0]);
+    let (signer, domain) = (keys(&configs[1]).vote_signer(), fixture.server.parts.domain.clone());
     let sealer = super::super::envelope::Sealer { member: ReplicaId(1), signer, domain };
-    assert!(!rig.votes_at(wall_clock(), &[sealer.seal(0, b"batch").into()]).await);
+    assert!(!fixture.votes_at(wall_clock(), &[sealer.seal(0, b"batch").into()]).await);
 }

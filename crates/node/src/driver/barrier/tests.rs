@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-const SOON: Duration = Duration::from_secs(5);
-const NOT: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(5);
+const QUIET_PERIOD: Duration = Duration::from_millis(50);
 
 /// A disk whose syncs wait for permission, and may be told to fail.
 #[derive(Clone)]
@@ -61,14 +61,14 @@ impl Disk for SlowDisk {
 }
 
 /// Passes on what is released, and why the process would have ended.
-struct Seen {
+struct RecordingOutlet {
     released: Mutex<Sender<u32>>,
     halted: Mutex<Sender<&'static str>>,
     log_syncs: AtomicU64,
     log_broken: AtomicBool,
 }
 
-impl Outlet<u32> for Seen {
+impl Outlet<u32> for RecordingOutlet {
     fn release(&self, action: u32) {
         self.released.lock().unwrap().send(action).unwrap();
     }
@@ -83,11 +83,11 @@ impl Outlet<u32> for Seen {
     }
 }
 
-struct Bench {
+struct Fixture {
     /// Dropped first: a sync that waits for permission then goes on, so that a failing test ends.
     permit: Sender<bool>,
-    barrier: Barrier<u32, Seen>,
-    seen: Arc<Seen>,
+    barrier: Barrier<u32, RecordingOutlet>,
+    outlet: Arc<RecordingOutlet>,
     disk: SlowDisk,
     released: Receiver<u32>,
     halted: Receiver<&'static str>,
@@ -97,7 +97,7 @@ fn owner() -> Owner {
     Owner { chain: Chain::parse("0123456789abcdef").unwrap(), replica: ReplicaId(0) }
 }
 
-fn bench() -> Bench {
+fn fixture() -> Fixture {
     let (permit, permits) = channel();
     let disk = SlowDisk {
         inner: MemoryDisk::new(),
@@ -109,21 +109,21 @@ fn bench() -> Bench {
     while disk.permits.lock().unwrap().try_recv().is_ok() {}
     disk.syncs.store(0, Relaxed);
     let ((released, r), (halted, h)) = (channel(), channel());
-    let seen = Arc::new(Seen {
+    let outlet = Arc::new(RecordingOutlet {
         released: Mutex::new(released),
         halted: Mutex::new(halted),
         log_syncs: AtomicU64::new(0),
         log_broken: AtomicBool::new(false),
     });
-    let barrier = Barrier::start(wal, Arc::clone(&seen), Arc::default()).unwrap();
-    Bench { barrier, seen, disk, permit, released: r, halted: h }
+    let barrier = Barrier::start(wal, Arc::clone(&outlet), Arc::default()).unwrap();
+    Fixture { barrier, outlet, disk, permit, released: r, halted: h }
 }
 
 fn persist(slot: u64) -> Step<u32> {
     Step::Persist { slot: Some(Slot(slot)), bytes: slot.to_be_bytes().to_vec() }
 }
 
-impl Bench {
+impl Fixture {
     fn pass<const N: usize>(&self, steps: [Step<u32>; N]) {
         let mut steps = Vec::from(steps);
         self.barrier.pass(&mut steps);
@@ -131,58 +131,61 @@ impl Bench {
     }
 
     fn next(&self) -> u32 {
-        self.released.recv_timeout(SOON).expect("released in time")
+        self.released.recv_timeout(TIMEOUT).expect("released in time")
     }
 
-    fn nothing_leaves(&self) {
-        assert!(self.released.recv_timeout(NOT).is_err(), "something left before the sync");
+    fn assert_nothing_released(&self) {
+        assert!(
+            self.released.recv_timeout(QUIET_PERIOD).is_err(),
+            "something left before the sync"
+        );
     }
 }
 
 #[test]
 fn nothing_leaves_before_the_record_it_follows_is_durable() {
-    let bench = bench();
-    bench.pass([Step::Release(1), persist(1), Step::Release(2)]);
-    assert_eq!(bench.next(), 1, "what stands before the record needs no sync");
-    bench.nothing_leaves();
+    let fixture = fixture();
+    fixture.pass([Step::Release(1), persist(1), Step::Release(2)]);
+    assert_eq!(fixture.next(), 1, "what stands before the record needs no sync");
+    fixture.assert_nothing_released();
     // The driver goes on; what it hands over meanwhile keeps its place, records or not.
-    bench.pass([Step::Release(3)]);
-    bench.pass([persist(2), Step::Release(4), persist(3), Step::Release(5)]);
-    bench.nothing_leaves();
-    bench.permit.send(true).unwrap();
-    assert_eq!((bench.next(), bench.next()), (2, 3));
-    bench.nothing_leaves();
-    bench.permit.send(true).unwrap();
-    assert_eq!((bench.next(), bench.next()), (4, 5));
-    assert_eq!(bench.disk.syncs.load(Relaxed), 2, "one sync serves all that waited");
+    fixture.pass([Step::Release(3)]);
+    fixture.pass([persist(2), Step::Release(4), persist(3), Step::Release(5)]);
+    fixture.assert_nothing_released();
+    fixture.permit.send(true).unwrap();
+    assert_eq!((fixture.next(), fixture.next()), (2, 3));
+    fixture.assert_nothing_released();
+    fixture.permit.send(true).unwrap();
+    assert_eq!((fixture.next(), fixture.next()), (4, 5));
+    assert_eq!(fixture.disk.syncs.load(Relaxed), 2, "one sync serves all that waited");
 }
 
 #[test]
 fn without_records_everything_leaves_at_once() {
-    let bench = bench();
-    bench.pass([Step::Release(1), Step::Release(2)]);
-    assert_eq!(bench.released.try_iter().collect::<Vec<_>>(), [1, 2]);
-    assert_eq!(bench.disk.syncs.load(Relaxed), 0);
+    let fixture = fixture();
+    fixture.pass([Step::Release(1), Step::Release(2)]);
+    assert_eq!(fixture.released.try_iter().collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(fixture.disk.syncs.load(Relaxed), 0);
 }
 
 #[test]
 fn after_a_failed_sync_nothing_leaves_any_more_and_the_process_ends() {
-    let bench = bench();
-    bench.pass([persist(1), Step::Release(1)]);
-    bench.permit.send(false).unwrap();
-    assert_eq!(bench.halted.recv_timeout(SOON), Ok("fsync-failed"));
-    bench.pass([Step::Release(2), persist(2), Step::Release(3)]);
-    bench.nothing_leaves();
-    assert_eq!(bench.disk.syncs.load(Relaxed), 1, "a failed sync is not tried again");
+    let fixture = fixture();
+    fixture.pass([persist(1), Step::Release(1)]);
+    fixture.permit.send(false).unwrap();
+    assert_eq!(fixture.halted.recv_timeout(TIMEOUT), Ok("fsync-failed"));
+    fixture.pass([Step::Release(2), persist(2), Step::Release(3)]);
+    fixture.assert_nothing_released();
+    assert_eq!(fixture.disk.syncs.load(Relaxed), 1, "a failed sync is not tried again");
 }
 
 #[test]
-fn what_was_handed_over_is_durable_when_the_barrier_ends() {
-    let bench = bench();
-    (1..=20).for_each(|slot| bench.pass([persist(slot)]));
-    (0..40).for_each(|_| bench.permit.send(true).unwrap());
-    let disk = bench.disk.clone();
-    drop(bench.barrier);
+fn all_records_are_durable_when_the_barrier_is_dropped() {
+    let fixture = fixture();
+    (1..=20).for_each(|slot| fixture.pass([persist(slot)]));
+    (0..40).for_each(|_| fixture.permit.send(true).unwrap());
+    let disk = fixture.disk.clone();
+    drop(fixture.barrier);
     let opened = Wal::open(disk, owner()).unwrap();
     let slots: Vec<_> = opened.records.iter().map(|record| record.slot.unwrap().0).collect();
     assert_eq!(slots, (1..=20).collect::<Vec<_>>());
@@ -191,38 +194,38 @@ fn what_was_handed_over_is_durable_when_the_barrier_ends() {
 
 #[test]
 fn the_log_is_synced_before_the_write_ahead_log_forgets() {
-    let bench = bench();
-    (0..40).for_each(|_| bench.permit.send(true).unwrap());
-    bench.pass([persist(1), Step::Release(1), Step::Forget { below: Slot(2) }]);
-    bench.pass([persist(2), Step::Release(2)]);
-    assert_eq!((bench.next(), bench.next()), (1, 2));
-    assert_eq!(bench.seen.log_syncs.load(Relaxed), 1);
+    let fixture = fixture();
+    (0..40).for_each(|_| fixture.permit.send(true).unwrap());
+    fixture.pass([persist(1), Step::Release(1), Step::Forget { below: Slot(2) }]);
+    fixture.pass([persist(2), Step::Release(2)]);
+    assert_eq!((fixture.next(), fixture.next()), (1, 2));
+    assert_eq!(fixture.outlet.log_syncs.load(Relaxed), 1);
 }
 
 #[test]
 fn a_full_disk_holds_everything_back_until_there_is_room() {
-    let bench = bench();
-    (0..40).for_each(|_| bench.permit.send(true).unwrap());
-    bench.disk.inner.limit_room(Some(0));
-    bench.pass([persist(1), Step::Release(1)]);
-    bench.nothing_leaves();
-    bench.disk.inner.limit_room(None);
-    assert_eq!(bench.next(), 1);
-    assert!(bench.halted.try_recv().is_err());
+    let fixture = fixture();
+    (0..40).for_each(|_| fixture.permit.send(true).unwrap());
+    fixture.disk.inner.limit_room(Some(0));
+    fixture.pass([persist(1), Step::Release(1)]);
+    fixture.assert_nothing_released();
+    fixture.disk.inner.limit_room(None);
+    assert_eq!(fixture.next(), 1);
+    assert!(fixture.halted.try_recv().is_err());
 }
 
 #[test]
-fn a_note_holds_nothing_up_and_is_written_in_its_place() {
-    let bench = bench();
-    bench.pass([Step::Note { slot: None, bytes: b"note".to_vec() }, Step::Release(1)]);
-    assert_eq!(bench.next(), 1);
-    bench.pass([persist(1), Step::Release(2)]);
-    bench.nothing_leaves();
-    (0..8).for_each(|_| bench.permit.send(true).unwrap());
-    assert_eq!(bench.next(), 2);
-    assert_eq!(bench.disk.syncs.load(Relaxed), 1);
-    let disk = bench.disk.clone();
-    drop(bench.barrier);
+fn a_note_delays_nothing_and_is_written_in_order() {
+    let fixture = fixture();
+    fixture.pass([Step::Note { slot: None, bytes: b"note".to_vec() }, Step::Release(1)]);
+    assert_eq!(fixture.next(), 1);
+    fixture.pass([persist(1), Step::Release(2)]);
+    fixture.assert_nothing_released();
+    (0..8).for_each(|_| fixture.permit.send(true).unwrap());
+    assert_eq!(fixture.next(), 2);
+    assert_eq!(fixture.disk.syncs.load(Relaxed), 1);
+    let disk = fixture.disk.clone();
+    drop(fixture.barrier);
     let opened = Wal::open(disk, owner()).unwrap();
     let slots: Vec<_> = opened.records.iter().map(|record| record.slot).collect();
     assert_eq!(slots, [None, Some(Slot(1))]);
@@ -230,15 +233,15 @@ fn a_note_holds_nothing_up_and_is_written_in_its_place() {
 
 #[test]
 fn nothing_is_forgotten_and_nothing_leaves_when_the_log_cannot_be_synced() {
-    let bench = bench();
-    (0..40).for_each(|_| bench.permit.send(true).unwrap());
-    bench.seen.log_broken.store(true, Relaxed);
+    let fixture = fixture();
+    (0..40).for_each(|_| fixture.permit.send(true).unwrap());
+    fixture.outlet.log_broken.store(true, Relaxed);
     let forget = Step::Forget { below: Slot(2) };
-    bench.pass([persist(1), Step::Release(1), forget, Step::Release(2)]);
-    assert_eq!(bench.next(), 1);
-    bench.nothing_leaves();
-    let disk = bench.disk.clone();
-    drop(bench.barrier);
+    fixture.pass([persist(1), Step::Release(1), forget, Step::Release(2)]);
+    assert_eq!(fixture.next(), 1);
+    fixture.assert_nothing_released();
+    let disk = fixture.disk.clone();
+    drop(fixture.barrier);
     let opened = Wal::open(disk, owner()).unwrap();
     let slots: Vec<_> = opened.records.iter().map(|record| record.slot).collect();
     assert_eq!(slots, [Some(Slot(1))], "the votes can repeat what the log lost");

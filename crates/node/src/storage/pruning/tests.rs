@@ -56,18 +56,18 @@ fn certificate(size: u64) -> StableCertificate {
 }
 
 /// A replica's log of a hundred entries, a slot in ten; the first half is two days old.
-struct Place {
+struct Fixture {
     folder: tempfile::TempDir,
     pruner: Pruner,
 }
 
-impl Place {
+impl Fixture {
     fn new(table: LogTable, service: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let example = quorate_config::Plan::example(folder.path());
         let plan = quorate_config::Plan { service: service.to_owned(), ..example };
-        let made = quorate_config::init(&plan).unwrap();
-        let mut file = Config::load(&made.configs[0]).unwrap().file().clone();
+        let created = quorate_config::init(&plan).unwrap();
+        let mut file = Config::load(&created.configs[0]).unwrap().file().clone();
         file.log = table;
         file.snapshots.install_lag = 5;
         let config = Config::check(file, folder.path().to_owned()).unwrap();
@@ -104,39 +104,39 @@ fn table(keep_days: Option<u64>, keep_bytes: Option<u64>) -> LogTable {
 }
 
 #[test]
-fn what_is_too_much_or_too_old_goes_as_far_as_nobody_needs_it() {
-    let mut by_bytes = Place::new(table(None, Some(1 << 16)), "kv");
+fn exchanges_above_the_limits_are_pruned_unless_they_are_needed() {
+    let mut by_bytes = Fixture::new(table(None, Some(1 << 16)), "kv");
     assert_eq!(by_bytes.prune([20, 90]), 20, "a restart may need the older snapshot");
     assert_eq!(by_bytes.prune([90, 95]), 40, "64 KB are some sixty entries");
-    let mut by_age = Place::new(table(Some(1), None), "kv");
+    let mut by_age = Fixture::new(table(Some(1), None), "kv");
     assert_eq!(by_age.prune([90, 95]), 50);
-    let mut by_both = Place::new(table(Some(3), Some(1 << 16)), "kv");
+    let mut by_both = Fixture::new(table(Some(3), Some(1 << 16)), "kv");
     assert_eq!(by_both.prune([90, 95]), 40);
-    let mut unlimited = Place::new(table(None, None), "kv");
+    let mut unlimited = Fixture::new(table(None, None), "kv");
     assert_eq!(unlimited.prune([90, 95]), 0);
     let retries = LogTable { keep_entries: None, ..table(Some(1), Some(1 << 16)) };
-    assert_eq!(Place::new(retries, "kv").prune([90, 95]), 0, "a retry may ask for its answer");
+    assert_eq!(Fixture::new(retries, "kv").prune([90, 95]), 0, "a retry may ask for its answer");
 }
 
 #[test]
-fn nothing_goes_before_it_is_archived() {
+fn nothing_is_pruned_before_it_is_archived() {
     let archive = Some("archive".into());
-    let mut place = Place::new(LogTable { archive, ..table(Some(1), None) }, "kv");
-    let path = place.folder.path().join("archive");
+    let mut fixture = Fixture::new(LogTable { archive, ..table(Some(1), None) }, "kv");
+    let path = fixture.folder.path().join("archive");
     fs::write(&path, "no folder").unwrap();
-    assert_eq!(place.prune([90, 95]), 0);
-    let obstacle = place.pruner.status().obstacle().unwrap();
+    assert_eq!(fixture.prune([90, 95]), 0);
+    let obstacle = fixture.pruner.status().obstacle().unwrap();
     assert_eq!(obstacle.code, "archive-failed", "{obstacle:?}");
     fs::remove_file(&path).unwrap();
-    assert_eq!(place.prune([90, 95]), 50);
-    assert_eq!(place.pruner.status().obstacle(), None);
+    assert_eq!(fixture.prune([90, 95]), 50);
+    assert_eq!(fixture.pruner.status().obstacle(), None);
     let files = parts(&FileDisk::open(path).unwrap()).unwrap();
     assert_eq!(files.iter().map(|part| (part.first, part.end)).collect::<Vec<_>>(), [(0, 50)]);
 }
 
 #[test]
-fn a_log_that_fresh_instances_execute_stays_whole_and_says_why() {
-    let mut place = Place::new(table(Some(1), None), "http://127.0.0.1:900{i}");
-    assert_eq!(place.prune([90, 95]), 0);
-    assert_eq!(place.pruner.status().obstacle().unwrap().code, "log-needed");
+fn a_log_that_fresh_instances_replay_is_not_pruned_and_the_status_says_why() {
+    let mut fixture = Fixture::new(table(Some(1), None), "http://127.0.0.1:900{i}");
+    assert_eq!(fixture.prune([90, 95]), 0);
+    assert_eq!(fixture.pruner.status().obstacle().unwrap().code, "log-needed");
 }

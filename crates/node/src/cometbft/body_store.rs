@@ -7,21 +7,21 @@ use quorate_types::Wire as _;
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Mutex};
 
 /// See the module.
-pub(super) struct Shelf {
+pub(super) struct BodyStore {
     folder: PathBuf,
     /// By name, in hex.
-    files: Mutex<BTreeMap<String, File>>,
+    files: Mutex<BTreeMap<String, StoredBody>>,
     /// Held while files change. Who only looks does not wait for the disk.
     writing: Mutex<()>,
 }
 
 #[derive(Clone, Copy)]
-struct File {
+struct StoredBody {
     block: u64,
     bytes: u64,
 }
 
-impl Shelf {
+impl BodyStore {
     /// Opens the folder, and removes what a crash left half written.
     pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
         files::make_folder(&folder)?;
@@ -32,7 +32,7 @@ impl Shelf {
             if path.extension().is_some_and(|it| it == "unfinished") {
                 fs::remove_file(&path)?;
             } else if let Some((Ok(block), name)) = parts.map(|it| (it.0.parse(), it.1)) {
-                files.insert(name.to_owned(), File { block, bytes: path.metadata()?.len() });
+                files.insert(name.to_owned(), StoredBody { block, bytes: path.metadata()?.len() });
             }
         }
         Ok(Self { folder, files: Mutex::new(files), writing: Mutex::new(()) })
@@ -52,21 +52,21 @@ impl Shelf {
 
     /// Makes a body durable, at least until this block is passed.
     pub(super) fn put(&self, block: u64, body: &Body) -> io::Result<()> {
-        let (_one, name) = (locked(&self.writing), hex(&body.name()));
+        let (_writing, name) = (locked(&self.writing), hex(&body.name()));
         let path = self.path(block, &name);
         match self.block_of(&name) {
-            Some(known) if known >= block => return Ok(()),
-            Some(known) => fs::rename(self.path(known, &name), &path)?,
+            Some(stored) if stored >= block => return Ok(()),
+            Some(stored) => fs::rename(self.path(stored, &name), &path)?,
             None => files::write_new(&path, body.bytes())?,
         }
-        locked(&self.files).insert(name, File { block, bytes: body.bytes().len() as u64 });
+        locked(&self.files).insert(name, StoredBody { block, bytes: body.bytes().len() as u64 });
         files::sync_parent(&path)
     }
 
     /// A body. A file that holds another is removed, so that it is written anew; one that cannot be
     /// read just now stays.
     pub(super) fn read(&self, name: &Name) -> Option<Body> {
-        let (_one, key) = (locked(&self.writing), hex(name));
+        let (_writing, key) = (locked(&self.writing), hex(name));
         let path = self.path(self.block_of(&key)?, &key);
         match fs::read(&path).map(|bytes| Body::new(bytes.into())) {
             Ok(body) if body.name().digest() == name.digest() => return Some(body),
@@ -80,7 +80,7 @@ impl Shelf {
 
     /// Removes what only earlier blocks need. A file that stays is found at the next start.
     pub(super) fn drop_before(&self, block: u64) {
-        let _one = locked(&self.writing);
+        let _writing = locked(&self.writing);
         let mut old = locked(&self.files).clone();
         old.retain(|_, file| file.block < block);
         locked(&self.files).retain(|_, file| file.block >= block);
@@ -108,31 +108,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_stays_over_a_restart_until_its_last_block_is_passed() {
+    fn a_body_survives_a_restart_until_its_last_block_is_passed() {
         let folder = tempfile::tempdir().unwrap();
-        let open = || Shelf::open(folder.path().to_owned()).unwrap();
+        let open = || BodyStore::open(folder.path().to_owned()).unwrap();
         let [once, twice] = ["once", "twice"].map(|text| Body::new(text.into()));
         for (block, body) in [(3, &once), (3, &twice), (5, &twice), (4, &twice)] {
             open().put(block, body).unwrap();
         }
         fs::write(folder.path().join("6-ab.unfinished"), "half").unwrap();
-        let shelf = open();
-        assert_eq!(shelf.read(&once.name()).unwrap().bytes(), "once");
-        assert_eq!(shelf.bytes(), 9);
-        shelf.drop_before(5);
-        assert!(!shelf.has(&once.name()) && !shelf.has_before(5));
+        let store = open();
+        assert_eq!(store.read(&once.name()).unwrap().bytes(), "once");
+        assert_eq!(store.bytes(), 9);
+        store.drop_before(5);
+        assert!(!store.has(&once.name()) && !store.has_before(5));
         assert_eq!(open().read(&twice.name()).unwrap().bytes(), "twice");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn a_damaged_body_is_not_given_and_is_written_anew() {
+    fn a_damaged_body_is_not_returned_and_is_written_again() {
         let folder = tempfile::tempdir().unwrap();
-        let (shelf, body) = (Shelf::open(folder.path().to_owned()).unwrap(), Body::new("a".into()));
-        shelf.put(1, &body).unwrap();
-        fs::write(shelf.path(1, &hex(&body.name())), "b").unwrap();
-        assert!(shelf.read(&body.name()).is_none());
-        shelf.put(1, &body).unwrap();
-        assert_eq!(shelf.read(&body.name()).unwrap().bytes(), "a");
+        let (store, body) =
+            (BodyStore::open(folder.path().to_owned()).unwrap(), Body::new("a".into()));
+        store.put(1, &body).unwrap();
+        fs::write(store.path(1, &hex(&body.name())), "b").unwrap();
+        assert!(store.read(&body.name()).is_none());
+        store.put(1, &body).unwrap();
+        assert_eq!(store.read(&body.name()).unwrap().bytes(), "a");
     }
 }

@@ -15,12 +15,12 @@ use tokio::time::timeout;
 /// [`KeyError`].
 pub fn sign_acceptance(new: &mut NewAcceptance, keys: &Path, origin: &str) -> Result<(), KeyError> {
     let key = SecretKey::read(&keys.join(Role::Vote.file_name()), Role::Vote)?;
-    new.signature = Some(key.sign(&order(new, origin)).to_string());
+    new.signature = Some(key.sign(&operator_statement(new, origin)).to_string());
     Ok(())
 }
 
 /// The bytes by which a replica knows that its operator asks.
-fn order(new: &NewAcceptance, origin: &str) -> Vec<u8> {
+fn operator_statement(new: &NewAcceptance, origin: &str) -> Vec<u8> {
     let NewAcceptance { entry, differs, through, methods, path, signature: _ } = new;
     let domain = quorate_crypto::Domain::new(origin);
     domain.statement("quorate-new-accepted-difference/1", &(entry, differs, through, methods, path))
@@ -33,7 +33,7 @@ fn scope(new: NewAcceptance) -> Result<Scope, String> {
     scope.check().map(|()| scope)
 }
 
-fn sign(scope: Scope, config: &Config) -> Result<SignedScope, KeyError> {
+fn sign_scope(scope: Scope, config: &Config) -> Result<SignedScope, KeyError> {
     let key = SecretKey::read(&config.keys().join(Role::Cosign.file_name()), Role::Cosign)?;
     let signature = key.sign(&scope.statement(config.policy().origin_text(), config.me()));
     Ok(SignedScope { replica: config.me(), scope, signature })
@@ -50,7 +50,8 @@ impl<M: Wire + Send + 'static> Node<M> {
             let detail = "the service runs inside the replicas, so no instance replays the log";
             return Err(Refusal::new(409, "difference-no-instance", detail));
         }
-        let expected = inner.vote_signer.sign(&order(&new, config.policy().origin_text()));
+        let expected =
+            inner.vote_signer.sign(&operator_statement(&new, config.policy().origin_text()));
         if !config.file().development && new.signature != Some(expected.to_string()) {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
@@ -63,17 +64,17 @@ impl<M: Wire + Send + 'static> Node<M> {
         }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
         let scope = scope(new).map_err(malformed)?;
-        let size = inner.standing.now().certificate.map_or(0, |it| it.head.size);
+        let size = inner.status.latest().certificate.map_or(0, |it| it.head.size);
         if scope.through.0 >= size {
             return Err(malformed(format!("this replica's log has no entry {}", scope.through)));
         }
-        let signed = sign(scope, config)
+        let signed = sign_scope(scope, config)
             .map_err(|error| Refusal::new(500, error.code(), error.to_string()))?;
         let mut salt = [0; 16];
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
-        let within = config.file().limits.certify_timeout();
-        let ordered = timeout(within, self.submit(signed.into_request(Salt(salt)))).await;
+        let limit = config.file().limits.certify_timeout();
+        let ordered = timeout(limit, self.submit(signed.into_request(Salt(salt)))).await;
         let submitted = ordered.map_err(|_| {
             let detail = "the acceptance was not ordered in time; it is safe to ask again";
             Refusal::new(504, "difference-unanswered", detail)

@@ -1,6 +1,6 @@
 //! The edge of a PBFT replica: passes messages on, or breaks them as an operator asked.
 
-use crate::{driver::thread::Edge, peers::faults::Faults};
+use crate::{driver::thread::OutgoingFilter, peers::faults::Faults};
 use quorate_crypto::{Cosigner, Domain, VoteSigner};
 use quorate_gateway::Fault;
 use quorate_protocol::{
@@ -12,7 +12,7 @@ use quorate_types::{Batch, Committee, ReplicaId, UnixMillis};
 use std::sync::Arc;
 
 /// See the module.
-pub(crate) struct PbftEdge {
+pub(crate) struct FaultFilter {
     pub(crate) me: ReplicaId,
     pub(crate) committee: Committee,
     pub(crate) domain: Domain,
@@ -21,8 +21,8 @@ pub(crate) struct PbftEdge {
     pub(crate) faults: Arc<Faults>,
 }
 
-impl Edge<Pbft<Batch>> for PbftEdge {
-    fn leaving(
+impl OutgoingFilter<Pbft<Batch>> for FaultFilter {
+    fn outgoing(
         &self,
         to: To,
         message: Message<Pbft<Batch>>,
@@ -41,10 +41,10 @@ impl Edge<Pbft<Batch>> for PbftEdge {
     }
 }
 
-impl PbftEdge {
+impl FaultFilter {
     /// Tells one half this, and the other half something else.
     fn equivocate(&self, to: To, message: Pbft<Batch>, out: &mut Vec<(To, Message<Pbft<Batch>>)>) {
-        let Some(other) = self.another(&message).filter(|_| to == To::All) else {
+        let Some(other) = self.conflicting(&message).filter(|_| to == To::All) else {
             out.push((to, Message::Engine(message)));
             return;
         };
@@ -56,7 +56,7 @@ impl PbftEdge {
     }
 
     /// Something else of the same kind for the same view and slot, rightly signed.
-    fn another(&self, message: &Pbft<Batch>) -> Option<Pbft<Batch>> {
+    fn conflicting(&self, message: &Pbft<Batch>) -> Option<Pbft<Batch>> {
         let instance = message.instance;
         let sign = |header: Header, phase| {
             Vote::sign(header, phase, self.me, &self.signer, &self.domain, instance)

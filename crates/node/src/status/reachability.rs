@@ -15,14 +15,14 @@ use tokio::{
 };
 
 /// How long a quorum may be out of reach before requests are refused for it.
-const HICCUP_MAX: Duration = Duration::from_millis(800);
+const OUTAGE_GRACE: Duration = Duration::from_millis(800);
 
 /// The same right after the start, when the others may be starting, too.
-const START_MAX: Duration = Duration::from_secs(4);
+const START_GRACE: Duration = Duration::from_secs(4);
 
 /// Tracks the links that are up, and since when they make no quorum.
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct Reachability {
     me: ReplicaId,
     committee: Committee,
     links: watch::Sender<LinksUp>,
@@ -37,10 +37,10 @@ struct LinksUp {
     outage_at: Option<Instant>,
 }
 
-impl Reach {
+impl Reachability {
     /// No link is up yet.
     pub(crate) fn new(me: ReplicaId, committee: Committee) -> Self {
-        let outage_at = (committee.quorum() > 1).then(|| Instant::now() + START_MAX);
+        let outage_at = (committee.quorum() > 1).then(|| Instant::now() + START_GRACE);
         let links = LinksUp { up: BTreeSet::new(), restarted: Vec::new(), outage_at };
         Self { me, committee, links: watch::Sender::new(links) }
     }
@@ -52,7 +52,7 @@ impl Reach {
                 true => links.up.insert(peer),
                 false => links.up.remove(&peer),
             };
-            self.count(links);
+            self.update_outage(links);
         });
     }
 
@@ -62,19 +62,19 @@ impl Reach {
             let changed = links.restarted != restarted;
             if changed {
                 links.restarted = restarted;
-                self.count(links);
+                self.update_outage(links);
             }
             changed
         });
     }
 
     /// Notes whether the replicas that are reached can order anything.
-    fn count(&self, links: &mut LinksUp) {
+    fn update_outage(&self, links: &mut LinksUp) {
         let reached = links.up.len() + 1;
         let voters = reached - self.without_vote(links).len();
         links.outage_at = match voters >= self.committee.quorum() || reached == self.committee.n() {
             true => None,
-            false => links.outage_at.or_else(|| Some(Instant::now() + HICCUP_MAX)),
+            false => links.outage_at.or_else(|| Some(Instant::now() + OUTAGE_GRACE)),
         };
     }
 
@@ -105,9 +105,10 @@ impl Reach {
         let links = self.links.borrow();
         let missing = self.committee.replicas().filter(|id| *id != self.me);
         let missing: Vec<_> = missing.filter(|id| !links.up.contains(id)).collect();
-        let (there, quorum, n) = (links.up.len() + 1, self.committee.quorum(), self.committee.n());
+        let (reached, quorum, n) =
+            (links.up.len() + 1, self.committee.quorum(), self.committee.n());
         let without_vote = self.without_vote(&links);
-        if there >= quorum && !without_vote.is_empty() {
+        if reached >= quorum && !without_vote.is_empty() {
             return codes::NO_QUORUM.refusal(format!(
                 "there is no quorum: the trusted counter of {} restarted, and its new key counts \
                  only when all {n} replicas have agreed to it; r{} does not reach {}",
@@ -118,10 +119,10 @@ impl Reach {
         }
         codes::NO_QUORUM.refusal(format!(
             "r{} does not reach {}, so there is no quorum: it takes {quorum} of {n} replicas, and \
-             {there} {} here",
+             {reached} {} here",
             self.me.0,
             names(&missing),
-            if there == 1 { "is" } else { "are" },
+            if reached == 1 { "is" } else { "are" },
         ))
     }
 
@@ -166,54 +167,58 @@ mod tests {
     use super::*;
     use quorate_types::FaultModel;
 
-    fn reach() -> Reach {
-        Reach::new(ReplicaId(0), Committee::new(4, FaultModel::Bft).unwrap())
+    fn reachability() -> Reachability {
+        Reachability::new(ReplicaId(0), Committee::new(4, FaultModel::Bft).unwrap())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_outage_names_who_is_missing_and_ends_with_the_quorum() {
-        let reach = reach();
-        assert!(reach.lacks_quorum() && reach.outage().is_none(), "the others may be starting");
-        [1, 2, 3].into_iter().for_each(|peer| reach.link(ReplicaId(peer), true));
-        reach.link(ReplicaId(3), false);
-        assert!(!reach.lacks_quorum(), "one may be missing");
-        reach.link(ReplicaId(2), false);
+    async fn an_outage_names_the_missing_replicas_and_ends_with_the_quorum() {
+        let reachability = reachability();
+        assert!(
+            reachability.lacks_quorum() && reachability.outage().is_none(),
+            "the others may be starting"
+        );
+        [1, 2, 3].into_iter().for_each(|peer| reachability.link(ReplicaId(peer), true));
+        reachability.link(ReplicaId(3), false);
+        assert!(!reachability.lacks_quorum(), "one may be missing");
+        reachability.link(ReplicaId(2), false);
         let before = Instant::now();
-        reach.outage_begins().await;
+        reachability.outage_begins().await;
         assert_eq!(before.elapsed().as_secs(), 0, "within a second");
-        let refusal = reach.outage().unwrap();
+        let refusal = reachability.outage().unwrap();
         assert_eq!((refusal.status, refusal.code), (503, "no-quorum"));
         assert!(refusal.detail.contains("r0 does not reach r2 and r3,"), "{}", refusal.detail);
-        reach.link(ReplicaId(2), true);
-        reach.outage_ends().await;
-        assert!(reach.outage().is_none());
+        reachability.link(ReplicaId(2), true);
+        reachability.outage_ends().await;
+        assert!(reachability.outage().is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_restarted_counter_beside_a_missing_replica_is_an_outage_until_all_are_there() {
-        let reach = Reach::new(ReplicaId(1), Committee::new(3, FaultModel::Hybrid).unwrap());
-        reach.link(ReplicaId(0), true);
-        reach.counters_restarted(vec![ReplicaId(2)]);
-        assert!(!reach.lacks_quorum(), "r0 and r1 vote");
-        reach.counters_restarted(vec![ReplicaId(0)]);
-        reach.outage_begins().await;
-        let detail = reach.outage().unwrap().detail;
+    async fn a_restarted_counter_and_a_missing_replica_are_an_outage_until_all_are_reached() {
+        let reachability =
+            Reachability::new(ReplicaId(1), Committee::new(3, FaultModel::Hybrid).unwrap());
+        reachability.link(ReplicaId(0), true);
+        reachability.counters_restarted(vec![ReplicaId(2)]);
+        assert!(!reachability.lacks_quorum(), "r0 and r1 vote");
+        reachability.counters_restarted(vec![ReplicaId(0)]);
+        reachability.outage_begins().await;
+        let detail = reachability.outage().unwrap().detail;
         assert!(detail.contains("counter of r0 restarted"), "{detail}");
         assert!(detail.ends_with("r1 does not reach r2"), "{detail}");
-        reach.link(ReplicaId(2), true);
-        assert!(!reach.lacks_quorum(), "all three can agree to the key");
+        reachability.link(ReplicaId(2), true);
+        assert!(!reachability.lacks_quorum(), "all three can agree to the key");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_link_that_breaks_for_a_moment_is_no_outage() {
-        let reach = reach();
-        [1, 2].into_iter().for_each(|peer| reach.link(ReplicaId(peer), true));
+        let reachability = reachability();
+        [1, 2].into_iter().for_each(|peer| reachability.link(ReplicaId(peer), true));
         for _ in 0..5 {
-            reach.link(ReplicaId(2), false);
-            let hiccup = tokio::time::timeout(HICCUP_MAX / 2, reach.outage_begins());
-            assert!(hiccup.await.is_err());
-            reach.link(ReplicaId(2), true);
+            reachability.link(ReplicaId(2), false);
+            let outage = tokio::time::timeout(OUTAGE_GRACE / 2, reachability.outage_begins());
+            assert!(outage.await.is_err());
+            reachability.link(ReplicaId(2), true);
         }
-        assert!(reach.outage().is_none());
+        assert!(reachability.outage().is_none());
     }
 }

@@ -22,12 +22,12 @@ use quorate_types::{Batch, Item};
 
 /// The room in the next block.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct Capacity {
     pub(super) window: u64,
     pub(super) backlog: Backlog,
 }
 
-impl Room {
+impl Capacity {
     /// What a proposer takes from its pool. `is_valid` verifies a batch of one outcome.
     pub(super) fn select(
         self,
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
     use quorate_types::{Outcome, Slot, UnixMillis};
 
-    fn room(slots: u64) -> Room {
-        Room { window: 8, backlog: Backlog { slots, settled: Slot(20) } }
+    fn capacity(slots: u64) -> Capacity {
+        Capacity { window: 8, backlog: Backlog { slots, settled: Slot(20) } }
     }
 
     fn batch(items: Vec<Item>) -> Bytes {
@@ -94,22 +94,23 @@ mod tests {
     #[test]
     fn a_proposer_fills_one_window_and_then_takes_only_a_needed_outcome() {
         let pool = [requests(100), vec![outcome(20), outcome(21), outcome(21)]].concat();
-        assert_eq!(room(5).select(pool.clone(), |_| true), requests(3));
-        assert_eq!(room(8).select(pool, |_| true), [outcome(21)]);
-        assert_eq!(room(8).select(requests(100), |_| true), requests(0));
+        assert_eq!(capacity(5).select(pool.clone(), |_| true), requests(3));
+        assert_eq!(capacity(8).select(pool, |_| true), [outcome(21)]);
+        assert_eq!(capacity(8).select(requests(100), |_| true), requests(0));
     }
 
     #[test]
     fn forged_outcomes_do_not_keep_the_real_one_waiting() {
         let pool = [vec![outcome(u64::MAX); 256], vec![outcome(21)]].concat();
         let is_valid = |batch: &Batch| Backlog::settled_by(batch) == Slot(21);
-        assert_eq!(room(8).select(pool, is_valid), [outcome(21)]);
+        assert_eq!(capacity(8).select(pool, is_valid), [outcome(21)]);
     }
 
     #[test]
     fn a_validator_refuses_a_block_that_would_leave_no_room_for_an_outcome() {
         let time = Bytes::from(Transaction::Time(UnixMillis(1)).to_bytes());
-        let admits = |slots, txs| room(slots).admits(&[vec![time.clone()], txs].concat(), false);
+        let admits =
+            |slots, txs| capacity(slots).admits(&[vec![time.clone()], txs].concat(), false);
         assert!(admits(5, requests(7)) && !admits(5, requests(8)));
         assert!(admits(12, requests(0)) && !admits(12, requests(1)));
         assert!(admits(13, vec![outcome(21)]) && !admits(13, vec![outcome(20)]));
@@ -118,8 +119,10 @@ mod tests {
 
     #[test]
     fn a_locked_block_gets_its_votes_although_its_outcome_is_no_longer_needed() {
-        assert!(room(13).admits(&[outcome(20)], true) && !room(13).admits(&requests(2), true));
-        assert!(!room(15).admits(&requests(1), true), "the last slot is for an outcome");
+        assert!(
+            capacity(13).admits(&[outcome(20)], true) && !capacity(13).admits(&requests(2), true)
+        );
+        assert!(!capacity(15).admits(&requests(1), true), "the last slot is for an outcome");
     }
 
     #[test]
@@ -127,7 +130,7 @@ mod tests {
         let pool = [requests(100), vec![outcome(21)]].concat();
         for slots in 0..16 {
             assert!(
-                room(slots + 4).admits(&room(slots).select(pool.clone(), |_| true), false),
+                capacity(slots + 4).admits(&capacity(slots).select(pool.clone(), |_| true), false),
                 "{slots}"
             );
         }
