@@ -1,11 +1,11 @@
-//! The replica as its gateway and its operations listener see it.
+//! Serves the gateway and the operations listener.
 //!
 //! | module | job |
 //! |---|---|
-//! | `backend` | submits requests, and answers questions about status and metrics |
+//! | `backend` | submits requests, and reports status and metrics |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
-//! | `deploy` | takes in a new version of the service's program |
-//! | `accepting` | has an operator's acceptance of a replay difference ordered |
+//! | `deploy` | stores a new version of the service's program, and submits its acceptance |
+//! | `acceptance` | submits an operator's acceptance of a replay difference |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 

@@ -1,6 +1,6 @@
 //! Explains the error codes of a replica, its configuration and its instance for `quorate explain`.
 
-/// Code and explanation: what happened, and what to do about it.
+/// Each code with its explanation: what happened, and what to do about it.
 pub const EXPLANATIONS: &[(&str, &str)] = &[
     (
         "config-unreadable",

@@ -1,20 +1,20 @@
-//! This replica's trusted counter, as a process of its own.
+//! Runs this replica's trusted counter as a separate process.
 //!
-//! The replica starts it, and talks to it over the socket `counter.sock` in its data folder. It
-//! outlives a replica that is killed, and goes on for the next one: a crash costs no key. It ends
-//! when nobody was connected for [`LINGER`], when its file `counter.lock` is gone, or when it is
-//! told to. `launch` says as which user it runs.
+//! The replica starts the counter, and talks to it over the socket `counter.sock` in its data
+//! folder. The counter outlives a killed replica and serves the next one, so a crash does not
+//! change the key. It exits after [`LINGER`] without a connection, when `counter.lock` is removed,
+//! or on command. `launch` chooses its user.
 //!
 //! With `counter_socket` a service manager runs it instead, and the replica only connects. In both
-//! cases it serves its replica alone (`peer`).
+//! cases it serves only its own replica (`peer`).
 //!
-//! The key is made in the process and is written nowhere. So a counter that was started again is
-//! another one, whatever anybody copied; `quorate_protocol::hybster` says what the replicas
-//! do then. What keeps the operator of this machine from reading the process's memory is the
-//! machine: the same program can run where not even the operator can.
+//! The process generates its key and never writes it. So a restarted counter has a new key,
+//! whatever files were copied; `quorate_protocol::hybster` describes how replicas handle that. Only
+//! the machine can keep its operator from reading the process's memory. The same program can run in
+//! an environment that does.
 //!
-//! An identity is a key in a file of the counter's user. It signs nothing but the key that the
-//! process made, so that peers can tell that from one which a replica made up.
+//! An identity is a key in a file of the counter's user. It signs only the key that the process
+//! generated, so that peers can distinguish that key from one that a replica forged.
 
 mod launch;
 mod peer;
@@ -44,31 +44,31 @@ use std::{
 pub const COMMAND: &str = "counter";
 
 const SOCKET: &str = "counter.sock";
-/// The process holds it open, and ends when it is removed: with the folder, or for a successor.
+/// The process holds this file open, and exits when it is removed with the folder or replaced.
 const LOCK: &str = "counter.lock";
 
-/// For how long a counter waits for its replica.
+/// How long a counter waits for its replica.
 pub const LINGER: Duration = Duration::from_secs(600);
-/// For how long a replica waits until its counter runs, and for each answer.
+/// How long a replica waits for its counter to start, and for each reply.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A vote takes less than a tenth of this.
 const FRAME_BYTES_MAX: usize = 4_096;
 
-/// What is asked over the socket.
+/// A command from the replica to its counter.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CounterCommand {
     Key,
     Certify(Request),
-    /// Keeps the number of an order that no longer exists. The process refuses it.
+    /// Keeps the number of a command that no longer exists. The process refuses it.
     Reserved(Digest),
     End,
-    /// Endorse the key with the identity in the file of this path.
+    /// Endorse the key with the identity in the file at this path.
     Endorse(Vec<u8>),
     /// Serve the chain of this origin, unless another one was named before.
     Open(String),
 }
 
-/// What is answered.
+/// The counter's reply to a command.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CounterReply {
     Key(PublicKey),
@@ -79,8 +79,8 @@ enum CounterReply {
     Serves(String),
 }
 
-/// A path to the socket that is short enough, however deep the folder lies: by way of the open
-/// folder, which must live as long as the path is used.
+/// Returns a path to the socket that is short enough, however deep the folder is. The path is valid
+/// only while `folder` stays open.
 fn socket_in(folder: &File) -> PathBuf {
     format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into()
 }
@@ -100,7 +100,7 @@ fn write(stream: &mut UnixStream, value: &impl Wire) -> io::Result<()> {
     stream.write_all(&frame(value))
 }
 
-/// Connects to a counter. Also opens its lock, which shows that this is not a confined program.
+/// Connects to a counter. Also opens its lock, which proves that the caller is not sandboxed.
 fn connect(socket: &Path) -> io::Result<(UnixStream, File)> {
     let lock = File::open(counter_lock_beside(socket))?;
     Ok((UnixStream::connect(socket)?, lock))
@@ -119,11 +119,11 @@ fn read<T: Wire>(stream: &mut UnixStream) -> io::Result<T> {
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// The replica's end. Clones share one connection.
+/// The replica's connection to its counter. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct CounterProcess {
     stream: Arc<Mutex<UnixStream>>,
-    /// `None` where a service manager runs the counter.
+    /// `None` if a service manager runs the counter.
     socket: Option<PathBuf>,
     uid: u32,
 }
@@ -138,10 +138,10 @@ impl CounterProcess {
         }
     }
 
-    /// Connects to the counter of a data folder. If none runs, one is started, as this user.
+    /// Connects to the counter of a data folder. If none runs, starts one as `user`.
     ///
     /// # Errors
-    /// Why there is none.
+    /// The reason why no counter could be reached or started.
     pub fn open(data: &Path, origin: &str, user: Option<&str>) -> Result<Self, String> {
         let failed = |error: io::Error| format!("{}: {error}", data.display());
         let folder = File::open(data).map_err(failed)?;
@@ -162,7 +162,7 @@ impl CounterProcess {
     /// Connects to a counter that a service manager runs, and waits a while if that is not up yet.
     ///
     /// # Errors
-    /// Why there is none for this chain.
+    /// The reason why no counter serves this chain.
     pub fn connect_managed(
         socket: &Path,
         origin: &str,
@@ -188,7 +188,7 @@ impl CounterProcess {
         }
     }
 
-    /// Sends the first order of a connection.
+    /// Sends the first command of a connection.
     fn greet(
         mut stream: UnixStream,
         lock: &File,
@@ -209,16 +209,16 @@ impl CounterProcess {
         Ok((Self { stream: Arc::new(Mutex::new(stream)), socket: None, uid }, reply))
     }
 
-    /// The user as which the process runs, by the kernel's word.
+    /// Returns the user of the counter's process, as the kernel reports it.
     #[must_use]
     pub fn uid(&self) -> u32 {
         self.uid
     }
 
-    /// Has the counter endorse its key by the identity in a file; gives the identity, too.
+    /// Has the counter sign its key with the identity in a file. Also returns the public identity.
     ///
     /// # Errors
-    /// Why it cannot.
+    /// The reason why the counter cannot sign.
     pub fn endorse(&self, identity: &Path) -> Result<(PublicKey, Signature), String> {
         match self.call(&CounterCommand::Endorse(identity.as_os_str().as_bytes().to_vec())) {
             Ok(CounterReply::Endorsed(reply)) => reply,
@@ -226,7 +226,7 @@ impl CounterProcess {
         }
     }
 
-    /// Ends the process if a replica started it: for clusters that leave nothing behind.
+    /// Stops the process if a replica started it, for clusters that must leave nothing behind.
     pub fn end(&self) {
         if let Some(socket) = &self.socket
             && self.call(&CounterCommand::End).is_ok()
@@ -249,7 +249,7 @@ impl CounterProcess {
         }
     }
 
-    /// [`Backend::certify`], for who shares it.
+    /// Does the same as [`Backend::certify`], through a shared reference.
     ///
     /// # Errors
     /// [`CounterError`].
@@ -279,7 +279,7 @@ mod tests {
 
     /// Serves in a thread, and connects.
     fn start_counter(origin: &str) -> CounterProcess {
-        // Removed with the last connection's process, by the system that runs the tests.
+        // The folder must outlive this function. The system that runs the tests removes it.
         start_counter_in(&tempfile::tempdir().unwrap().keep(), origin).0
     }
 

@@ -5,8 +5,8 @@
 //! | `thread` | runs the replica |
 //! | `barrier` | holds an effect back until the records before it are durable |
 //! | `outlet` | carries out the effects that the barrier releases |
-//! | `replies` | returns each answer to the request that waits for it |
-//! | `edge` | alters outgoing messages when an operator injects a fault |
+//! | `replies` | returns each response to the request that waits for it |
+//! | `fault_filter` | alters outgoing messages when an operator injects a fault |
 
 pub(crate) mod barrier;
 pub(crate) mod fault_filter;

@@ -1,4 +1,4 @@
-//! Why a replica does not start, or why it stops.
+//! The errors that keep a replica from starting, or stop it.
 
 pub(crate) mod fatal;
 

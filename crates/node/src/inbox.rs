@@ -1,9 +1,10 @@
-//! What waits for the driver: a bounded queue for each peer, one for the gateway, one for notices.
+//! The driver's bounded queues: one for each peer, one for the gateway, and one for notices.
 //!
-//! The queues are apart so that none starves another (rule 13): a round takes a few messages of
-//! every peer, whatever one of them has poured in. A peer's share is counted in bytes; while it is
-//! full, its link is not read. The gateway's share is counted in requests; above it, a request is
-//! refused. The driver sleeps on a condition variable, and is woken only while it sleeps.
+//! The queues are separate so that none starves another (rule `cheap-checks-first`): a round takes
+//! a few messages of every peer, however many one of them has sent. Each peer has a budget in
+//! bytes, and its link is not read while that is used up. The gateway's queue is limited in
+//! requests, and refuses further ones. The driver sleeps on a condition variable, which is
+//! signalled only then.
 
 use quorate_crypto::counter::{Certified, CounterError, Request as AttestRequest};
 use quorate_protocol::{Engine, Protocol};
@@ -22,7 +23,7 @@ pub(crate) type PeerMessage = Message<<Engine as Protocol>::Message>;
 /// How many bytes of one peer may wait.
 pub(crate) const PEER_BYTES_MAX: usize = 2 * quorate_config::FRAME_BYTES_MAX;
 
-/// What a message costs at least, whatever its size: it takes memory to hold and time to handle.
+/// The minimum that a message counts for, because even a small one costs memory and time.
 const MESSAGE_BYTES_MIN: usize = 512;
 
 /// How many messages of one peer a round takes.
@@ -36,28 +37,28 @@ const ROUND_REQUESTS_MAX: usize = 1024;
 pub(crate) struct Submit {
     pub(crate) ticket: Ticket,
     pub(crate) request: Arc<Request>,
-    /// Why it is not to be ordered: then only an answer that it got before is looked up.
+    /// If set, the request is not ordered. It gets its earlier response, or else this refusal.
     pub(crate) refusal: Option<Refusal>,
 }
 
-/// What the driver is told by other threads.
+/// An event that another thread reports to the driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Notice {
     /// A link broke or came back.
     Link { peer: ReplicaId, up: bool },
     /// A gateway no longer waits.
     Abandon(Ticket),
-    /// What the own instance of the service answered to a slot's calls.
+    /// The responses of this replica's service instance to a slot's calls.
     Answered { slot: Slot, answers: Vec<Option<Response>> },
-    /// What the trusted counter says.
+    /// A result of the trusted counter.
     Attested { request: AttestRequest, answer: Result<Certified, CounterError> },
-    /// The program that orders in the engine's place said something.
+    /// A notice of CometBFT.
     CometBft(CometBftNotice),
     /// The process ends.
     Stop,
 }
 
-/// What CometBFT reports to the driver.
+/// An event that CometBFT reports to the driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum CometBftNotice {
     /// Whether CometBFT accepts batches now.
@@ -77,7 +78,7 @@ pub(crate) struct Decided {
     pub(crate) batches: Vec<Option<Batch>>,
 }
 
-/// A message with its share of the peer's bytes, which is given back when this is dropped.
+/// A peer's message. Dropping it returns its bytes to the peer's budget.
 #[derive(Debug)]
 pub(crate) struct PeerInput<M> {
     pub(crate) from: ReplicaId,
@@ -85,7 +86,7 @@ pub(crate) struct PeerInput<M> {
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
-/// What one round works on.
+/// The inputs of one round.
 #[derive(Debug)]
 pub(crate) struct Round<M> {
     pub(crate) messages: Vec<PeerInput<M>>,
@@ -99,7 +100,7 @@ impl<M> Default for Round<M> {
     }
 }
 
-/// See the module.
+/// The inputs that wait for the driver.
 pub(crate) struct Inbox<M> {
     waiting: Mutex<Queues<M>>,
     wake: Condvar,
@@ -110,13 +111,13 @@ pub(crate) struct Inbox<M> {
 struct Queues<M> {
     peers: Vec<VecDeque<PeerInput<M>>>,
     submits: VecDeque<Submit>,
-    /// Few by nature: one a change of a link, a request that was given up, or a slot's answers.
+    /// Needs no limit: each notice is a link change, an abandoned request or a slot's responses.
     notices: VecDeque<Notice>,
     asleep: bool,
 }
 
 impl<M> Inbox<M> {
-    /// An inbox for `n` replicas, in which `submits_max` requests may wait.
+    /// Creates an inbox for `n` replicas, in which `submits_max` requests may wait.
     pub(crate) fn new(n: usize, submits_max: usize) -> Self {
         let waiting = Queues {
             peers: (0..n).map(|_| VecDeque::new()).collect(),
@@ -128,9 +129,8 @@ impl<M> Inbox<M> {
         Self { waiting: Mutex::new(waiting), wake: Condvar::new(), budgets, submits_max }
     }
 
-    /// Waits until the peer's share has room for a message of so many bytes.
-    ///
-    /// `None` for a stranger, and for a message that no share can hold.
+    /// Waits until the peer's budget has room for a message of this size. Returns `None` for an
+    /// unknown peer, and for a message that is larger than the whole budget.
     pub(crate) async fn reserve(
         &self,
         from: ReplicaId,
@@ -144,7 +144,7 @@ impl<M> Inbox<M> {
         permit.acquire_many_owned(u32::try_from(bytes).ok()?).await.ok()
     }
 
-    /// Adds a message for which there is room.
+    /// Adds a message whose bytes are reserved.
     pub(crate) fn put(&self, from: ReplicaId, message: M, permit: OwnedSemaphorePermit) {
         let mut waiting = self.lock();
         if let Some(queue) = waiting.peers.get_mut(from.position()) {
@@ -153,7 +153,7 @@ impl<M> Inbox<M> {
         }
     }
 
-    /// Adds a request; gives it back when too many wait.
+    /// Adds a request, or returns it if too many wait.
     pub(crate) fn submit(&self, submit: Submit) -> Result<(), Submit> {
         let mut waiting = self.lock();
         if waiting.submits.len() >= self.submits_max {
@@ -164,15 +164,14 @@ impl<M> Inbox<M> {
         Ok(())
     }
 
-    /// Adds a notice.
     pub(crate) fn notify(&self, notice: Notice) {
         let mut waiting = self.lock();
         waiting.notices.push_back(notice);
         self.wake_driver(waiting);
     }
 
-    /// Moves what waits into `round`, at most a round's measure of each kind. Sleeps until there
-    /// is something, or until the deadline.
+    /// Moves waiting inputs into `round`, up to the limit for each kind. Sleeps until an input
+    /// arrives or the deadline passes.
     pub(crate) fn take(&self, deadline: Option<Instant>, round: &mut Round<M>) {
         let mut waiting = self.lock();
         while waiting.is_empty() {

@@ -22,8 +22,10 @@
 //! | `status` | collects status, readiness, metrics and evidence |
 //! | [`counter`] | runs the trusted counter, if the engine needs one |
 //! | `link` | connects to peers over TLS |
-//! | `error` | says why a replica did not start or has stopped |
+//! | `error` | reports why a replica did not start or has stopped |
 //! | [`codes`] | explains the error codes of this crate, `quorate_config` and `quorate_host` |
+//!
+//! Comments cite rules by name. `docs/internals/rules.md` lists them.
 
 mod api;
 pub mod codes;

@@ -1,4 +1,4 @@
-//! What replicas exchange over their links.
+//! Handles the frames that replicas exchange over their links.
 //!
 //! | module | job |
 //! |---|---|

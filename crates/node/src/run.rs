@@ -1,4 +1,4 @@
-//! One replica, from its configuration to its end.
+//! Assembles a replica from its configuration, runs it, and stops it.
 
 mod descriptors;
 
@@ -64,21 +64,21 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// How long the gateway may take to end beyond its own grace, and the driver to write what waits.
+/// The time that the gateway gets beyond its grace period, and the driver for its last writes.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How often the certificate's files are looked at.
+/// How often the files of the TLS certificate are checked for changes.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 
-/// How a replica is run.
+/// The options of [`run`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunOptions {
     /// End when standard input ends, and when the parent process dies.
     pub with_parent: bool,
 }
 
-/// Runs one replica until SIGTERM or SIGINT (or, with a parent, the parent's end). SIGHUP is for
-/// whoever writes the log. `service` is what [`Config::service`] gives.
+/// Runs one replica until SIGTERM or SIGINT, or until its parent ends if `with_parent` is set. The
+/// caller handles SIGHUP for its log. `service` comes from [`Config::service`].
 ///
 /// # Errors
 /// [`RunError`] when it cannot start, and when it has to halt. The process should then end
@@ -122,14 +122,15 @@ pub fn run(
     ended
 }
 
-/// A replica that runs.
+/// A running replica.
 struct Running {
     inbox: Arc<Inbox<PeerMessage>>,
     log: Arc<LogWriter>,
     driver: JoinHandle<()>,
     serving: [Task<()>; 2],
     grace: Duration,
-    /// Ended with the replica in a cluster for development, which leaves nothing behind.
+    /// Set in development clusters, which stop the counter with the replica to leave nothing
+    /// behind.
     counter: Option<CounterProcess>,
     _lock: KeyLock,
 }
@@ -195,7 +196,7 @@ impl Running {
         Ok(Self { inbox, log, driver, serving, grace, counter, _lock: lock })
     }
 
-    /// Lets open requests end, then the replica, then makes the log durable.
+    /// Lets open requests finish, stops the replica, and makes the log durable.
     async fn stop(self) {
         let serving = async {
             for task in self.serving {
@@ -208,7 +209,7 @@ impl Running {
         self.inbox.notify(Notice::Stop);
         let last = tokio::task::spawn_blocking(move || {
             let _ = self.driver.join();
-            // Spares the next start the reading of the log's tail.
+            // After this sync, the next start need not scan the log's tail.
             if let Err(error) = self.log.sync() {
                 warn!(%error, code = error.code(), "the log was not synced at the end");
             }
@@ -222,7 +223,7 @@ impl Running {
     }
 }
 
-/// Everything but the listeners for HTTP.
+/// All parts of a replica except its HTTP listeners.
 struct Assembled {
     node: Node<PeerMessage>,
     inbox: Arc<Inbox<PeerMessage>>,
@@ -359,7 +360,7 @@ fn spawn_driver(
     thread::Builder::new().name("replica".into()).spawn(run).map_err(thread_failed)
 }
 
-/// A panic means a broken invariant: the process must not stand there without its replica.
+/// Halts the process if the driver panics, so that it does not keep running without its replica.
 struct PanicGuard(Fatal);
 
 impl Drop for PanicGuard {
@@ -395,7 +396,7 @@ fn published(config: &Config, keys: &ReplicaKeys, reader: LogReader<FileDisk>) -
     )
 }
 
-/// CometBFT, where it orders, and how it stands.
+/// Starts CometBFT, if it is the ordering engine.
 fn start_cometbft(
     config: &Config,
     keys: &ReplicaKeys,
@@ -411,7 +412,7 @@ fn start_cometbft(
     CometBft::start(config, keys, Arc::clone(carrier), Arc::clone(log), notices).map(Some)
 }
 
-/// The host of this replica's instance, where the service runs outside.
+/// Starts the host of this replica's service instance, if the service is an external program.
 fn start_host(
     config: &Config,
     coverage: &Coverage,
@@ -425,8 +426,8 @@ fn start_host(
         check_confinement(config)?;
     }
     let replica_rules = quorate_replica::Rules::from(&replica_config(config, coverage.clone()));
-    // Genesis alone, and no vote: nobody was ever called. Where it turns out that a disk was lost,
-    // the replica says so.
+    // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
+    // the replica tells the host.
     let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_));
     let may_be_first = !recovered.lost || config.file().bootstrap && !recovered.has_voted;
     let fresh = recovered.log_size <= 1 && !recovered.records.iter().any(is_vote) && may_be_first;
@@ -449,7 +450,7 @@ fn start_host(
     host.map(Some).map_err(thread_failed)
 }
 
-/// The service's program is kept away from the replica's keys, or does not run beside them.
+/// Refuses to run the service's program if it could read the replica's keys, except in development.
 fn check_confinement(config: &Config) -> Result<(), RunError> {
     let code = "program-unconfined";
     let message = "this system has no Landlock or forbids it, so the service's program could read \
@@ -465,8 +466,9 @@ fn check_confinement(config: &Config) -> Result<(), RunError> {
     Ok(())
 }
 
-/// How long requests wait for others, before and while a batch is ordered. CometBFT puts all that
-/// waits into one block, so that what comes sooner costs nothing, and is in time for the next one.
+/// How long requests wait for others, before and while a batch is ordered. CometBFT puts all
+/// waiting batches into one block, so an earlier batch costs nothing and is in time for the next
+/// block.
 const COMETBFT_GATHER: Duration = Duration::from_millis(4);
 
 fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Config {
@@ -507,7 +509,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
     }
 }
 
-/// What votes are checked by, and what certifies this replica's where its vote key does not.
+/// The domain in which votes are verified, and the trusted counter if the engine needs one.
 struct VoteTrust {
     domain: Domain,
     counter: Option<CounterProcess>,
@@ -548,7 +550,7 @@ impl VoteTrust {
         }
     }
 
-    /// The counter, and the way of what it says to the driver.
+    /// Returns the counter, with a sink that passes its results to the driver.
     fn attestation_sink(
         &self,
         inbox: &Arc<Inbox<PeerMessage>>,
@@ -560,7 +562,7 @@ impl VoteTrust {
     }
 }
 
-/// The links to the other replicas, and what goes over them beside the replicas' protocol.
+/// The links to the peers, and the services that use them besides the replicas' protocol.
 struct PeerServices {
     links: Links,
     faults: Arc<Faults>,
@@ -625,7 +627,7 @@ fn start_links(
 
 /// Completes when the replica is to stop.
 async fn until_stopped(mut stopped: watch::Receiver<bool>) {
-    // An error means that nobody can ask any more: the process ends.
+    // An error means that the sender is gone, so the process is ending.
     let _ = stopped.wait_for(|stop| *stop).await;
 }
 
@@ -638,8 +640,8 @@ async fn wait_for_stop(stop: &watch::Sender<bool>) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Ends this process with its parent: killed by the kernel when the parent's thread dies, and
-/// stopped when the pipe that the parent holds ends, which also works where the first does not.
+/// Ends this process with its parent. The kernel kills it when the parent's thread dies. It also
+/// stops when the parent's pipe closes, which works where the first method does not.
 fn end_with_parent(stop: &Arc<watch::Sender<bool>>) -> Result<(), RunError> {
     let signal = rustix::process::Signal::KILL;
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(signal)) {
@@ -655,8 +657,8 @@ fn end_with_parent(stop: &Arc<watch::Sender<bool>>) -> Result<(), RunError> {
     Ok(())
 }
 
-/// The allocator touches its memory here and there. With pages of 2 MB the kernel would clear, and
-/// keep, a third more of it than is used.
+/// Disables huge pages. The allocator touches its memory sparsely, so with pages of 2 MB the kernel
+/// would clear and keep a third more memory than is used.
 fn use_small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         warn!(%error, "huge pages stay in use, which takes more memory");

@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `reach` | tracks whether the reachable replicas form a quorum |
+//! | `reachability` | tracks whether the reachable replicas form a quorum |
 //! | `readiness` | decides whether the replica is ready, without flapping |
 //! | `evidence` | stores evidence against other replicas |
 //! | `disk_use` | measures the data folder and the free space |
@@ -40,7 +40,7 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// What the driver publishes after each round.
+/// The status and metrics that the driver publishes after each round.
 pub(crate) struct NodeStatus {
     latest: Mutex<LatestStatus>,
     pub(crate) evidence: Evidence,
@@ -50,17 +50,17 @@ pub(crate) struct NodeStatus {
     registry: Registry,
     gauges: Gauges,
     executed: Mutex<VecDeque<ExecutedAt>>,
-    /// The own instance of the service, where that runs outside.
+    /// The status of this replica's service instance, if it has one.
     instance: Option<Arc<InstanceFigures>>,
-    /// Whose instances did otherwise than was agreed on, when last heard of; at most one a replica.
+    /// The replicas whose instances last gave no response, or another one than the agreed one.
     divergent_instances: Mutex<BTreeMap<ReplicaId, (Slot, Heard, Instant)>>,
 }
 
-/// How many slots' times are kept: as many as wait for their certificates, and more.
+/// How many slots' execution times are kept. This exceeds the slots that wait for certificates.
 const EXECUTED_KEPT: usize = 256;
 
-/// For how long it counts that an instance gave no answer: who asks no more hears no more of it,
-/// and it may be back.
+/// How long an instance counts as divergent. Without requests there is no news of it, and it may
+/// have recovered.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When a slot was executed.
@@ -70,22 +70,22 @@ struct ExecutedAt {
     duration: Duration,
 }
 
-/// A copy of what was published last.
+/// A copy of the last published status.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatestStatus {
-    /// The replica's own view of itself; `None` before it was started.
+    /// The status that the replica reports; `None` before it has started.
     pub(crate) replica: Option<ReplicaStatus>,
-    /// How its lanes are, where the engine has any.
+    /// The status of the engine's lanes, if it has any.
     pub(crate) lanes: Vec<LaneStatus>,
-    /// Whether the replica says that it works: it votes, in a view, and fetches nothing.
+    /// Whether the replica reports that it works: it votes, is in a view, and fetches nothing.
     works: bool,
-    /// What is told of that.
+    /// The readiness that follows from `works`.
     pub(crate) readiness: Readiness,
     /// The newest certificate.
     pub(crate) certificate: Option<StableCertificate>,
 }
 
-/// What the barrier counts.
+/// The metrics of the barrier.
 #[derive(Debug, Default)]
 pub(crate) struct BarrierMetrics {
     /// Groups made durable.
@@ -94,11 +94,11 @@ pub(crate) struct BarrierMetrics {
     pub(crate) records: AtomicU64,
     /// Microseconds spent writing and syncing.
     pub(crate) sync_us: AtomicU64,
-    /// 1 while the disk takes nothing.
+    /// 1 while the disk refuses writes.
     pub(crate) stuck: AtomicU64,
 }
 
-/// What is counted.
+/// The replica's counters.
 #[derive(Debug, Default)]
 pub(crate) struct NodeMetrics {
     pub(crate) requests: Counter,
@@ -112,7 +112,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) certificates: Counter,
 }
 
-/// What is read when somebody asks.
+/// The gauges, which are updated when the metrics are read.
 #[derive(Default)]
 struct Gauges {
     view: Gauge,
@@ -133,7 +133,6 @@ struct Gauges {
 }
 
 impl NodeStatus {
-    /// A standing before anything happened, with the own instance's where the service runs outside.
     pub(crate) fn new(
         barrier: Arc<BarrierMetrics>,
         evidence: Evidence,
@@ -157,22 +156,23 @@ impl NodeStatus {
         }
     }
 
-    /// The own instance, where the service runs outside.
+    /// Returns the status of this replica's service instance, if it has one.
     pub(crate) fn instance(&self) -> Option<&InstanceFigures> {
         self.instance.as_deref()
     }
 
-    /// Keeps an accusation.
+    /// Logs an accusation, and stores its evidence.
     pub(crate) fn record_accusation(&self, accusation: &Accusation) {
         warn!(replica = %accusation.replica, charge = accusation.charge, "accused");
         self.evidence.keep(accusation);
     }
 
-    /// Notes how a replica's instance did in a slot. Who agrees again is no longer named.
+    /// Records how a replica's instance responded in a slot. Agreement clears an earlier
+    /// divergence.
     pub(crate) fn heard(&self, slot: Slot, replica: ReplicaId, heard: Heard) {
         let mut divergent_instances =
             self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
-        // One that is fenced for what it said is silent from then on, which names no cause.
+        // An instance that is fenced for a wrong response is silent afterwards. The cause is kept.
         if heard == Heard::Silent
             && let Some((_, Heard::Differs, at)) = divergent_instances.get_mut(&replica)
         {
@@ -200,8 +200,8 @@ impl NodeStatus {
         }
     }
 
-    /// Replicas that provably did wrong, which nobody acknowledged, and those whose instances did
-    /// otherwise than was agreed on; and what was acknowledged.
+    /// Returns two lists. The first has the unacknowledged evidence and the divergent instances.
+    /// The second has the acknowledged evidence.
     pub(crate) fn divergent(&self) -> (Vec<Divergent>, Vec<Divergent>) {
         let (mut divergent, acknowledged) = self.evidence.all();
         let divergent_instances =
@@ -213,7 +213,7 @@ impl NodeStatus {
         (divergent, acknowledged)
     }
 
-    /// Replicas whose instances lately gave no answer, or another one than was agreed on.
+    /// Returns the replicas whose instances recently gave no response, or a different one.
     pub(crate) fn recently_divergent(&self) -> Vec<ReplicaId> {
         let divergent_instances =
             self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
@@ -225,7 +225,7 @@ impl NodeStatus {
         recent.map(|(replica, _)| *replica).collect()
     }
 
-    /// Publishes what the replica says of itself.
+    /// Publishes the status that the replica reports.
     pub(crate) fn update(&self, replica_status: ReplicaStatus, lanes: Vec<LaneStatus>) {
         let mut latest = self.lock();
         let (was_ready, works) = (latest.readiness.is_ready(), latest.works);
@@ -238,12 +238,12 @@ impl NodeStatus {
         }
     }
 
-    /// Takes the replica's word on whether it works.
+    /// Records whether the replica reports that it works.
     pub(crate) fn set_works(&self, works: bool) {
         self.lock().works = works;
     }
 
-    /// Notes that the replica works in a view under a primary, or left it.
+    /// Records that the replica entered a view under a primary, or left it.
     pub(crate) fn record_view(&self, view: View, primary: Option<ReplicaId>) {
         match primary {
             Some(primary) => info!(%view, %primary, "works in a view"),
@@ -252,7 +252,7 @@ impl NodeStatus {
         self.metrics.view_changes.inc();
     }
 
-    /// Publishes the certificate that the disk held, until a newer one comes.
+    /// Publishes the certificate from the disk, until a newer one arrives.
     pub(crate) fn recovered(&self, certificate: Option<&StableCertificate>) {
         self.lock().certificate = certificate.cloned();
     }
@@ -263,7 +263,7 @@ impl NodeStatus {
         self.lock().certificate = Some(certificate.clone());
     }
 
-    /// Notes that entries were executed from that moment on until now.
+    /// Records that entries were executed between `started` and now.
     pub(crate) fn executed(&self, from: Index, entries: u64, started: Instant) {
         self.metrics.entries.inc_by(entries);
         let at = Instant::now();
@@ -276,7 +276,7 @@ impl NodeStatus {
         }
     }
 
-    /// Where the time of a request went that was submitted and answered at these moments.
+    /// Splits the latency of a request into ordering, execution and signing.
     pub(crate) fn timing(&self, index: Index, submitted: Instant, answered: Instant) -> Timing {
         let executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = executed.iter().rev().find(|slot| slot.entries.contains(&index.0));
@@ -290,17 +290,15 @@ impl NodeStatus {
         }
     }
 
-    /// What was published last.
     pub(crate) fn latest(&self) -> LatestStatus {
         self.lock().clone()
     }
 
-    /// Whether the disk takes writes.
     pub(crate) fn disk_takes_writes(&self) -> bool {
         self.barrier.stuck.load(Relaxed) == 0
     }
 
-    /// All metrics.
+    /// Collects all metrics.
     pub(crate) fn exposition(&self, links: &Links, ready: bool) -> Exposition {
         let latest = self.latest();
         let set = |gauge: &Gauge, value: u64| gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
@@ -348,7 +346,7 @@ impl NodeStatus {
         metrics
     }
 
-    /// What the gauges of older names tell, as the counters that it is.
+    /// Writes as counters the values that older names export as gauges.
     fn write_counters(&self, metrics: &mut Exposition, dropped: u64) {
         let help = "Frames forgotten because too many waited";
         metrics.counter("links_dropped_total", help, dropped);

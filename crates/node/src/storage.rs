@@ -3,13 +3,13 @@
 //! | module | job |
 //! |---|---|
 //! | `recovery` | reads the data folder at the start |
-//! | `notes` | tells a changed setting from a lost disk |
+//! | `notes` | distinguishes a changed setting from a lost disk |
 //! | `keys` | loads the replica's keys |
 //! | `log_writer` | shares the log between threads |
-//! | `full_disk` | repeats a write until the disk takes it |
+//! | `full_disk` | retries a write until the disk accepts it |
 //! | `snapshots` | saves snapshots on a thread of its own |
 //! | `pruning` | drops old exchanges from the log |
-//! | `backup` | copies what is certified out of a data folder, and into a new one |
+//! | `backup` | copies the certified data out of a data folder, and into a new one |
 
 pub mod backup;
 pub(crate) mod full_disk;

@@ -32,12 +32,12 @@ pub fn write(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     write_with_mode(path, bytes.as_ref(), 0o666)
 }
 
-/// As [`write()`], for a file that only this user may read.
+/// Like [`write()`], for a file that only this user may read.
 pub fn write_private(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     write_with_mode(path, bytes.as_ref(), 0o600)
 }
 
-/// As [`write()`], for a file that must not exist. The caller must be the folder's only writer.
+/// Like [`write()`], for a file that must not exist. The caller must be the folder's only writer.
 ///
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`] if anything exists at `path`.
@@ -84,8 +84,8 @@ pub fn replace<'a>(files: &[(&'a Path, &[u8])]) -> Result<(), (&'a Path, io::Err
     write_all().inspect_err(|_| written.iter().for_each(|(path, _)| drop(fs::remove_file(path))))
 }
 
-/// Creates a temporary file that can replace `path`. Returns `None` for a link, a pipe or a device,
-/// and in a folder that takes no new file: the caller then writes to `path` directly.
+/// Creates a temporary file that can replace `path`. Returns `None` for a link, pipe, device or
+/// read-only file, and if the folder is not writable. The caller then writes to `path` directly.
 fn create_temporary(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     let old = path.symlink_metadata().ok();
     let is_special = old.as_ref().is_some_and(|old| !old.is_file() || old.permissions().readonly());
@@ -132,7 +132,7 @@ mod tests {
         let file = folder.path().join("a/b/policy.txt");
         make_folder(file.parent().unwrap()).unwrap();
         make_folder(file.parent().unwrap()).unwrap();
-        // What a crash left of an earlier try is no obstacle.
+        // A file left by a crash must not block the write.
         fs::write(folder.path().join("a/b/policy.txt.unfinished"), "ha").unwrap();
         write_new(&file, "whole\n").unwrap();
         assert_eq!(write_new(&file, "other").unwrap_err().kind(), io::ErrorKind::AlreadyExists);

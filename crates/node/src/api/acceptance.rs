@@ -1,4 +1,4 @@
-//! Signs an operator's acceptance of a replay difference, and has it ordered.
+//! Signs an operator's acceptance of a replay difference, and submits it for ordering.
 
 use crate::api::backend::Node;
 use quorate_config::Config;
@@ -9,7 +9,7 @@ use quorate_types::{Index, Refusal, Salt, Wire};
 use std::path::Path;
 use tokio::time::timeout;
 
-/// Signs what an operator gives to its replica, whose keys are in this folder.
+/// Signs an operator's request to its own replica, with the keys in the folder `keys`.
 ///
 /// # Errors
 /// [`KeyError`].
@@ -19,7 +19,7 @@ pub fn sign_acceptance(new: &mut NewAcceptance, keys: &Path, origin: &str) -> Re
     Ok(())
 }
 
-/// The bytes by which a replica knows that its operator asks.
+/// Returns the bytes whose signature proves that a request comes from the replica's operator.
 fn operator_statement(new: &NewAcceptance, origin: &str) -> Vec<u8> {
     let NewAcceptance { entry, differs, through, methods, path, signature: _ } = new;
     let domain = quorate_crypto::Domain::new(origin);
@@ -40,7 +40,7 @@ fn sign_scope(scope: Scope, config: &Config) -> Result<SignedScope, KeyError> {
 }
 
 impl<M: Wire + Send + 'static> Node<M> {
-    /// See [`quorate_gateway::OperationsBackend::accept`].
+    /// Implements [`quorate_gateway::OperationsBackend::accept`].
     pub(crate) async fn order_acceptance(
         &self,
         new: NewAcceptance,
@@ -56,7 +56,8 @@ impl<M: Wire + Send + 'static> Node<M> {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
         }
-        // Up to f are outvoted, so a single replica cannot block the way out by its claim.
+        // The cluster outvotes up to f replicas, so one replica's claim cannot block the
+        // acceptance.
         let earlier = inner.links.earlier_releases();
         if earlier > config.committee().f() {
             let detail = format!("{earlier} replicas run an earlier release; upgrade them first");

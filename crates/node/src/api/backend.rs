@@ -1,4 +1,4 @@
-//! The replica, as its gateway and its operations listener see it.
+//! Implements the backends of the gateway and of the operations listener.
 
 use crate::{
     api::{
@@ -37,10 +37,10 @@ use std::{
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{info, warn};
 
-/// How often it is looked who is still missing at the first start.
+/// How often the replica checks which members are still missing at the first start.
 const FIRST_START_PERIOD: Duration = Duration::from_secs(1);
 
-/// See the module. A clone is a handle to the same replica; `M` is what replicas exchange.
+/// A cloneable handle to the running replica. `M` is the type of the messages between replicas.
 pub(crate) struct Node<M>(Arc<Inner<M>>);
 
 pub(crate) struct Inner<M> {
@@ -60,7 +60,7 @@ pub(crate) struct Inner<M> {
     disk_use: DiskUse,
 }
 
-/// What a node is made of.
+/// The components that a [`Node`] reads from and submits to.
 pub(crate) struct NodeParts<M> {
     pub(crate) config: Config,
     pub(crate) inbox: Arc<Inbox<M>>,
@@ -72,7 +72,7 @@ pub(crate) struct NodeParts<M> {
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,
     pub(crate) faults: Arc<Faults>,
-    /// How the program stands that orders, where the engine is one.
+    /// The status of CometBFT, if that is the ordering engine.
     pub(crate) cometbft: Option<Arc<cometbft::CometBftStatus>>,
 }
 
@@ -126,7 +126,7 @@ impl<M> Node<M> {
         let _ = self.0.counters.set(counters);
     }
 
-    /// Why a request would not be answered, if it would not.
+    /// Returns the reason why the replica could not answer a request now.
     fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
         let status = &self.0.status;
         let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
@@ -140,7 +140,8 @@ impl<M> Node<M> {
             return not_ready(&self.first_start_reason(missing));
         }
         let ready = latest.readiness.is_ready();
-        // Whatever else is missing, a quorum is needed for it.
+        // A missing quorum is reported first, because every other problem needs a quorum to
+        // resolve.
         if let Some(outage) = status.reachability.outage() {
             return Some(self.with_cause(outage));
         }
@@ -161,8 +162,7 @@ impl<M> Node<M> {
         }
     }
 
-    /// Why no answer would be agreed on, where the service runs outside and too few of its
-    /// instances answer.
+    /// Returns a refusal if too few service instances answer to agree on a response.
     fn instance_shortage(&self) -> Option<Refusal> {
         let inner = &*self.0;
         if let Some(refusal) = inner.status.instance()?.unready() {
@@ -182,13 +182,13 @@ impl<M> Node<M> {
         })
     }
 
-    /// Which replica was made for something else, and by what it differs.
+    /// Names a peer whose policy or settings differ from this replica's, and the difference.
     fn settings_mismatch(&self) -> Option<String> {
         let mut states = self.0.links.states();
         states.find_map(|state| Some(format!("no link with {}: {}", state.peer, state.mismatch?)))
     }
 
-    /// Why there is no quorum, where that is known.
+    /// Appends the cause of an outage to its refusal, if the cause is known.
     fn with_cause(&self, mut outage: Refusal) -> Refusal {
         if let Some(mismatch) = self.settings_mismatch() {
             outage.detail.push_str("; ");
@@ -197,7 +197,7 @@ impl<M> Node<M> {
         outage
     }
 
-    /// What the first start waits for.
+    /// Describes what the first start waits for.
     fn first_start_reason(&self, missing: &[ReplicaId]) -> String {
         if let Some(mismatch) = self.settings_mismatch() {
             return mismatch;
@@ -216,7 +216,7 @@ impl<M> Node<M> {
         }
     }
 
-    /// Says in the log who is missing at the first start, until all are there.
+    /// Logs the members that are missing at the first start, until all are connected.
     pub(crate) async fn log_first_start(self) {
         let mut logged = String::new();
         loop {
@@ -231,8 +231,8 @@ impl<M> Node<M> {
         }
     }
 
-    /// Refuses whoever waits for an answer when there is no quorum to give it, for as long as the
-    /// process lives. Their requests go on waiting: a quorum that comes back may order them.
+    /// Refuses all waiting requests whenever an outage begins. Never returns. The requests stay
+    /// queued, so a quorum that comes back may still order them.
     pub(crate) async fn refuse_without_quorum(self) {
         let inner = &*self.0;
         loop {
@@ -360,13 +360,13 @@ fn lane(lane: &LaneStatus) -> Lane {
     Lane { owner: owner.0, view: view.0, leader, batches: position.0, probation }
 }
 
-/// By how much the newest certified time is ahead of this machine's clock.
+/// Returns how far the newest certified time is ahead of this machine's clock.
 fn ahead_ms(latest: &LatestStatus) -> Option<u64> {
     let agreed = latest.certificate.as_ref()?.record.time;
     agreed.0.checked_sub(wall_clock().0).filter(|ahead| *ahead > 0)
 }
 
-/// Gives a ticket up when the gateway no longer waits for its answer.
+/// Cancels a ticket when the gateway stops waiting for its response.
 struct TicketGuard<'a, M> {
     inner: &'a Inner<M>,
     ticket: Ticket,
@@ -393,7 +393,7 @@ impl<M: Wire + Send + 'static> Backend for Node<M> {
         };
         let (ticket, receiver) = inner.replies.register();
         let _guard = TicketGuard { inner, ticket };
-        // Asked after the ticket was drawn: an outage that begins now finds it.
+        // This check follows the registration, so an outage that begins later finds the ticket.
         let outage = inner.status.reachability.outage();
         let submit = Submit { ticket, request: Arc::new(request), refusal: outage };
         if inner.inbox.submit(submit).is_err() {
@@ -443,7 +443,7 @@ impl<M: Wire + Send + 'static> Node<M> {
         index: quorate_types::Index,
     ) -> Result<quorate_types::Proven, Refusal> {
         let published = self.0.published.clone();
-        // Here a 404 would be read as the service's word.
+        // A client would mistake a 404 for the service's response.
         blocking(move || published.earlier_response(index)).await?.map_err(|refusal| match refusal
             .status
         {
@@ -455,7 +455,7 @@ impl<M: Wire + Send + 'static> Node<M> {
     }
 }
 
-/// Reads from the disk elsewhere than on the threads that serve connections.
+/// Runs a disk read outside the threads that serve connections.
 pub(crate) async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {

@@ -1,5 +1,5 @@
-//! The operator's side of a new version of the service's program: the replica takes in a copy of
-//! it, and has its acceptance ordered ([`quorate_replica::deploy`]).
+//! Handles an operator's deployment: the replica stores a copy of the program's new version, and
+//! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
 use crate::api::backend::{Inner, Node, blocking};
 use quorate_config::START_WAIT_MS_MAX;
@@ -15,13 +15,13 @@ use quorate_types::{Acceptance, Digest, Refusal, Salt, Signature};
 use std::{path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// How long the replica's status may lag behind an answer that it gave.
+/// How long the replica's status may lag behind a response that it sent.
 const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
 
-/// How often the status is looked at meanwhile.
+/// How often the status is polled during that time.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Signs what an operator gives to the own replica, whose keys lie in this folder.
+/// Signs an operator's request to its own replica, with the keys in the folder `keys`.
 ///
 /// # Errors
 /// [`KeyError`].
@@ -40,7 +40,7 @@ fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     }
 }
 
-/// What is told of deployments; nothing before the first was proposed.
+/// Returns the status of deployments, or `None` before the first one is proposed.
 pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<DeploymentStatus> {
     let accepted = deployments.accepted.iter().map(|(replica, accepted)| AcceptedVersion {
         replica: replica.0,
@@ -56,11 +56,11 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
 }
 
 impl<M: quorate_types::Wire + Send + 'static> Node<M> {
-    /// See [`quorate_gateway::OperationsBackend::deploy`].
+    /// Implements [`quorate_gateway::OperationsBackend::deploy`].
     pub(crate) async fn add_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
         let inner = self.inner();
         let plan = inner.check_version(&new)?;
-        // One that the log is to be executed by, and that this replica lacks, is no proposal.
+        // If the log requires a version that this replica lacks, adding it proposes nothing.
         let missing = inner.status.instance().and_then(|instance| {
             let trouble = instance.trouble().filter(|trouble| trouble.code == DEPLOY_MISSING);
             trouble.and(instance.version())
@@ -68,7 +68,7 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         let (versions, run, files) = (Versions::beside(&plan.home), new.run, new.files);
         let added = blocking(move || {
             let (version, is_new) = versions.add(&run, files.as_deref())?;
-            // The command may yet be refused, because this version runs already.
+            // The command may still be refused, because this version already runs.
             if !is_new && !new.accept {
                 return Ok((version, is_new));
             }
@@ -91,7 +91,7 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         Ok(TakenVersion { version: version.to_string(), is_new, is_running })
     }
 
-    /// Has this replica's acceptance ordered.
+    /// Submits this replica's acceptance of a version, and waits until it is ordered.
     async fn order_version(
         &self,
         version: Digest,
@@ -114,7 +114,7 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         })??;
         match response.proven.response.status {
             200..=299 => Ok(()),
-            // Too late to count, but the others have decided on the same version.
+            // The acceptance came too late to count, but the others decided on the same version.
             _ if inner.version_from(deployment).await == Some(version) => Ok(()),
             _ => {
                 let detail = "another deployment was decided meanwhile; ask again";
@@ -125,12 +125,12 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
 }
 
 impl<M> Inner<M> {
-    /// Which versions the replicated state speaks of.
+    /// Returns the deployments in the replicated state.
     pub(crate) fn deployments(&self) -> Deployments {
         self.status.latest().replica.map(|sight| sight.deployments).unwrap_or_default()
     }
 
-    /// The newest version, once this deployment is decided; `None` if it stays open.
+    /// Waits until this deployment is decided, and returns the newest version; `None` on timeout.
     async fn version_from(&self, deployment: u64) -> Option<Digest> {
         let decided = async {
             while self.deployments().count < deployment {
@@ -141,7 +141,7 @@ impl<M> Inner<M> {
         self.deployments().version
     }
 
-    /// Whether the operator may have the replica run this; gives the program that it runs.
+    /// Checks that the operator may deploy this version. Returns the plan of the current program.
     fn check_version(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
         let plan = match self.config.instance().and_then(|instance| instance.reset.as_ref()) {
             Some(Reset::Program(plan)) => plan,

@@ -1,4 +1,4 @@
-//! What a replica publishes from its log: proofs, exchanges, checkpoints, tiles.
+//! Reads proofs, exchanges, checkpoints and tiles from the log for clients.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 const JSON: &str = "application/json";
 
-/// Reads the log for those who ask. A clone is a handle to the same.
+/// A cloneable handle that reads the public parts of the log.
 #[derive(Clone)]
 pub(crate) struct PublishedLog(Arc<Inner>);
 
@@ -42,7 +42,7 @@ impl PublishedLog {
         Self(Arc::new(Inner { me, policy, cosigner, reader, shows_exchanges }))
     }
 
-    /// The answer to a request whose entry was just certified.
+    /// Builds the proven response to a request whose entry was just certified.
     pub(crate) fn proven(&self, certified: &Certified) -> Proven {
         let certificate = certified.certificate();
         let checkpoint = self.0.checkpoint(certificate, *certified.log_signature());
@@ -53,10 +53,7 @@ impl PublishedLog {
         }
     }
 
-    /// The answer to a request that was answered before, from the log.
-    ///
-    /// # Errors
-    /// A refusal when the log does not show it.
+    /// Reads the proven response to an earlier request from the log, or refuses if it is not there.
     pub(crate) fn earlier_response(&self, index: Index) -> Result<Proven, Refusal> {
         let (entry, exchange) = self.0.exchange(index)?;
         let facts = EntryFacts {
@@ -69,22 +66,22 @@ impl PublishedLog {
         Ok(Proven { response: exchange.response, facts, proof: self.0.proof(index)? })
     }
 
-    /// How many entries the log has.
+    /// Returns the number of entries in the log.
     pub(crate) fn size(&self) -> u64 {
         self.0.reader.size()
     }
 
-    /// The exchange in an entry, if the log shows one.
+    /// Returns the exchange of an entry, if the log has it.
     pub(crate) fn exchange(&self, index: Index) -> Option<Exchange> {
         self.0.exchange(index).ok().map(|(_, exchange)| exchange)
     }
 
-    /// The first entry whose exchange is kept.
+    /// Returns the index of the first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
         self.0.reader.pruned()
     }
 
-    /// The newest answer among the last entries of the log, if there is any.
+    /// Returns the newest response among the last entries of the log.
     pub(crate) fn newest_response(&self) -> Option<Proven> {
         const ENTRIES_MAX: u64 = 256;
         let size = self.0.reader.size();
@@ -92,11 +89,11 @@ impl PublishedLog {
         indices.filter_map(|index| self.earlier_response(index).ok()).next()
     }
 
-    /// Reads what is published.
+    /// Reads a published resource.
     ///
     /// # Errors
-    /// A refusal: 404 for what is not there, 410 for exchanges that were pruned, 403 for exchanges
-    /// that are not shown, 503 when the log cannot be read.
+    /// 404 for a missing resource, 410 for a pruned exchange, 403 for a private exchange, and 503
+    /// if the log cannot be read.
     pub(crate) fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
         let inner = &*self.0;
         let fetched = |content_type, body: Bytes| Fetched { content_type, body };
@@ -141,7 +138,7 @@ impl Inner {
         )
     }
 
-    /// The proof of an entry, by the first head that covers it.
+    /// Builds the proof of an entry from the first certified head that covers it.
     fn proof(&self, index: Index) -> Result<String, Refusal> {
         let certificate = self.reader.certificate_covering(index).map_err(unreadable)?;
         let certificate =
@@ -169,7 +166,8 @@ impl Inner {
         Ok((entry, exchange.ok_or_else(|| not_found("the entry answers no request"))?))
     }
 
-    /// The hash of the engine's own state, from which an auditor makes the state digest again.
+    /// Returns the hash of the engine's state, which an auditor needs to recompute the state
+    /// digest.
     fn engine_json(&self, index: Index) -> Result<String, Refusal> {
         let item = self.reader.item(index).map_err(unreadable)?;
         let opening = item.and_then(|item| item.opening);
@@ -190,7 +188,7 @@ impl Inner {
     }
 }
 
-/// An exchange as gateways show it: contents, keys and the salt in base64.
+/// Formats an exchange as gateways show it, with bodies, keys and the salt in base64.
 #[must_use]
 pub fn exchange_json(index: Index, exchange: &Exchange) -> Value {
     let Exchange { request, response } = exchange;

@@ -1,5 +1,5 @@
-//! How the members of layer 2 are, by their own word: asked now and then, for whoever asks this
-//! replica. Nothing else depends on it.
+//! Polls the sequencers of layer 2 for their status. The results are unverified, and appear only in
+//! this replica's status and metrics.
 
 use quorate_client::{Authorities, Client, Endpoint, Options, Url};
 use quorate_config::Config;
@@ -12,12 +12,12 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How often they are asked, and how long an answer may take.
+/// How often the sequencers are polled, and how long each may take to respond.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often while no pair answers: at a start or a take-over that changes within moments.
+/// The interval while no leader has a standby, which changes quickly at a start or a takeover.
 const UNPAIRED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a member's own `status` says.
+/// The response of a sequencer's `status` route.
 #[derive(Deserialize)]
 struct SequencerPage {
     role: String,
@@ -31,12 +31,12 @@ struct SequencerPage {
     oldest_pending_ms: u64,
 }
 
-/// See the module.
+/// Holds the last status that the sequencers reported.
 #[derive(Debug, Default)]
 pub(crate) struct SequencerPoller(Mutex<Layer2Status>);
 
 impl SequencerPoller {
-    /// Asks for as long as the process lives; nobody where the configuration names no gateways.
+    /// Starts polling. Returns `None` if the configuration names no sequencers.
     pub(crate) fn start(config: &Config) -> Option<Arc<Self>> {
         let names = config.layer2().iter().map(|member| member.name.clone());
         let urls = config.file().sequencers.iter();
@@ -59,7 +59,6 @@ impl SequencerPoller {
         Some(poller)
     }
 
-    /// What they said last.
     pub(crate) fn status(&self) -> Layer2Status {
         self.lock().clone()
     }
@@ -90,7 +89,7 @@ async fn fetch_page(client: &Client, endpoint: &Endpoint) -> Option<SequencerPag
     serde_json::from_slice(&answer.body).ok()
 }
 
-/// What the leader says counts for all; where none leads, what was last known stays.
+/// Takes the figures from the leader's page. Without a leader, the previous figures stay.
 fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Layer2Status {
     let members = previous.members.iter().zip(pages);
     let members = members.map(|(member, page)| {
@@ -102,7 +101,7 @@ fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Laye
         let page = page.as_ref().filter(|page| page.role == "leading")?;
         Some((member.name.clone(), page))
     });
-    // Two may say so for a moment: the later epoch is right.
+    // Two sequencers may claim to lead for a moment. The one with the later term is right.
     match leading.max_by_key(|(_, page)| page.epoch) {
         Some((name, page)) => Layer2Status {
             leader: Some(name),
@@ -118,7 +117,7 @@ fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Laye
     }
 }
 
-/// The metrics; zeros where there is no layer 2.
+/// Writes the metrics of layer 2, which are zero on a chain without it.
 pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: &mut Exposition) {
     let status = sequencers.map(|it| it.status()).unwrap_or_default();
     metrics.gauge("layer2_members", "Sequencers that this replica asks", status.members.len());

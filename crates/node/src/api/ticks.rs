@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 /// How long a tick may wait for a quorum before the log is read again.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs for as long as the process lives, on a chain with a layer 2.
+/// Orders ticks until the process ends. Returns at once on a chain without a layer 2.
 pub(crate) async fn order_ticks<M: Wire + Send + 'static>(node: Node<M>) {
     let (config, log) = (&node.inner().config, &node.inner().published);
     if config.layer2().is_empty() {
@@ -28,7 +28,7 @@ pub(crate) async fn order_ticks<M: Wire + Send + 'static>(node: Node<M>) {
         ticker = next;
         let mut salt = [0; 16];
         if is_due && getrandom::fill(&mut salt).is_ok() {
-            // A tick that is refused is made again as long as the request waits.
+            // A refused tick is submitted again for as long as the request waits.
             let _ = timeout(ORDER_TIMEOUT, node.submit(tick(Salt(salt)))).await;
         }
     }

@@ -1,16 +1,16 @@
-//! The messages of ABCI 2.0, as far as this server reads and fills them.
+//! The messages of ABCI 2.0, with only the fields that this server uses.
 //!
-//! Field numbers are those of `tendermint/abci/types.proto`. A field that is not here is skipped
-//! when it is read, and has its default when it is written.
+//! Field numbers are those of `tendermint/abci/types.proto`. Decoding skips an omitted field, and
+//! encoding leaves it at its default.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-/// A message without any field that matters.
+/// A message of which no field is used.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Empty {}
 
-/// What CometBFT asks.
+/// A request from CometBFT.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Request {
     #[prost(
@@ -20,7 +20,6 @@ pub(super) struct Request {
     pub(super) kind: Option<RequestKind>,
 }
 
-/// The kinds of question.
 #[derive(Clone, PartialEq, Oneof)]
 pub(super) enum RequestKind {
     #[prost(message, tag = "1")]
@@ -57,21 +56,21 @@ pub(super) enum RequestKind {
     FinalizeBlock(FinalizeBlock),
 }
 
-/// A text that comes back.
+/// A text that the application returns unchanged.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Echo {
     #[prost(string, tag = "1")]
     pub(super) message: String,
 }
 
-/// What does the application say of this?
+/// A query to the application.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Query {
     #[prost(string, tag = "2")]
     pub(super) path: String,
 }
 
-/// May this transaction wait?
+/// Asks whether a transaction may enter the pool, or stay in it.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct CheckTx {
     #[prost(bytes = "bytes", tag = "1")]
@@ -81,11 +80,11 @@ pub(super) struct CheckTx {
 }
 
 impl CheckTx {
-    /// The kind of a question about a transaction that waits already.
+    /// The `kind` for a transaction that is already in the pool.
     pub(super) const RECHECK: i32 = 1;
 }
 
-/// Should state sync use this snapshot?
+/// Asks whether state sync should use a snapshot.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct OfferSnapshot {
     #[prost(message, optional, tag = "1")]
@@ -105,7 +104,7 @@ pub(super) struct Snapshot {
     pub(super) hash: Bytes,
 }
 
-/// What should this validator propose?
+/// Asks what this validator should propose.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PrepareProposal {
     #[prost(int64, tag = "1")]
@@ -116,7 +115,7 @@ pub(super) struct PrepareProposal {
     pub(super) height: i64,
 }
 
-/// May this validator vote for a proposal?
+/// Asks whether this validator may vote for a proposal.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ProcessProposal {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -127,14 +126,14 @@ pub(super) struct ProcessProposal {
     pub(super) height: i64,
 }
 
-/// What this validator proposes.
+/// The transactions that this validator proposes.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Proposal {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub(super) txs: Vec<Bytes>,
 }
 
-/// A block was decided.
+/// A decided block.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct FinalizeBlock {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -145,7 +144,7 @@ pub(super) struct FinalizeBlock {
     pub(super) time: Option<Timestamp>,
 }
 
-/// Since 1970.
+/// A time since 1970, or a duration.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Timestamp {
     #[prost(int64, tag = "1")]
@@ -154,7 +153,7 @@ pub(super) struct Timestamp {
     pub(super) nanos: i32,
 }
 
-/// What it is answered.
+/// A response to CometBFT.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Response {
     #[prost(
@@ -164,7 +163,6 @@ pub(super) struct Response {
     pub(super) kind: Option<ResponseKind>,
 }
 
-/// The kinds of answer.
 #[derive(Clone, PartialEq, Oneof)]
 pub(super) enum ResponseKind {
     #[prost(message, tag = "1")]
@@ -203,14 +201,14 @@ pub(super) enum ResponseKind {
     FinalizeBlock(FinalizeResponse),
 }
 
-/// Why there is no answer.
+/// The reason why a request failed.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Exception {
     #[prost(string, tag = "1")]
     pub(super) error: String,
 }
 
-/// How far the application is.
+/// The application's version and last block.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Info {
     #[prost(string, tag = "1")]
@@ -223,7 +221,7 @@ pub(super) struct Info {
     pub(super) last_block_app_hash: Bytes,
 }
 
-/// The chain begins.
+/// The application's state at genesis.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct InitChain {
     #[prost(bytes = "bytes", tag = "3")]
@@ -237,7 +235,7 @@ pub(super) struct CommitResponse {
     pub(super) retain_height: i64,
 }
 
-/// The snapshots that peers may take.
+/// The snapshots that peers may fetch.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Snapshots {
     #[prost(message, repeated, tag = "1")]
@@ -251,7 +249,7 @@ pub(super) struct Chunk {
     pub(super) chunk: Bytes,
 }
 
-/// 0 is good.
+/// A result code, where 0 means success.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ResultCode {
     #[prost(uint32, tag = "1")]
@@ -260,7 +258,7 @@ pub(super) struct ResultCode {
     pub(super) log: String,
 }
 
-/// Whether something is taken. What the numbers mean depends on the question.
+/// Accepts or rejects something. The meaning of the number depends on the request.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Decision {
     #[prost(int32, tag = "1")]
@@ -304,7 +302,7 @@ impl Parameters {
     };
 }
 
-/// What a block did.
+/// The results of a block.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct FinalizeResponse {
     #[prost(message, repeated, tag = "2")]

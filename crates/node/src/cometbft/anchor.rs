@@ -1,11 +1,11 @@
-//! What a CometBFT needs to continue after a block without the blocks before it.
+//! The *anchor* from which CometBFT can continue after a block, without the blocks before it.
 //!
 //! CometBFT's state sync takes three signed headers, their validators and the consensus parameters
 //! from RPC servers. The members' RPC sockets are private, so the replica gets these answers from
 //! f + 1 peers and serves them to its own CometBFT, whose light client checks the signatures.
 //!
-//! The snapshot of that state sync is a placeholder. The replica takes the service's state by its
-//! own state transfer, under a certificate.
+//! The snapshot of that state sync is a placeholder. The replica gets the service's state through
+//! its own state transfer, which a certificate authenticates.
 
 use super::rpc::Rpc;
 use axum::{Router, routing::post};
@@ -18,7 +18,7 @@ use tokio::net::UnixListener;
 /// How many headers state sync reads.
 const HEADERS: u64 = 3;
 
-/// The most validators in one answer of CometBFT, and the most answers that it reads itself.
+/// CometBFT's limits on the validators per page, and on the pages that it reads itself.
 const PAGE_VALIDATORS: usize = 100;
 const PAGES_MAX: usize = 100;
 
@@ -32,7 +32,7 @@ pub(super) struct Anchor {
 }
 
 impl Anchor {
-    /// Asks this replica's CometBFT; `None` if it lacks one of the blocks.
+    /// Fetches an anchor from this replica's CometBFT. Returns `None` if it lacks a block.
     pub(super) async fn fetch(rpc: &mut Rpc, height: u64) -> Option<Self> {
         let (mut commits, mut validators) = (Vec::new(), Vec::new());
         for block in height..height.checked_add(HEADERS)? {
@@ -57,7 +57,7 @@ impl Anchor {
         serde_json::from_str(text).ok().filter(|anchor: &Self| anchor.hash().is_some())
     }
 
-    /// The hash of the first header, in hex.
+    /// Returns the hash of the first header, in hex.
     pub(super) fn hash(&self) -> Option<&str> {
         let hash = self.commits.first()?["signed_header"]["commit"]["block_id"]["hash"].as_str()?;
         hash.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(hash)

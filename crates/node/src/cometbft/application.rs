@@ -1,10 +1,10 @@
-//! The replica as CometBFT's application: what it answers to each of its questions.
+//! The parts of the ABCI application that do not depend on the replica's state.
 //!
 //! A block's time is the clock of its proposer, so each proposal begins with that time. A wrong
 //! time ([`super::timeliness`]), missing bodies ([`super::bodies`]), an envelope
-//! ([`super::envelope`]) and too many batches ([`super::room`]) are the only reasons to refuse a
-//! proposal: the next proposer makes its own. Everything else in a block is settled when it is
-//! executed, because a refused transaction would stay in every pool and stop the chain.
+//! ([`super::envelope`]) and too many batches ([`super::capacity`]) are the only reasons to refuse
+//! a proposal, because the next proposer can avoid them. Everything else is checked when the block
+//! is executed: a refused transaction would stay in every pool and stop the chain.
 
 use super::{
     abci::{
@@ -20,18 +20,18 @@ use quorate_replica::bodies::Outline;
 use quorate_types::UnixMillis;
 use std::collections::BTreeSet;
 
-/// What is the same in every answer: the chain's policy. The order needs no hash here, since the
-/// headers of the blocks are one chain already; and a hash that changed with each block would make
-/// CometBFT add an empty one to confirm it.
+/// The application's constants. `app_hash` is always the digest of the policy. The block headers
+/// already chain the order, and a hash that changed with each block would make CometBFT add an
+/// empty block to confirm it.
 #[derive(Clone, Debug)]
 pub(super) struct Application {
     pub(super) app_hash: Bytes,
-    /// The names of the members' nodes. No other may connect: blocks hold the clients' requests.
+    /// The ids of the members' nodes. No other node may connect, because blocks hold requests.
     pub(super) nodes: BTreeSet<String>,
 }
 
 impl Application {
-    /// Answers a question that does not depend on the state of the replica.
+    /// Answers a request that does not depend on the state of the replica.
     pub(super) fn answer(&self, request: Option<RequestKind>) -> ResponseKind {
         let app_hash = self.app_hash.clone();
         match request {
@@ -46,7 +46,7 @@ impl Application {
             Some(RequestKind::ApplySnapshotChunk(_)) => {
                 ResponseKind::ApplySnapshotChunk(Decision::ACCEPT)
             }
-            // Not in use: the genesis file has them disabled.
+            // The genesis file disables vote extensions.
             Some(RequestKind::ExtendVote(_)) => ResponseKind::ExtendVote(Empty {}),
             Some(RequestKind::VerifyVoteExtension(_)) => {
                 ResponseKind::VerifyVoteExtension(Decision::ACCEPT)
@@ -76,7 +76,7 @@ impl Application {
         Snapshot { height, format: 1, chunks: 1, hash: self.app_hash.clone() }
     }
 
-    /// The answer to how far the replica is.
+    /// Builds the response to `Info`, which reports the replica's last block.
     pub(super) fn info(&self, height: u64) -> ResponseKind {
         ResponseKind::Info(Info {
             data: "quorate".to_owned(),
@@ -86,19 +86,20 @@ impl Application {
         })
     }
 
-    /// Whether somebody may connect; nothing else is told here.
+    /// Decides whether a peer may connect. Refuses every other query.
     fn query(&self, query: &Query) -> ResultCode {
         let refused = |log: &str| ResultCode { code: 1, log: log.to_owned() };
         match query.path.strip_prefix("/p2p/filter/").and_then(|it| it.split_once('/')) {
             Some(("id", node)) if self.nodes.contains(node) => ResultCode::default(),
             Some(("id", _)) => refused("not a member of this cluster"),
-            // Who it is, is known a moment later.
+            // CometBFT asks about the peer's id next.
             Some(("addr", _)) => ResultCode::default(),
             _ => refused("ask a replica's gateway, which proves its answers"),
         }
     }
 
-    /// The answer to a decided block. Its results are the same at every validator of any release.
+    /// Builds the response to a decided block. Its results are equal at all validators and
+    /// releases.
     pub(super) fn finalized(&self, block: &FinalizeBlock, ends_evidence: bool) -> ResponseKind {
         let tx_results = vec![ResultCode::default(); block.txs.len()];
         let parameters = ends_evidence.then_some(Parameters::NO_EVIDENCE);
@@ -110,7 +111,7 @@ impl Application {
     }
 }
 
-/// A decided block, and the outlines whose batches belong at these positions in it.
+/// Parses a decided block. Also returns its outlines, each with the position of its batch.
 pub(super) fn read_block(block: &FinalizeBlock) -> (Decided, Vec<(usize, Outline)>) {
     let (stated, txs) = split_time(&block.txs);
     let (mut batches, mut outlines) = (Vec::new(), Vec::new());
@@ -129,7 +130,7 @@ pub(super) fn read_block(block: &FinalizeBlock) -> (Decided, Vec<(usize, Outline
     (Decided { number, time: agreed_time(stated, block.time), batches }, outlines)
 }
 
-/// The proposal: this clock's time, and what waits, as far as there is room for it.
+/// Builds a proposal: the local time, then as many waiting transactions as fit.
 pub(super) fn propose(waiting: Vec<Bytes>, max_tx_bytes: i64, clock: UnixMillis) -> Proposal {
     let time = Bytes::from(Transaction::Time(clock).to_bytes());
     let mut space = usize::try_from(max_tx_bytes).unwrap_or(0);
@@ -142,12 +143,12 @@ pub(super) fn propose(waiting: Vec<Bytes>, max_tx_bytes: i64, clock: UnixMillis)
     Proposal { txs }
 }
 
-/// The time that a proposal states; `None` if it states none.
+/// Returns the time that a proposal states, if any.
 pub(super) fn proposed_time(proposal: &ProcessProposal) -> Option<UnixMillis> {
     split_time(&proposal.txs).0
 }
 
-/// The stated time, or the time of the previous block's votes if that is later.
+/// Returns the stated time, or the time of the previous block's votes if that is later.
 fn agreed_time(stated: Option<UnixMillis>, validators: Option<Timestamp>) -> UnixMillis {
     let validators = validators.map_or(0, |time| {
         let seconds = u64::try_from(time.seconds).unwrap_or(0);
@@ -157,7 +158,7 @@ fn agreed_time(stated: Option<UnixMillis>, validators: Option<Timestamp>) -> Uni
     UnixMillis(stated.map_or(0, |time| time.0).max(validators))
 }
 
-/// The time with which a block begins, and what follows it.
+/// Splits a block into its leading time and the remaining transactions.
 fn split_time(txs: &[Bytes]) -> (Option<UnixMillis>, &[Bytes]) {
     match txs.split_first().map(|(first, rest)| (Transaction::read(first), rest)) {
         Some((Some(Transaction::Time(time)), rest)) => (Some(time), rest),
@@ -210,7 +211,7 @@ mod tests {
         let (decided, results) = block(vec![stated.clone(), junk, tx, stated.clone()], 2);
         assert_eq!((decided.number, decided.time, results), (4, UnixMillis(3_000), 4));
         assert_eq!(decided.batches, [None, Some(of_client), None]);
-        // The validators' clocks bound a proposer's that is slow, or lies.
+        // The validators' clocks correct a proposer that is slow or Byzantine.
         assert_eq!(block(vec![stated], 8).0.time, UnixMillis(8_005));
         assert_eq!(block(Vec::new(), -1).0.time, UnixMillis(5));
     }

@@ -1,19 +1,19 @@
-//! Large bodies beside CometBFT's blocks, which hold their names alone.
+//! Keeps large bodies outside CometBFT's blocks, which hold only their names.
 //!
-//! Bodies travel as under every engine ([`quorate_replica::bodies`]). CometBFT stores what it votes
-//! for, but not them, so the [`BodyStore`] does.
+//! Bodies travel as with every engine ([`quorate_replica::bodies`]). CometBFT stores the blocks
+//! that it votes for, and the [`BodyStore`] stores their bodies.
 //!
 //! # Rules
 //!
-//! 1. A batch with a large body waits in the pools as an outline, which executes as nothing. A
-//!    proposer that has the bodies puts a *vouched* copy before it, and that one counts. So an
-//!    outline of bodies that nobody has leaves the pools like any other junk.
+//! 1. A batch with a large body waits in the pools as an outline, which is never executed. A
+//!    proposer that has the bodies puts a *vouched* copy before it, and that copy is executed. So
+//!    an outline whose bodies nobody has leaves the pools like any other junk.
 //! 2. A validator votes for a block only when all vouched bodies are on its disk. So f + 1 correct
-//!    replicas can give them to who missed the vote.
+//!    replicas can send them to a replica that missed the vote.
 //! 3. After a proposal with bodies has failed, the next one for that block has none. So bodies that
-//!    a Byzantine replica gives to few cost a round, and stop nothing.
-//! 4. Bodies go when the log on this disk is certified past their block. Who needs them later takes
-//!    the log by state transfer, and passes over the block.
+//!    a Byzantine replica sends to only a few peers cost one round, and cannot stop the chain.
+//! 4. A replica deletes bodies when its durable log is certified past their block. A peer that
+//!    needs them later gets the log by state transfer, and skips the block.
 
 use super::{
     body_store::BodyStore,
@@ -40,28 +40,28 @@ use tokio::{
 };
 use tracing::warn;
 
-/// How long a vote waits for a body. A Byzantine proposer can make each of its turns last so long.
+/// How long a vote waits for a body. A Byzantine proposer can delay each of its turns this long.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// With so much on the shelf, no further body is voted for. Junk fills no slot, and so would stay.
+/// A store of this size gets no more votes for bodies. Junk fills no slot, so it is never swept.
 const STORE_BYTES_MAX: u64 = 1 << 30;
 
-/// How often it is looked what may go.
+/// How often unneeded bodies are deleted.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// Proposes, fetches and stores the large bodies of blocks.
 pub(super) struct BlockBodies {
     carrier: Arc<BodyCarrier<PeerMessage>>,
     store: BodyStore,
-    /// The last block that passed over an outline. CometBFT takes the same bytes once, so this
-    /// number makes a second try differ.
+    /// The last block that skipped an outline. CometBFT accepts the same bytes only once, so this
+    /// number makes the second attempt differ.
     last_skipped: AtomicU64,
     /// The last block for which bodies were proposed.
     last_proposed: AtomicU64,
 }
 
 impl BlockBodies {
-    /// Serves peers from the shelf, too.
+    /// Also serves stored bodies to peers that request them.
     pub(super) fn new(carrier: Arc<BodyCarrier<PeerMessage>>, store: BodyStore) -> Arc<Self> {
         let (last_skipped, last_proposed) = Default::default();
         let bodies = Arc::new(Self { carrier, store, last_skipped, last_proposed });
@@ -78,7 +78,7 @@ impl BlockBodies {
         bodies
     }
 
-    /// The transaction that has a batch ordered.
+    /// Builds the transaction that orders a batch.
     pub(super) fn transaction(&self, batch: Batch) -> Transaction {
         match self.carrier.outline(&batch) {
             Encoded::Plain(_) => Transaction::Batch(batch),
@@ -86,7 +86,7 @@ impl BlockBodies {
         }
     }
 
-    /// Rules 1 and 3: what a proposer makes of its pool. What has no room waits for the next block.
+    /// Adds vouched copies to a proposal (rules 1 and 3). Outlines that do not fit keep waiting.
     pub(super) fn vouch(&self, height: u64, pool: Vec<Bytes>) -> Vec<Bytes> {
         if self.last_proposed.load(Relaxed) == height {
             return pool;
@@ -105,7 +105,7 @@ impl BlockBodies {
         txs
     }
 
-    /// Rule 2: whether this replica may vote for a block.
+    /// Fetches and stores a proposal's bodies. Returns whether this replica may vote (rule 2).
     pub(super) async fn store_for_vote(self: &Arc<Self>, height: u64, txs: &[Bytes]) -> bool {
         let vouched: Vec<Outline> = txs.iter().filter_map(|it| Transaction::vouched(it)).collect();
         if vouched.is_empty() {
@@ -121,20 +121,20 @@ impl BlockBodies {
         all.iter().all(can_be_fetched) && self.persist(height, all).await.is_ok()
     }
 
-    /// The batch of a decided block. Waits until somebody gives its bodies. `None` is junk, at
-    /// every replica alike; a failure of this one alone is an error.
+    /// Decodes a batch of a decided block, waiting until a peer sends its bodies. `None` means
+    /// junk, on which all replicas agree. A local failure is an error.
     pub(super) async fn batch(
         self: &Arc<Self>,
         height: u64,
         outline: Outline,
     ) -> io::Result<Option<Batch>> {
         let bodies = self.gather(outline.names().collect()).await;
-        // Those who voted have them, so a full disk here need not hold up the block.
+        // The voters have stored the bodies, so a full disk here need not delay the block.
         let _ = self.persist(height, bodies.clone()).await;
         Ok(spawn_blocking(|| Whole::new(outline, bodies).decode().ok()).await?)
     }
 
-    /// Notes what a decided block leaves unexecuted.
+    /// Records whether a decided block skipped an outline.
     pub(super) fn decided(&self, height: u64, txs: &[Bytes]) {
         let count =
             |read: fn(&[u8]) -> Option<Outline>| txs.iter().filter_map(|it| read(it)).count();
@@ -143,8 +143,8 @@ impl BlockBodies {
         }
     }
 
-    /// Rule 4, for as long as the process lives. `certified` is the block of the newest certificate
-    /// that was written to the log; a restart begins with that very block.
+    /// Applies rule 4 until the process ends. `certified` is the block of the newest certificate in
+    /// the log. A restart replays that block, so its bodies stay.
     pub(super) async fn sweep(
         self: Arc<Self>,
         certified: watch::Receiver<u64>,
@@ -154,7 +154,7 @@ impl BlockBodies {
             sleep(SWEEP_INTERVAL).await;
             let (bodies, log, block) = (Arc::clone(&self), Arc::clone(&log), *certified.borrow());
             if bodies.store.has_before(block) {
-                // Who writes the log next tells why it cannot be synced.
+                // The next write to the log reports a failed sync.
                 let sweep = move || log.sync().map(|()| bodies.store.drop_before(block));
                 let _ = spawn_blocking(sweep).await;
             }
@@ -183,7 +183,7 @@ impl BlockBodies {
     }
 }
 
-/// A longer one can come inside a message, and nobody could get it by its name.
+/// A longer body can arrive inside a message, but no peer could fetch it by its name.
 fn can_be_fetched(body: &Body) -> bool {
     body.bytes().len() <= BODY_BYTES_MAX
 }

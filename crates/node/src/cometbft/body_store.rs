@@ -1,4 +1,4 @@
-//! Large bodies on disk: a file each, named `BLOCK-NAME` after the last block that needs it.
+//! Stores each large body in a file, named `BLOCK-NAME` after the last block that needs it.
 
 use crate::peers::carrier::locked;
 use quorate_replica::bodies::{Body, Name};
@@ -6,12 +6,12 @@ use quorate_system::files;
 use quorate_types::Wire as _;
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Mutex};
 
-/// See the module.
+/// A folder of large bodies.
 pub(super) struct BodyStore {
     folder: PathBuf,
-    /// By name, in hex.
+    /// The stored bodies, by their names in hex.
     files: Mutex<BTreeMap<String, StoredBody>>,
-    /// Held while files change. Who only looks does not wait for the disk.
+    /// Held while files change, so that a lookup in `files` never waits for the disk.
     writing: Mutex<()>,
 }
 
@@ -22,7 +22,7 @@ struct StoredBody {
 }
 
 impl BodyStore {
-    /// Opens the folder, and removes what a crash left half written.
+    /// Opens the folder, and removes files that a crash left unfinished.
     pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
         files::make_folder(&folder)?;
         let mut files = BTreeMap::new();
@@ -63,8 +63,8 @@ impl BodyStore {
         files::sync_parent(&path)
     }
 
-    /// A body. A file that holds another is removed, so that it is written anew; one that cannot be
-    /// read just now stays.
+    /// Reads a body. A damaged file is removed, so that it is written again. A file that is only
+    /// unreadable stays.
     pub(super) fn read(&self, name: &Name) -> Option<Body> {
         let (_writing, key) = (locked(&self.writing), hex(name));
         let path = self.path(self.block_of(&key)?, &key);
@@ -78,7 +78,8 @@ impl BodyStore {
         None
     }
 
-    /// Removes what only earlier blocks need. A file that stays is found at the next start.
+    /// Removes the bodies that only earlier blocks need. The next start finds any file that
+    /// remains.
     pub(super) fn drop_before(&self, block: u64) {
         let _writing = locked(&self.writing);
         let mut old = locked(&self.files).clone();
@@ -98,7 +99,7 @@ impl BodyStore {
     }
 }
 
-/// The digest and the length.
+/// Formats a name, which is a digest and a length.
 fn hex(name: &Name) -> String {
     name.to_wire().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,4 +1,4 @@
-//! The versions of modules that Go writes into every program, as `go version -m` shows them.
+//! Reads the module versions that Go embeds in every program, as `go version -m` does.
 
 use std::io::{self, Read};
 
@@ -9,7 +9,7 @@ const TABLE_START: &[u8] =
 /// How much of a program is read at a time, and how much of the table.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The version of `module` in a Go program; `None` for any other file.
+/// Returns the version of `module` in a Go program, or `None` for any other file.
 pub(super) fn module_version(mut program: impl Read, module: &str) -> io::Result<Option<String>> {
     let mut window = Vec::new();
     while program.by_ref().take(CHUNK_BYTES).read_to_end(&mut window)? > 0 {
@@ -50,7 +50,7 @@ fn version_in(table: &str, module: &str) -> Option<String> {
 pub(super) mod tests {
     use super::{super::frames::tests::random_numbers, *};
 
-    /// The part of a Go program that lists these modules.
+    /// Returns the part of a Go program that lists these modules.
     pub(in crate::cometbft) fn table(modules: &str) -> Vec<u8> {
         [TABLE_START, b"x/cmd\n", modules.as_bytes(), b"build\t-compiler=gc\n\xf9\x32"].concat()
     }

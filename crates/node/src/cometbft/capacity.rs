@@ -1,4 +1,4 @@
-//! How many batches a block may hold where replicas agree on the responses of instances.
+//! Limits the batches in a block, if replicas agree on the responses of service instances.
 //!
 //! The first uncertified slot may need an *outcome*, which is ordered like a request. The engine
 //! reads only two windows ahead, so requests must never fill them: no later block would be read,
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use quorate_protocol::orderer::Backlog;
 use quorate_types::{Batch, Item};
 
-/// The room in the next block.
+/// The capacity of the next block.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Capacity {
     pub(super) window: u64,
@@ -28,7 +28,7 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    /// What a proposer takes from its pool. `is_valid` verifies a batch of one outcome.
+    /// Selects a proposal from the pool. `is_valid` verifies a batch of one outcome.
     pub(super) fn select(
         self,
         mut waiting: Vec<Bytes>,
@@ -59,7 +59,7 @@ impl Capacity {
         usize::try_from(slots.saturating_sub(self.backlog.slots)).unwrap_or(usize::MAX)
     }
 
-    /// A transaction's batch without its requests, if it has an outcome for a slot that has none.
+    /// Returns a batch of only the transaction's outcome, if that is for a slot that has none.
     fn needed_outcome(self, tx: &[u8]) -> Option<Batch> {
         let Some(Transaction::Batch(Batch { time, items })) = Transaction::read(tx) else {
             return None;

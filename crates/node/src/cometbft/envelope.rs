@@ -1,4 +1,4 @@
-//! A transaction with the signature of the member that wants it ordered.
+//! A transaction with the signature of the member that submitted it.
 //!
 //! Envelopes exist only in CometBFT's pools, where they show whose quota a transaction uses. A
 //! proposer puts the bare transaction into its block. So every block means the same to every
@@ -14,7 +14,7 @@ use quorate_types::{Digest, ReplicaId, Signature, Wire as _};
 /// The first byte, which no [`Transaction`](super::transaction::Transaction) has.
 const ENVELOPE: u8 = 5;
 
-/// What a member signs.
+/// The fields that a member signs.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Label {
     pub(super) member: ReplicaId,
@@ -39,21 +39,21 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// Reads one; `None` for any other bytes.
+    /// Parses an envelope. Returns `None` for any other bytes.
     pub(super) fn read(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.strip_prefix(&[ENVELOPE])?;
         let (label, signature) = BorshDeserialize::deserialize(&mut rest).ok()?;
         Some(Self { label, signature, tx: bytes.slice_ref(rest) })
     }
 
-    /// Whether the owner of this key signed this very transaction.
+    /// Checks that the owner of `key` signed this transaction.
     pub(super) fn is_signed_by(&self, key: &SoundKey, domain: &Domain) -> bool {
         key.check(&self.label.statement(domain), &self.signature)
             && sha256(&self.tx) == self.label.digest
     }
 }
 
-/// Makes the envelopes of one member.
+/// Signs the envelopes of one member.
 #[derive(Debug)]
 pub(super) struct Sealer {
     pub(super) member: ReplicaId,

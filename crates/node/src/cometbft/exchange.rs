@@ -1,4 +1,4 @@
-//! Drives [`PeerTable`] over the replica links: sends this replica's progress, and serves anchors.
+//! Drives the [`PeerTable`] over the links: sends this replica's progress, and serves anchors.
 
 use super::{
     anchor::Anchor,
@@ -28,11 +28,11 @@ const SEND_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest message. An anchor takes about 1.5 kB per member.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
-/// How often, and how many times, the answers are checked before another height is asked for.
+/// How often, and how many times, the peers' anchors are checked before the replica tries again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKS_MAX: u32 = 50;
 
-/// This replica's side of the exchange.
+/// Exchanges progress and anchors with the other replicas.
 pub(super) struct ProgressExchange {
     carrier: Arc<BodyCarrier<PeerMessage>>,
     home: Arc<Home>,
@@ -44,7 +44,7 @@ pub(super) struct ProgressExchange {
 }
 
 impl ProgressExchange {
-    /// Listens to the peers from now on.
+    /// Starts receiving the peers' messages.
     pub(super) fn new(
         config: &Config,
         carrier: Arc<BodyCarrier<PeerMessage>>,
@@ -65,7 +65,7 @@ impl ProgressExchange {
         exchange
     }
 
-    /// Asks or tells the table of peers something.
+    /// Calls `access` with the locked table of peers and the current time.
     pub(super) fn peers<T>(&self, access: impl FnOnce(&mut PeerTable, Time) -> T) -> T {
         access(&mut locked(&self.peers), Time::default().plus(self.started.elapsed()))
     }
@@ -78,7 +78,7 @@ impl ProgressExchange {
         locked(&self.own).rejoin = rejoin;
     }
 
-    /// Sends this replica's progress for as long as the process lives.
+    /// Sends this replica's progress until the process ends.
     pub(super) async fn announce(self: Arc<Self>, certified: watch::Receiver<u64>) {
         loop {
             let (heights, certified) = (self.home.heights.get(), *certified.borrow());
@@ -90,7 +90,7 @@ impl ProgressExchange {
         }
     }
 
-    /// Sends anchors to the peers that ask, for as long as the process lives.
+    /// Sends anchors to the peers that request them, until the process ends.
     pub(super) async fn serve_anchors(self: Arc<Self>) {
         let mut rpc = Rpc::new(self.home.socket(RPC_SOCKET));
         loop {
@@ -100,7 +100,7 @@ impl ProgressExchange {
                 requesters.entry(height).or_default().push(peer);
             }
             for (height, peers) in requesters {
-                // A CometBFT that rejoined at this very height has no block there.
+                // A CometBFT that rejoined at this height has no block there.
                 let own = || self.home.anchor().filter(|anchor| anchor.height == height);
                 if let Some(anchor) = Anchor::fetch(&mut rpc, height).await.or_else(own) {
                     let bytes = Message::Anchor(height, anchor.to_json()).to_wire();

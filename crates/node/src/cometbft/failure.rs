@@ -1,15 +1,15 @@
-//! What CometBFT's last lines of output say about its failure.
+//! Finds the cause of a failure in CometBFT's last lines of output.
 
 /// The guard's last line, which has the exit status.
 const EXIT: &str = "(ended with ";
 
-/// How the line begins with which CometBFT or Go gives up.
+/// The prefixes of a fatal error of CometBFT or Go.
 const FATAL: [&str; 3] = ["ERROR: ", "panic: ", "fatal error: "];
 
-/// CometBFT logs this when its consensus has panicked. The process stays, and answers as before.
+/// CometBFT logs this when its consensus has panicked. The process keeps running and responding.
 const CONSENSUS_FAILURE: &str = "CONSENSUS FAILURE!!!";
 
-/// Parts of the errors that say that its stores are damaged or do not fit together.
+/// Fragments of the errors about damaged or inconsistent stores.
 const DAMAGE: [&str; 8] = [
     "corrupt",
     "file missing",
@@ -21,10 +21,10 @@ const DAMAGE: [&str; 8] = [
     "failed to reconstruct last commit",
 ];
 
-/// One line for `status`: its error, and how it ended.
+/// Returns one line for `status`, with the error and the exit status.
 pub(super) fn summary(output: &str) -> String {
     let exit = output.lines().next_back().filter(|line| line.starts_with(EXIT));
-    // After a kill its last line is about something else. Without an exit the guard was killed too.
+    // After a kill, the last line is unrelated. Without an exit line, the guard was killed too.
     let is_killed =
         exit.map_or(output.is_empty() || output.contains("E["), |it| it.contains("signal"));
     let exit = exit.or(is_killed.then_some("(killed)"));
@@ -32,14 +32,14 @@ pub(super) fn summary(output: &str) -> String {
     fatal(output).or_else(last).into_iter().chain(exit).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether it cannot start again from its stores.
+/// Checks whether damaged stores keep CometBFT from starting again.
 pub(super) fn is_damage(output: &str) -> bool {
     fatal(output).is_some_and(|line| DAMAGE.iter().any(|part| line.contains(part)))
 }
 
-/// The line that says that a running CometBFT has stopped voting.
+/// Finds the line which shows that a running CometBFT has stopped voting.
 pub(super) fn consensus_failure(output: &str) -> Option<&str> {
-    // Peers choose parts of other lines, so only the message behind the time counts.
+    // Peers control parts of other lines, so only the text right after the timestamp counts.
     output.lines().find(|line| {
         let parts = line.strip_prefix("E[").and_then(|rest| rest.split_once("] "));
         parts.is_some_and(|(_, message)| message.starts_with(CONSENSUS_FAILURE))

@@ -1,20 +1,20 @@
-//! Frames of ABCI: a message behind its length, which is a varint.
+//! ABCI framing: each message follows its length, which is a varint.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use thiserror::Error;
 
-/// The longest message that is taken. A block is a third of that at most.
+/// The longest accepted message. A block is at most a third of this.
 pub(super) const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// The most bytes of a length that can be taken.
+/// The longest accepted length prefix.
 const LENGTH_BYTES_MAX: usize = 4;
 
-/// These bytes are no frame.
+/// The length prefix exceeds the limit.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 #[error("a message of more than {FRAME_BYTES_MAX} bytes")]
 pub(super) struct FrameTooLong;
 
-/// Takes the first frame's message out of what arrived, if it is whole.
+/// Removes the first message from the buffer, if it is complete.
 pub(super) fn next_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, FrameTooLong> {
     let mut length = 0_usize;
     for (at, byte) in buffer.iter().enumerate() {
@@ -44,7 +44,7 @@ pub(super) mod tests {
     use super::*;
     use prost::Message as _;
 
-    /// Numbers that look random and are the same in every run.
+    /// Returns a deterministic generator of pseudo-random numbers.
     pub(in crate::cometbft) fn random_numbers(mut seed: u64) -> impl FnMut() -> u64 {
         move || {
             seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -84,7 +84,7 @@ pub(super) mod tests {
             let bytes: Vec<u8> = (0..next() % 64).map(|_| next() as u8).collect();
             let mut buffer = BytesMut::from(&bytes[..]);
             while let Ok(Some(message)) = next_message(&mut buffer) {
-                // Whatever it is, reading it ends.
+                // Decoding must terminate for any message.
                 let _ = Request::decode(message);
             }
             assert!(buffer.len() <= bytes.len());
@@ -93,7 +93,7 @@ pub(super) mod tests {
         assert_eq!(next_message(&mut BytesMut::from(endless)), Err(FrameTooLong));
     }
 
-    /// Bytes that CometBFT's own client and server exchange.
+    /// Uses bytes that CometBFT's own client and server exchange.
     #[test]
     fn requests_and_responses_have_the_wire_format_of_abci() {
         let mut buffer = BytesMut::from(&[0x06, 0x0a, 0x04, 0x0a, 0x02, b'h', b'i', 0x02][..]);

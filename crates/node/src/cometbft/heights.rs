@@ -1,4 +1,4 @@
-//! Which blocks CometBFT holds, as the replica must know it before CometBFT runs.
+//! Records which blocks CometBFT holds, because the replica must know that before CometBFT runs.
 //!
 //! At its start CometBFT asks for the application's height (`Info`). It refuses to start if that
 //! height is above the last block that reached `Commit`, or below the blocks that it still keeps.
@@ -22,7 +22,7 @@ pub(super) struct Heights {
 }
 
 impl Heights {
-    /// The height for `Info`, where the replica has passed on all blocks through `passed`.
+    /// Returns the height for `Info`, after the replica has received all blocks through `passed`.
     ///
     /// State transfer can bring the replica above CometBFT, and a lost log can leave it below. The
     /// engine ignores old blocks, and waits for state transfer where blocks are missing.

@@ -1,10 +1,10 @@
 //! The folder of a replica's CometBFT: its configuration, its keys, and the chain's genesis.
 //!
-//! All of it follows from the replica's own configuration and is written at each start. Validators
-//! are the members, by their vote keys; nodes know each other by the members' TLS keys. The two
-//! protocols sign nothing that the other could take for its own: a vote of CometBFT begins with its
-//! length and a protobuf field, one of ours with the name of its kind, and a handshake of CometBFT
-//! signs 32 bytes, which no handshake of TLS does.
+//! The replica derives these files from its own configuration at each start. The members' vote keys
+//! are the validator keys, and their TLS keys are the node keys. Sharing the keys is safe, because
+//! no signed message of one protocol is valid in the other. A CometBFT vote begins with its length
+//! and a protobuf field, and a Quorate vote with the name of its kind. A CometBFT handshake signs
+//! 32 bytes, which no TLS handshake does.
 
 use super::{
     anchor::Anchor,
@@ -32,7 +32,7 @@ use std::{
 };
 use tokio::net::UnixListener;
 
-/// How far above a replica's links its CometBFT listens for the others'.
+/// The offset from a replica's link port to the port of its CometBFT.
 pub(super) const PORT_STEP: u16 = 100;
 
 /// The replica's own files among CometBFT's data: the heights, the anchor of the last rejoin, and
@@ -53,13 +53,13 @@ pub(super) const RUNNING_LOCK: &str = "running.lock";
 /// The folders that a rejoin removes.
 const STORES: [&str; 5] = ["data/blockstore.db", "data/state.db", "data/evidence.db", WAL, "tmp"];
 
-/// Sockets, relative to the folder: a path of theirs is 107 bytes long at most.
+/// Socket names, relative to the folder, because a socket's path has at most 107 bytes.
 pub(super) const ABCI_SOCKET: &str = "abci.sock";
 pub(super) const RPC_SOCKET: &str = "rpc.sock";
 pub(super) const ANCHOR_SOCKET: &str = "anchor.sock";
 
-/// What makes blocks as soon as there is something to put into them, and gossips without waiting.
-/// Replicas reach each other by their addresses alone, and nobody else may ask anything.
+/// This configuration creates a block as soon as a transaction waits, and gossips without delay.
+/// Nodes connect only to the members' addresses, and the RPC socket is private.
 const CONFIG: &str = r#"# Written by Quorate at each start.
 proxy_app = "unix://abci.sock"
 abci = "socket"
@@ -115,8 +115,8 @@ discard_abci_responses = false
 indexer = "null"
 "#;
 
-/// What makes CometBFT continue from an anchor. Validators never change, so no header expires. It
-/// demands two servers, and looks for snapshots for at least five seconds.
+/// This section makes CometBFT continue from an anchor. Validators never change, so no header
+/// expires. CometBFT requires two servers, and searches for snapshots for at least five seconds.
 const STATE_SYNC: &str = r#"
 [statesync]
 enable = true
@@ -133,14 +133,14 @@ pub(super) struct Home {
     pub(super) heights: HeightsFile,
     /// The other members' nodes, each as `NAME@HOST:PORT`.
     pub(super) peers: Vec<String>,
-    /// Open, so that sockets in it have short names.
+    /// The open folder, which gives its sockets short paths.
     folder: File,
     configuration: String,
     rejoining: AtomicBool,
 }
 
 impl Home {
-    /// Writes what CometBFT needs. What it wrote itself stays.
+    /// Writes the keys and the genesis file. Keeps the files that CometBFT wrote itself.
     pub(super) fn create(config: &Config, keys: &ReplicaKeys) -> io::Result<Self> {
         let path = config.data().join("cometbft");
         files::make_folder(path.parent().unwrap_or(&path))?;
@@ -199,12 +199,12 @@ impl Home {
         Ok(flock(&lock, FlockOperation::Unlock)?)
     }
 
-    /// A path to a socket that is short enough, wherever the folder lies.
+    /// Returns a path to a socket that is short enough, however deep the folder is.
     pub(super) fn socket(&self, name: &str) -> PathBuf {
         format!("/proc/self/fd/{}/{name}", self.folder.as_raw_fd()).into()
     }
 
-    /// Listens on a socket in the folder, in place of the one that an earlier process left.
+    /// Listens on a socket in the folder, replacing the one that an earlier process left.
     pub(super) fn listen(&self, name: &str) -> io::Result<UnixListener> {
         self.remove(name)?;
         UnixListener::bind(self.socket(name))
@@ -215,12 +215,12 @@ impl Home {
         ignore_not_found(fs::remove_file(self.path.join(name)))
     }
 
-    /// The last thing that CometBFT signed, if that is a prevote.
+    /// Returns CometBFT's last signature, if that is a prevote.
     pub(super) fn last_prevote(&self) -> Option<Prevote> {
         Prevote::parse(&fs::read(self.path.join(SIGNED)).ok()?)
     }
 
-    /// The anchor of the last rejoin.
+    /// Returns the anchor of the last rejoin.
     pub(super) fn anchor(&self) -> Option<Anchor> {
         Anchor::from_json(&fs::read_to_string(self.path.join(ANCHOR)).ok()?)
     }
@@ -246,7 +246,7 @@ impl Home {
         self.heights.update(|it| *it = heights)
     }
 
-    /// From now on CometBFT starts from its own stores again.
+    /// Ends a rejoin, so that CometBFT starts from its own stores again.
     pub(super) fn finish_rejoin(&self) -> io::Result<()> {
         self.heights.sync()?;
         self.remove(REJOINING)?;
@@ -282,8 +282,8 @@ fn configuration(config: &Config) -> io::Result<String> {
     let listen =
         SocketAddr::new(link_port.ip(), port(link_port.port()).map_err(|error| invalid(&error))?);
     let peers = peers(config)?.join(",");
-    // After a proposer that is silent, votes are there at once: whoever waits for more of them does
-    // so only a moment, each round a moment longer.
+    // After a silent proposer the votes arrive at once, so the vote timeouts are short. They grow a
+    // little with each round.
     let propose_ms = config.file().ordering.view_timeout_ms;
     // Unsigned transactions have one more quota.
     let quotas = config.committee().n() + 1;
@@ -297,7 +297,7 @@ fn configuration(config: &Config) -> io::Result<String> {
         .replace("PEERS", &peers))
 }
 
-/// Where CometBFT listens, beside links at this port.
+/// Returns CometBFT's port for a replica with this link port.
 fn port(link_port: u16) -> Result<u16, String> {
     link_port.checked_add(PORT_STEP).ok_or_else(|| {
         format!("CometBFT needs the port {PORT_STEP} above {link_port}, which is none")
@@ -314,7 +314,7 @@ fn genesis(config: &Config) -> Value {
         })
     });
     json!({
-        // Nobody reads it: agreed times come from the proposers' clocks.
+        // This time is unused: agreed times come from the proposers' clocks.
         "genesis_time": "2024-01-01T00:00:00Z",
         "chain_id": format!("quorate-{}", config.chain()),
         "initial_height": "1",
@@ -334,17 +334,15 @@ fn genesis(config: &Config) -> Value {
     })
 }
 
-/// How CometBFT names a key: the first 20 bytes of its hash.
+/// Returns CometBFT's address of a key: the first 20 bytes of its hash.
 fn address(key: &PublicKey) -> String {
     sha256(&key.0).0.iter().take(20).map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// How its nodes name each other.
 fn node_id(key: &PublicKey) -> String {
     address(key).to_ascii_lowercase()
 }
 
-/// The names of all members' nodes.
 pub(super) fn node_ids(config: &Config) -> BTreeSet<String> {
     config.members().iter().map(|member| node_id(&member.keys.tls)).collect()
 }
@@ -354,7 +352,7 @@ fn public_key_json(key: &PublicKey) -> Value {
 }
 
 fn private_key_json(key: &SecretKey) -> Value {
-    // The seed stands at the end of the standard form.
+    // The seed is the last 32 bytes of the PKCS #8 form.
     let pkcs8 = key.pkcs8();
     let seed = pkcs8.get(pkcs8.len().saturating_sub(32)..).unwrap_or_default();
     let both = [seed, &key.public().0].concat();

@@ -1,4 +1,4 @@
-//! The prevote that CometBFT signed last before it ended.
+//! Reads the last prevote that CometBFT signed before it exited.
 //!
 //! CometBFT records a signature first and the vote itself afterwards. If it is killed in between,
 //! it asks about the proposal again at its next start, and it can only sign the same vote. With
@@ -33,7 +33,7 @@ struct BlockId {
     hash: Bytes,
 }
 
-/// The block for which CometBFT signed last, from its record.
+/// Returns the height of CometBFT's last signature, from its record.
 pub(super) fn signed_height(record: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Record>(record).ok()?.height.parse().ok()
 }
@@ -48,7 +48,7 @@ pub(super) struct Prevote {
 }
 
 impl Prevote {
-    /// Reads CometBFT's record; `None` if its last signature is of another kind.
+    /// Parses CometBFT's record. Returns `None` if its last signature is not a prevote.
     pub(super) fn parse(record: &[u8]) -> Option<Self> {
         let record =
             serde_json::from_slice(record).ok().filter(|it: &Record| it.step == PREVOTE)?;
@@ -59,7 +59,7 @@ impl Prevote {
         Some(Self { height: record.height.parse().ok()?, round: record.round, block })
     }
 
-    /// The verdict that repeats this vote; `None` if the vote says nothing about the proposal.
+    /// Returns the verdict that repeats this vote, or `None` if the vote is about another proposal.
     pub(super) fn verdict(&self, height: u64, hash: &[u8]) -> Option<bool> {
         match &self.block {
             _ if height != self.height => None,

@@ -1,4 +1,4 @@
-//! CometBFT beside this replica, where it is the ordering engine.
+//! Runs CometBFT beside this replica, if it is the ordering engine.
 //!
 //! ```text
 //!  replica --batches--> rpc --> [ cometbft ] <--its own network--> [ cometbft ] of the others
@@ -6,23 +6,23 @@
 //!     +------- blocks -- server <----+ ABCI 2.0
 //! ```
 //!
-//! The engine's own part is [`quorate_protocol::cometbft`], which says what comes from CometBFT and
-//! what is ours. Of a block only large bodies are written to the disk here. CometBFT has stored the
-//! rest before it tells of it, and gives all blocks again that the certified log does not reach.
+//! The engine without I/O is [`quorate_protocol::cometbft`], which describes how the work is split.
+//! This module stores only the large bodies of a block. CometBFT stores the rest before it delivers
+//! the block, and replays all blocks that the certified log does not cover.
 //!
-//! | file | holds |
+//! | module | job |
 //! |---|---|
-//! | `program`, `build_info` | which program it is |
-//! | `home`, `heights` | its folder: configuration, keys, genesis, the blocks that it holds |
-//! | `wal` | a repair of its write-ahead log |
-//! | `supervisor`, `watchdog`, `failure` | its process, and when that is replaced |
-//! | `server`, `frames`, `abci` | what it asks, and how that is written |
-//! | `application`, `transaction` | what it is answered |
-//! | `timeliness`, `room`, `last_vote` | which proposals it votes for |
-//! | `pool`, `envelope` | which transactions may wait |
-//! | `bodies`, `shelf` | large bodies, of which blocks hold the names |
-//! | `peers`, `exchange`, `anchor` | pruning, and the way back for a replica that missed blocks |
-//! | `rpc` | what it is asked |
+//! | `program`, `build_info` | finds the program and checks its version |
+//! | `home`, `heights` | writes its folder, and records which blocks it holds |
+//! | `wal` | repairs its write-ahead log |
+//! | `supervisor`, `watchdog`, `failure` | runs the process, and replaces it when it fails |
+//! | `server`, `frames`, `abci` | receives and decodes its ABCI requests |
+//! | `application`, `transaction` | builds the responses |
+//! | `timeliness`, `capacity`, `last_vote` | decides which proposals get a vote |
+//! | `pool`, `envelope` | decides which transactions may enter the pool |
+//! | `bodies`, `body_store` | keeps large bodies outside the blocks |
+//! | `peers`, `exchange`, `anchor` | prunes blocks, and lets a replica that missed blocks rejoin |
+//! | `rpc` | calls its RPC interface |
 
 mod abci;
 mod anchor;
@@ -86,13 +86,13 @@ use tokio::{
 };
 use tracing::warn;
 
-/// How many batches may wait to be handed over. The engine hands over again what was lost.
+/// How many batches may wait to be submitted. The engine resubmits a batch that is lost.
 const PENDING_BATCHES_MAX: usize = 1_024;
 
-/// Who is told.
+/// Passes notices to the driver.
 pub(super) type NoticeSink = Arc<dyn Fn(CometBftNotice) + Send + Sync>;
 
-/// The replica's handle.
+/// The replica's handle to its CometBFT.
 pub(crate) struct CometBft {
     batches: mpsc::Sender<Batch>,
     passed: watch::Sender<Option<u64>>,
@@ -100,19 +100,19 @@ pub(crate) struct CometBft {
     backlog: watch::Sender<Backlog>,
 }
 
-/// How it is, for `status` and metrics.
+/// The shared health of CometBFT, for `status` and metrics.
 #[derive(Debug, Default)]
 pub(crate) struct CometBftStatus(Mutex<Health>);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
-    /// Whether it takes batches now.
+    /// Whether CometBFT accepts batches now.
     pub(crate) works: bool,
-    /// How often it ended or was replaced.
+    /// How often it exited or was replaced.
     pub(crate) exits: u64,
-    /// What it does in place of working; the text continues "its CometBFT".
+    /// Why it does not work. The text continues "its CometBFT".
     trouble: Option<String>,
-    /// Why it ended last, until it works again.
+    /// The reason for its last exit, until it works again.
     last_exit: Option<String>,
 }
 
@@ -121,7 +121,7 @@ impl CometBftStatus {
         locked(&self.0).clone()
     }
 
-    /// Why the replica cannot have anything ordered by its own CometBFT, if it cannot.
+    /// Returns the reason why this replica's CometBFT cannot order anything now.
     pub(crate) fn trouble(&self) -> Option<String> {
         let Health { works, trouble, last_exit, .. } = self.get();
         let trouble = trouble.as_deref().unwrap_or("starts");
@@ -146,7 +146,7 @@ impl CometBftStatus {
 }
 
 impl CometBft {
-    /// Starts the program, and takes its questions. `notices` must not wait.
+    /// Starts the program and the ABCI server. `notices` must not block.
     pub(crate) fn start(
         config: &Config,
         keys: &ReplicaKeys,
@@ -181,17 +181,17 @@ impl CometBft {
         Ok((Self { batches, passed, certified, backlog }, status))
     }
 
-    /// A certificate was written to the log.
+    /// Records that a certificate was written to the log.
     pub(crate) fn certified(&self, certificate: &StableCertificate) {
         if let Ok(position) = certificate.entry_and_engine().1.parse::<BlockPosition>() {
             self.certified.send_replace(position.block);
         }
     }
 
-    /// Does what the engine asks. Does not wait.
+    /// Carries out a command of the engine, without blocking.
     pub(crate) fn handle(&self, command: ToOrderer<Batch>) {
         match command {
-            // One that finds no room comes again.
+            // The engine resubmits a batch that does not fit into the queue.
             ToOrderer::Order(batch) => _ = self.batches.try_send(batch),
             ToOrderer::Backlog(backlog) => _ = self.backlog.send_replace(backlog),
             ToOrderer::Passed { block } => {
@@ -204,7 +204,7 @@ impl CometBft {
     }
 }
 
-/// What the rest of the replica provides; [`ServerParts`] explains each.
+/// The handles that the rest of the replica provides. [`ServerParts`] explains each.
 struct ReplicaHandles {
     carrier: Arc<BodyCarrier<PeerMessage>>,
     notices: NoticeSink,
@@ -259,7 +259,7 @@ async fn submit_batches(
                 false => tx,
             }
         };
-        // A large body is compared, or even hashed.
+        // Outlining a large body compares or hashes it, which would block the runtime.
         let tx = if is_large { block_in_place(write) } else { write() };
         let submitted = rpc.broadcast(&tx).await;
         if let (Err(reason), false) = (&submitted, failed) {

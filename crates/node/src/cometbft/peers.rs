@@ -1,4 +1,4 @@
-//! What the other replicas say about their CometBFT, and what follows from it.
+//! Tracks the progress of the other replicas' CometBFTs, to decide on pruning and rejoining.
 //!
 //! Each replica sends its [`Progress`] to all others twice per second. Replicas of earlier releases
 //! send none. One peer may claim anything, so a number counts only if f + 1 peers reach it.
@@ -17,11 +17,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// prune the blocks of a rejoining peer faster than it starts.
 const EXTRA_BLOCKS_MAX: u64 = 10_000;
 
-/// How far an anchor lies below the certified block. It needs the final commits of three blocks,
-/// and the engine needs the certified block itself.
+/// How far an anchor is below the certified block. It needs the final commits of three blocks, and
+/// the engine needs the certified block itself.
 const ANCHOR_DEPTH: u64 = 3;
 
-/// What replicas send each other.
+/// A message between replicas about their CometBFTs.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub(super) enum Message {
     Progress(Progress),
@@ -29,7 +29,7 @@ pub(super) enum Message {
     Anchor(u64, String),
 }
 
-/// How far a replica and its CometBFT are.
+/// The progress of a replica and its CometBFT.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Progress {
     /// Whether its CometBFT answers.
@@ -42,19 +42,19 @@ pub(super) struct Progress {
     pub(super) rejoin: Option<Rejoin>,
 }
 
-/// At which block a replica rejoins.
+/// The block at which a replica rejoins.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Rejoin {
     pub(super) height: u64,
     pub(super) lacks_anchor: bool,
 }
 
-/// The last word of each peer.
+/// The last progress that each peer reported.
 #[derive(Debug)]
 pub(super) struct PeerTable {
     committee: Committee,
     progress: BTreeMap<ReplicaId, (Time, Progress)>,
-    /// The height of the anchor that this replica asks for, and the answers.
+    /// The height of the anchor that this replica requests. `anchors` has the responses.
     wanted: Option<u64>,
     anchors: BTreeMap<ReplicaId, String>,
 }
@@ -84,23 +84,23 @@ impl PeerTable {
         self.recent(now).count() + 1 >= self.committee.n()
     }
 
-    /// How many peers say that their CometBFT runs.
+    /// Counts the peers that report a running CometBFT.
     pub(super) fn running(&self, now: Time) -> usize {
         self.recent(now).filter(|(_, peer)| peer.runs).count()
     }
 
-    /// A block that a correct peer has committed.
+    /// Returns a block that a correct peer has committed.
     pub(super) fn committed(&self, now: Time) -> u64 {
         self.trusted_value(now, |peer| peer.committed).unwrap_or(0)
     }
 
-    /// A correct peer has pruned the blocks below this one. While at most f peers have pruned a
+    /// Returns a block below which a correct peer has pruned. While at most f peers have pruned a
     /// block, a correct peer still has it.
     pub(super) fn base(&self, now: Time) -> u64 {
         self.trusted_value(now, |peer| peer.base).unwrap_or(0)
     }
 
-    /// The block after which to rejoin; 0 on a chain that has just begun.
+    /// Returns the block after which to rejoin, which is 0 on a chain that has just begun.
     pub(super) fn anchor_height(&self, now: Time) -> Option<u64> {
         Some(self.trusted_value(now, |peer| peer.certified)?.saturating_sub(ANCHOR_DEPTH))
     }
@@ -112,14 +112,14 @@ impl PeerTable {
         }
     }
 
-    /// The anchor that f + 1 peers sent, so that it is a correct peer's.
+    /// Returns the anchor that f + 1 peers sent, so at least one correct peer.
     pub(super) fn anchor(&self) -> Option<&str> {
         let senders = |anchor: &str| self.anchors.values().filter(|it| *it == anchor).count();
         let mut anchors = self.anchors.values().map(String::as_str);
         anchors.find(|anchor| senders(anchor) >= self.committee.one_correct())
     }
 
-    /// The peers that wait for an anchor, with its height.
+    /// Returns the peers that wait for an anchor, each with its height.
     pub(super) fn anchor_requests(&self, now: Time) -> Vec<(ReplicaId, u64)> {
         let asks = |(peer, progress): (_, &Progress)| {
             progress.rejoin.filter(|it| it.lacks_anchor).map(|it| (peer, it.height))
@@ -127,12 +127,12 @@ impl PeerTable {
         self.recent(now).filter_map(asks).collect()
     }
 
-    /// The heights at which peers rejoin.
+    /// Returns the heights at which peers rejoin.
     pub(super) fn rejoin_heights(&self, now: Time) -> BTreeSet<u64> {
         self.recent(now).filter_map(|(_, peer)| Some(peer.rejoin?.height)).collect()
     }
 
-    /// The first block to keep, where this replica's log is certified in block `certified`.
+    /// Returns the first block to keep, if this replica's log is certified in block `certified`.
     pub(super) fn retain_height(&self, now: Time, certified: u64, keep_blocks: u64) -> u64 {
         if !self.is_quorum_upgraded(now) {
             return 0;
@@ -148,7 +148,7 @@ impl PeerTable {
         recent.map(|(peer, (_, progress))| (*peer, progress))
     }
 
-    /// The highest number that f + 1 peers with a running CometBFT reach.
+    /// Returns the highest number that f + 1 peers with a running CometBFT reach.
     fn trusted_value(&self, now: Time, number: fn(&Progress) -> u64) -> Option<u64> {
         let running = self.recent(now).filter(|(_, peer)| peer.runs);
         let mut numbers: Vec<u64> = running.map(|(_, peer)| number(peer)).collect();

@@ -1,4 +1,4 @@
-//! Which transactions may wait in CometBFT's pool.
+//! Decides which transactions may wait in CometBFT's pool.
 //!
 //! # Rules
 //!
@@ -6,10 +6,10 @@
 //!    pool has room for all quotas. So a Byzantine member can fill only its own.
 //! 2. Replicas of earlier releases sign nothing. While one may be running, bare transactions share
 //!    one more quota.
-//! 3. An envelope expires after [`LIFETIME_BLOCKS`], and a decided transaction is refused for as long.
-//!    So nobody can fill another member's quota with old envelopes.
-//! 4. After each block CometBFT asks again about all that still waits. The quotas are counted
-//!    again from these questions, so they never drift from the real pool.
+//! 3. An envelope expires after [`LIFETIME_BLOCKS`], and a decided transaction is refused for as
+//!    long. So nobody can fill another member's quota with old envelopes.
+//! 4. After each block CometBFT rechecks every waiting transaction. The quotas are recounted from
+//!    these checks, so they never drift from the real pool.
 
 use super::{envelope::Envelope, transaction::Transaction};
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub(super) enum Refusal {
     Known = 5,
 }
 
-/// Why CometBFT asks.
+/// The kind of a `CheckTx` request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Check {
     /// The transaction is new; `bare` tells whether rule 2 applies.
@@ -59,11 +59,11 @@ struct Usage {
     /// The height and the digest of each transaction.
     txs: BTreeSet<(u64, Digest)>,
     bytes: usize,
-    /// The transactions as they wait, oldest first.
+    /// The transactions with their envelopes, oldest first.
     waiting: Vec<Bytes>,
 }
 
-/// The account of one CometBFT's pool.
+/// Tracks the quotas of one CometBFT's pool.
 #[derive(Debug)]
 pub(super) struct Pool {
     domain: Domain,
@@ -127,14 +127,14 @@ impl Pool {
         }
     }
 
-    /// All that waits. CometBFT shows a proposer only the oldest that fit into a block, which one
-    /// member's quota can fill.
+    /// Returns all waiting transactions. CometBFT shows a proposer only the oldest that fit into a
+    /// block, which one member's quota can fill.
     pub(super) fn waiting(&self) -> impl Iterator<Item = Bytes> {
         self.usage.values().flat_map(|usage| usage.waiting.iter().cloned())
     }
 
-    /// The transactions for a proposal: without envelopes, and each once. The members take turns,
-    /// because a block may have room for only the first few.
+    /// Removes envelopes and duplicates for a proposal. The members take turns, because a block may
+    /// have room for only the first few transactions.
     pub(super) fn unseal(&self, waiting: Vec<Bytes>) -> Vec<Bytes> {
         let (mut taken, mut turns, mut txs) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         for bytes in waiting {
@@ -151,7 +151,7 @@ impl Pool {
         txs.into_iter().map(|(_, tx)| tx).collect()
     }
 
-    /// Notes the transactions of a decided block.
+    /// Records the transactions of a decided block.
     pub(super) fn decide(&mut self, height: u64, txs: &[Bytes]) {
         self.height = self.height.max(height);
         for digest in txs.iter().take(DECIDED_MAX).map(|tx| sha256(tx)) {
@@ -167,7 +167,7 @@ impl Pool {
         }
     }
 
-    /// Rule 4. CometBFT locks its pool from `Commit` until it has asked about everything again.
+    /// Applies rule 4. CometBFT locks its pool from `Commit` until it has rechecked everything.
     pub(super) fn commit(&mut self) {
         self.usage.clear();
     }

@@ -1,4 +1,4 @@
-//! Which program is CometBFT, and whether it is one that works.
+//! Finds the CometBFT program, and checks its version.
 
 use super::build_info::module_version;
 use std::{
@@ -10,49 +10,49 @@ use std::{
 };
 use thiserror::Error;
 
-/// The variable that names the program.
+/// The environment variable that names the program.
 pub const VARIABLE: &str = "QUORATE_COMETBFT";
 
-/// How to get it.
+/// The command that installs the program.
 pub const INSTALL: &str = "go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27";
 
 const NAME: &str = "cometbft";
 
 const MODULE: &str = "github.com/cometbft/cometbft";
 
-/// The lowest release of 0.38 that is taken. In earlier ones a single validator can halt the chain
+/// The lowest supported release of 0.38. In earlier ones a single validator can halt the chain
 /// (GHSA-xhmq-g59g-c4cv).
 const PATCH_MIN: u32 = 27;
 
-/// What 0.38.27 says of itself, as 0.38.26 does.
+/// Both 0.38.26 and 0.38.27 print this number.
 const PATCH_AMBIGUOUS: u32 = 26;
 
-/// Why there is no program.
+/// The reason why no usable CometBFT was found.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum MissingProgram {
-    /// None was found.
+    /// No program was found.
     #[error("the engine needs the program cometbft, which is not installed; install it: {INSTALL}")]
     Absent,
-    /// It does not run.
+    /// The program does not run.
     #[error("{} does not run: {reason}; install it: {INSTALL}", path.display())]
     Broken {
         /// The program.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         reason: String,
     },
-    /// It is of another line of releases.
+    /// The program's version is not supported.
     #[error("{} is version {found}; it takes 0.38.27 or a newer 0.38: {INSTALL}", path.display())]
     Version {
         /// The program.
         path: PathBuf,
-        /// What it says of itself.
+        /// The version that it reports.
         found: String,
     },
 }
 
 impl MissingProgram {
-    /// A stable code that `quorate explain` knows.
+    /// Returns a stable code that `quorate explain` knows.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -63,8 +63,8 @@ impl MissingProgram {
     }
 }
 
-/// Finds CometBFT: the program named, or the one that [`VARIABLE`] names, or the first on `PATH` or
-/// where Go installs programs.
+/// Finds CometBFT: at `named`, at the path in [`VARIABLE`], on `PATH`, or where Go installs
+/// programs, in that order.
 ///
 /// # Errors
 /// [`MissingProgram`], with the command that installs it.
@@ -93,7 +93,7 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, MissingProgram> {
     if is_supported(&found) { Ok(path) } else { Err(MissingProgram::Version { path, found }) }
 }
 
-/// The version in Go's build information, which tells 0.38.26 from 0.38.27.
+/// Returns the version in Go's build information, which distinguishes 0.38.26 from 0.38.27.
 fn built_version(path: &Path) -> io::Result<String> {
     let built = module_version(File::open(path)?, MODULE)?.filter(|it| patch(it).is_some());
     let unknown = "0.38.26 by its own word, and is not a Go program that names its release";
@@ -115,7 +115,7 @@ fn is_supported(version: &str) -> bool {
     patch(version).is_some_and(|patch| patch >= PATCH_MIN + u32::from(is_preview))
 }
 
-/// The last number of a version of 0.38.
+/// Returns the patch number of a version of 0.38.
 fn patch(version: &str) -> Option<u32> {
     let patch = version.trim_start_matches('v').strip_prefix("0.38.")?;
     patch.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
@@ -156,7 +156,7 @@ mod tests {
         assert!(error.to_string().ends_with(INSTALL), "{error}");
         let error = find(Some(Path::new("/bin/false"))).unwrap_err();
         assert_eq!(error.code(), "cometbft-broken");
-        // It says nothing of a version.
+        // This program prints no version.
         let error = find(Some(Path::new("/bin/true"))).unwrap_err();
         assert_eq!(error.code(), "cometbft-version");
     }

@@ -1,6 +1,6 @@
-//! Questions to CometBFT itself: HTTP through a socket in its folder.
+//! Calls CometBFT's RPC interface: HTTP over a socket in its folder.
 //!
-//! Questions are forms, because CometBFT reads a question in JSON about ten times over.
+//! Requests are forms, because CometBFT parses a JSON request about ten times.
 
 use super::pool::Refusal;
 use bytes::Bytes;
@@ -12,16 +12,14 @@ use serde_json::Value;
 use std::{path::PathBuf, time::Duration};
 use tokio::{net::UnixStream, task::JoinSet, time::timeout};
 
-/// How long an answer may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest answer that is read.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// What it says of a transaction that it knows already.
+/// CometBFT's error for a transaction that it already has.
 const ALREADY_KNOWN: &str = "tx already exists in cache";
 
-/// A connection, made again when it fails.
+/// An RPC client, which reconnects after a failure.
 pub(super) struct Rpc {
     socket: PathBuf,
     connection: Option<Connection>,
@@ -33,10 +31,10 @@ struct Connection {
     _task: JoinSet<()>,
 }
 
-/// What CometBFT says about itself.
+/// The status that CometBFT reports.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct NodeReport {
-    /// How many others it is connected to.
+    /// The number of connected peers.
     pub(super) peers: usize,
     /// Whether it still fetches old blocks.
     pub(super) is_catching_up: bool,
@@ -49,7 +47,7 @@ impl Rpc {
         Self { socket, connection: None }
     }
 
-    /// Has a transaction ordered. That it is known is as good as that it is taken.
+    /// Submits a transaction. One that CometBFT already has counts as submitted.
     pub(super) async fn broadcast(&mut self, tx: &[u8]) -> Result<(), String> {
         let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
         let mut form = b"tx=0x".to_vec();
@@ -76,14 +74,14 @@ impl Rpc {
         }
     }
 
-    /// Has it connect to those of these nodes that it is not connected to.
+    /// Makes CometBFT connect to those of `peers` that it is not connected to.
     pub(super) async fn dial(&mut self, peers: &[String]) -> Result<(), String> {
         let list = Value::from(peers).to_string();
         let escaped: String = list.bytes().map(|byte| format!("%{byte:02X}")).collect();
         self.call("/dial_peers", format!("peers={escaped}")).await.map(drop)
     }
 
-    /// The result of any question.
+    /// Calls a method, and returns its result.
     pub(super) async fn call(
         &mut self,
         path: &str,
@@ -127,7 +125,7 @@ impl Rpc {
         let (sender, connection) = result.map_err(|error| error.to_string())?;
         let mut task = JoinSet::new();
         task.spawn(async move {
-            // Whoever waits for an answer is told the error, too.
+            // The pending call gets the error too.
             let _ = connection.await;
         });
         Ok(Connection { sender, _task: task })

@@ -1,4 +1,4 @@
-//! The sockets through which one CometBFT process asks its application.
+//! The ABCI server for one CometBFT process.
 
 use super::{
     NoticeSink,
@@ -45,7 +45,7 @@ use tokio::{
 };
 use tracing::warn;
 
-/// How much is read at a time, at least.
+/// The minimum size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
 
 /// The pause after a connection could not be accepted, such as for lack of descriptors.
@@ -54,7 +54,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The most blocks that CometBFT prunes at a time, because it does not vote meanwhile.
 const PRUNE_BLOCKS_MAX: u64 = 1_000;
 
-/// What stays the same from one CometBFT process to the next.
+/// The state that outlives a CometBFT process.
 pub(super) struct ServerParts {
     pub(super) application: Application,
     pub(super) committee: Committee,
@@ -66,16 +66,16 @@ pub(super) struct ServerParts {
     pub(super) bodies: Arc<BlockBodies>,
     pub(super) exchange: Arc<ProgressExchange>,
     pub(super) notices: NoticeSink,
-    /// The last block that the replica passed on whole; nothing before it was started.
+    /// The last block that the replica has processed completely; `None` until the replica starts.
     pub(super) passed: watch::Receiver<Option<u64>>,
-    /// The block of the last certificate in the log, and what makes the log durable.
+    /// The block of the last certificate in the log. `sync_log` makes the log durable.
     pub(super) certified: watch::Receiver<u64>,
     pub(super) sync_log: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
-    /// `None` where no slot needs an outcome.
+    /// `None` if no slot needs an outcome.
     pub(super) outcomes: Option<OutcomeLimits>,
 }
 
-/// What it takes to keep room for outcomes.
+/// The inputs that are needed to reserve capacity for outcomes.
 pub(super) struct OutcomeLimits {
     pub(super) window: u64,
     pub(super) backlog: watch::Receiver<Backlog>,
@@ -97,7 +97,7 @@ impl OutcomeLimits {
     }
 }
 
-/// What all connections of one process share.
+/// The state that all connections of one CometBFT process share.
 pub(super) struct Server {
     parts: Arc<ServerParts>,
     /// The block after which this process rejoins by state sync.
@@ -124,8 +124,8 @@ impl Server {
         }
     }
 
-    /// Takes the connections of the CometBFT behind `guard`, and nobody else's: a service's
-    /// program, which runs as the same user, could else tell all replicas alike what was ordered.
+    /// Accepts connections only from the child of the process `guard`. Otherwise a service's
+    /// program, which runs as the same user, could send the same forged order to every replica.
     pub(super) async fn serve(
         self: &Arc<Self>,
         listener: &UnixListener,
@@ -146,7 +146,7 @@ impl Server {
             while connections.try_join_next().is_some() {}
             let server = Arc::clone(self);
             connections.spawn(async move {
-                // It ends with CometBFT, which is started again.
+                // A connection fails when CometBFT exits, and the supervisor then restarts it.
                 if let Err(error) = server.serve_connection(stream).await {
                     warn!(%error, code = "cometbft-connection", "a connection of CometBFT failed");
                 }
@@ -154,7 +154,7 @@ impl Server {
         }
     }
 
-    /// Whether CometBFT asked anything since the last call, and whether it waits for an answer.
+    /// Returns whether CometBFT sent a request since the last call, and whether it is waiting now.
     pub(super) fn take_activity(&self) -> (bool, bool) {
         let waits = self.pending_requests.load(Relaxed) > 0;
         (self.had_request.swap(false, Relaxed) || waits, waits)
@@ -171,7 +171,7 @@ impl Server {
                     matches!(request, Some(RequestKind::Info(_) | RequestKind::FinalizeBlock(_)));
                 let is_commit = matches!(request, Some(RequestKind::Commit(_)));
                 if is_commit {
-                    // It may take a while, and what was answered before is waited for.
+                    // A commit may take a while, and CometBFT waits for the earlier responses.
                     stream.write_all(&responses).await?;
                     responses.clear();
                 }
@@ -269,7 +269,7 @@ impl Server {
         }
     }
 
-    /// The verdict for which CometBFT signed a vote before it ended ([`super::last_vote`]).
+    /// Returns the verdict that CometBFT signed before its last exit ([`super::last_vote`]).
     fn earlier_verdict(&self, height: u64, hash: &[u8]) -> Option<bool> {
         let mut prevote = locked(&self.last_prevote);
         prevote.take_if(|prevote| self.parts.home.last_prevote().as_ref() != Some(prevote));
@@ -284,7 +284,7 @@ impl Server {
         for (position, outline) in outlines {
             tokio::select! {
                 biased;
-                // The log has got past it, and perhaps nobody keeps its bodies.
+                // The log has passed this block, so its bodies may no longer exist anywhere.
                 passed = self.wait_for_block(block.number) => {
                     passed?;
                     block.batches.retain(Option::is_some);
@@ -319,13 +319,13 @@ impl Server {
         }))
     }
 
-    /// The height below which CometBFT may prune now, or 0.
+    /// Returns the height below which CometBFT may prune now, or 0.
     async fn prune(&self, block: u64) -> io::Result<u64> {
         let ServerParts { home, exchange, keep_blocks, certified, .. } = &*self.parts;
         let (base, certified) = (home.heights.get().base, block.min(*certified.borrow()));
         let height = exchange.peers(|peers, now| peers.retain_height(now, certified, *keep_blocks));
         let height = height.min(base.saturating_add(PRUNE_BLOCKS_MAX));
-        // Pruning costs four syncs, so it waits until it is worth them.
+        // Pruning costs four syncs, so it waits until enough blocks have accumulated.
         if height < base.saturating_add((keep_blocks / 8).clamp(1, PRUNE_BLOCKS_MAX / 2)) {
             return Ok(0);
         }
@@ -338,7 +338,7 @@ impl Server {
         Ok(height)
     }
 
-    /// Waits until the replica has passed on all blocks through this one; tells how many it has.
+    /// Waits until the replica has processed all blocks through `block`. Returns its last block.
     async fn wait_for_block(&self, block: u64) -> io::Result<u64> {
         let mut passed = self.parts.passed.clone();
         let is_reached = |it: &Option<u64>| it.is_some_and(|passed| passed >= block);

@@ -1,10 +1,10 @@
-//! The process: started, watched, and started again when it ends or hangs.
+//! Starts and watches the CometBFT process, and restarts it when it exits or hangs.
 //!
-//! It runs behind the same guard as a service's program ([`quorate_host::program`]): when the
-//! replica dies, however that happens, the guard ends CometBFT.
+//! It runs under the same guard as a service's program ([`quorate_host::program`]): when the
+//! replica dies, however that happens, the guard kills CometBFT.
 //!
 //! A CometBFT whose next block is pruned, or whose stores are damaged, *rejoins*: the replica gets
-//! an [`Anchor`] from its peers, removes the stores, and has CometBFT continue from the anchor. The
+//! an [`Anchor`] from its peers, removes the stores, and starts CometBFT from the anchor. The
 //! record of its signatures stays, so it never signs twice for one round.
 
 use super::{
@@ -29,12 +29,12 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// How often CometBFT is asked how it is: while it does not work, and while it does.
+/// How often CometBFT's status is polled: while it does not work, and while it does.
 const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often it is told to connect to running peers that it lacks. Its own pauses between attempts
-/// grow to hours, so the chain would not resume after a long partition.
+/// How often CometBFT is told to dial running peers that it is not connected to. Its own pauses
+/// between attempts grow to hours, so the chain would not resume after a long partition.
 const DIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause before a restart doubles while CometBFT fails without making progress.
@@ -49,7 +49,7 @@ pub(super) struct Supervisor {
     pub(super) program: PathBuf,
     pub(super) parts: Arc<ServerParts>,
     pub(super) status: Arc<CometBftStatus>,
-    /// The socket through which CometBFT asks its application.
+    /// The socket of the ABCI server.
     pub(super) listener: UnixListener,
 }
 
@@ -62,16 +62,16 @@ struct Running {
 
 /// Why a run ended.
 enum Exit {
-    /// It ended or failed by itself, for this reason.
+    /// CometBFT exited or failed by itself, for this reason.
     Failed(String),
-    /// The same, and its stores are the cause.
+    /// It failed because of its stores.
     Damaged(String),
     Hung(String),
     Behind,
 }
 
 impl Supervisor {
-    /// Keeps CometBFT running for as long as the process lives.
+    /// Keeps CometBFT running until the replica's process ends.
     pub(super) async fn supervise(self) {
         let (mut restart, mut timeout, mut must_rejoin) = (RESTART, HANG_TIMEOUT, false);
         loop {
@@ -124,7 +124,7 @@ impl Supervisor {
         Ok(None)
     }
 
-    /// Runs one process to its end. Nothing of it is left afterwards.
+    /// Runs one process until it exits or must be replaced. None of its processes or tasks remain.
     async fn run(&self, anchor: Option<Anchor>, timeout: Duration) -> io::Result<Exit> {
         let home = &self.parts.home;
         block_in_place(|| home.repair_wal().and_then(|()| home.configure(anchor.as_ref())))?;
@@ -158,11 +158,12 @@ impl Supervisor {
 
     fn start(&self) -> io::Result<Running> {
         let folder = &self.parts.home.path;
-        // One that was killed leaves its socket, and would not take it over.
+        // A killed CometBFT leaves its socket behind, and the next one would fail to bind it.
         self.parts.home.remove(RPC_SOCKET)?;
         let program = self.program.to_string_lossy().replace('\'', r"'\''");
-        // Its heap is small beside the blocks that pass through it, so it collects garbage less
-        // often. A stack trace would push the message of a panic out of its last lines.
+        // Its heap is small compared with the blocks that pass through it, so `GOGC` makes it
+        // collect garbage less often. A stack trace would push a panic's message out of its last
+        // lines.
         let settings = "GOGC=${GOGC:-400} GOTRACEBACK=${GOTRACEBACK:-none} TMPDIR=tmp";
         let line = format!("{settings} exec '{program}' start --home .");
         let (reader, writer) = io::pipe()?;
@@ -174,7 +175,7 @@ impl Supervisor {
         Ok(Running { guard, _leash: leash, output })
     }
 
-    /// Reports how CometBFT is, until it must be replaced.
+    /// Publishes CometBFT's health until it must be replaced.
     async fn watch(&self, server: &Server, mut watchdog: Watchdog, output: &Output) -> Exit {
         let ServerParts { home, exchange, .. } = &*self.parts;
         let (mut rpc, mut dialled) = (Rpc::new(home.socket(RPC_SOCKET)), Instant::now());
@@ -215,7 +216,7 @@ impl Supervisor {
         }
     }
 
-    /// Tells the operator why it does not work, and the engine whether it does.
+    /// Tells the operator why CometBFT does not work, and the engine whether it does.
     fn set_trouble(&self, trouble: Option<String>) {
         let works = trouble.is_none();
         if self.status.get().works != works {
@@ -229,7 +230,7 @@ impl Supervisor {
     }
 }
 
-/// Logs the end of a run; returns its reason.
+/// Logs the end of a run, and returns its reason.
 fn log_exit(exit: Exit, pause: Duration) -> String {
     let (code, reason) = match exit {
         Exit::Failed(reason) => ("cometbft-ended", reason),

@@ -1,4 +1,4 @@
-//! Whether the time of a proposal is close enough to this validator's clock.
+//! Checks that the time of a proposal is close enough to this validator's clock.
 //!
 //! CometBFT's own block time is the commit time of the previous block, so on an idle chain it does
 //! not keep a proposer from backdating. A validator therefore refuses old times too.
@@ -47,7 +47,7 @@ mod tests {
 
     const NOW: u64 = 1 << 40;
 
-    /// In which round a block of this age is accepted.
+    /// Returns the round in which a block of this age is accepted.
     fn round(faulty_max: usize, age_ms: u64) -> usize {
         let mut rule = Timeliness::new(faulty_max);
         (0..100).position(|_| rule.accepts(7, UnixMillis(NOW - age_ms), UnixMillis(NOW))).unwrap()

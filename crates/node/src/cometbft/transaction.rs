@@ -1,4 +1,4 @@
-//! What transactions of CometBFT hold: a batch, its outline, or the time of a block.
+//! The transactions in CometBFT's blocks: a batch, its outline, or the block's time.
 
 use quorate_replica::bodies::{LARGE_BYTES, Outline};
 use quorate_types::{Batch, UnixMillis, Wire};
@@ -9,34 +9,33 @@ const BATCH: u8 = 1;
 /// The first byte of a block's time.
 const TIME: u8 = 2;
 
-/// The first byte of an outline that waits, and of one that counts.
+/// The first byte of an offered outline, and of a vouched one.
 const OFFERED: u8 = 3;
 const VOUCHED: u8 = 4;
 
 /// The longest batch that is read.
 pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// The longest outline: a block has room for it twice, as it waited and as it counts.
+/// The longest outline. A block must have room for it twice: offered and vouched.
 const OUTLINE_BYTES_MAX: usize = 9 << 20;
 
-/// How many bytes of a block a transaction takes beside its own.
+/// The bytes of a block that each transaction takes in addition to its own.
 pub(super) const OVERHEAD: usize = 6;
 
-/// A transaction that can be read.
+/// A parsed transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Transaction {
-    /// What a replica wants to have ordered.
+    /// A batch that a replica submitted.
     Batch(Batch),
-    /// The clock of who proposed the block. Its first transaction, which no client can send.
+    /// The proposer's clock. It is the first transaction of a block, and the pool refuses it.
     Time(UnixMillis),
-    /// A batch with large bodies that a replica wants to have ordered, and which try that is.
+    /// A batch with large bodies that a replica submitted, and a number that differs per attempt.
     Offered(u64, Outline),
-    /// The same by a proposer who has the bodies; no client can send it.
+    /// An outline whose bodies the proposer has. The pool refuses it.
     Vouched(Outline),
 }
 
 impl Transaction {
-    /// Its bytes.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         match self {
             Self::Batch(batch) => {
@@ -52,7 +51,7 @@ impl Transaction {
         }
     }
 
-    /// Reads one; `None` for anything else.
+    /// Parses a transaction. Returns `None` for any other bytes.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         match bytes.split_first()? {
             (&BATCH, payload) => Batch::from_wire(payload, BATCH_BYTES_MAX).ok().map(Self::Batch),
@@ -73,12 +72,12 @@ impl Transaction {
         }
     }
 
-    /// Whether these bytes can fill a slot, judged by their first one.
+    /// Checks the first byte for a transaction that can fill a slot.
     pub(super) fn may_fill_slot(bytes: &[u8]) -> bool {
         matches!(bytes.first(), Some(&(BATCH | VOUCHED)))
     }
 
-    /// The outline, if these are the bytes of one that waits. No batch is read to find that out.
+    /// Parses an offered outline. Rejects other transactions without decoding them.
     pub(super) fn offered(bytes: &[u8]) -> Option<Outline> {
         match bytes.starts_with(&[OFFERED]).then(|| Self::read(bytes))?? {
             Self::Offered(_, outline) => Some(outline),
@@ -86,7 +85,7 @@ impl Transaction {
         }
     }
 
-    /// The same for one that counts.
+    /// Parses a vouched outline, in the same way.
     pub(super) fn vouched(bytes: &[u8]) -> Option<Outline> {
         match bytes.starts_with(&[VOUCHED]).then(|| Self::read(bytes))?? {
             Self::Vouched(outline) => Some(outline),
@@ -95,7 +94,7 @@ impl Transaction {
     }
 }
 
-/// The bytes that an outline counts for in a block. Each body costs a sync, however short it is.
+/// Returns the bytes that an outline counts for in a block. Even a short body costs a sync.
 pub(super) fn weight(outline: &Outline) -> usize {
     outline.bytes().max(outline.names().count() * LARGE_BYTES)
 }

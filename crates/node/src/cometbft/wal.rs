@@ -20,7 +20,7 @@ use std::{
 /// A record begins with its checksum and its length.
 const HEADER_BYTES: usize = 8;
 
-/// Longer records are no markers.
+/// A longer record is not a marker.
 const MARKER_BYTES_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Message)]
@@ -65,8 +65,8 @@ impl Marker {
     }
 }
 
-/// The file of the log in `folder` that needs a change so that block `height` has a marker, with
-/// its new bytes. CometBFT must not be running.
+/// Returns the file in `folder` that must change so that block `height` has a marker, with its new
+/// bytes. CometBFT must not be running.
 pub(super) fn repaired(folder: &Path, height: u64) -> io::Result<Option<(PathBuf, Vec<u8>)>> {
     let mut last = None;
     for path in files_newest_first(folder)? {
@@ -103,7 +103,7 @@ fn files_newest_first(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Reads as far as the records are whole. CometBFT cuts a torn end itself.
+/// Reads only complete records. CometBFT truncates a torn record itself.
 fn last_marker(bytes: &[u8]) -> Option<(Range<usize>, Marker)> {
     let record_at = |start: usize| {
         let length = bytes.get(start + 4..start + HEADER_BYTES)?.try_into().ok()?;

@@ -11,7 +11,7 @@
 use super::{pool::LIFETIME_BLOCKS, rpc::NodeReport};
 use std::time::Duration;
 
-/// After this time without an answer, or without a block, it no longer counts as working.
+/// After these times without a response, or without a block, CometBFT no longer counts as working.
 const UNANSWERED_MAX: Duration = Duration::from_secs(3);
 const STALL_SHOWN_AFTER: Duration = Duration::from_secs(10);
 
@@ -24,13 +24,13 @@ const STEP_MAX: Duration = Duration::from_secs(6);
 /// A CometBFT that lags more than this would sign envelopes that soon expire.
 const LAG_BLOCKS_MAX: u64 = LIFETIME_BLOCKS / 4;
 
-/// What happened since the last observation.
+/// The events since the last observation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Observation {
     pub(super) elapsed: Duration,
-    /// Its answer, if it gave one.
+    /// CometBFT's status, if it responded.
     pub(super) report: Option<NodeReport>,
-    /// Whether it asked the replica anything, and whether it waits for an answer now.
+    /// Whether it sent the replica a request, and whether it waits for a response now.
     pub(super) had_request: bool,
     pub(super) waits_for_replica: bool,
     /// The blocks that a correct peer keeps.
@@ -38,15 +38,15 @@ pub(super) struct Observation {
     pub(super) peers_committed: u64,
 }
 
-/// What follows from the observations.
+/// The watchdog's conclusion from the observations.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Verdict {
     /// Nothing is known yet, or nothing new.
     Unchanged,
     Works,
-    /// It takes no batches now; the text continues "its CometBFT".
+    /// CometBFT accepts no batches now. The text continues "its CometBFT".
     Waits(String),
-    /// It must be replaced; the text continues "it".
+    /// It must be replaced. The text continues "it".
     Hangs(String),
     /// The others have pruned its next block.
     Behind,
@@ -134,7 +134,7 @@ mod tests {
         watchdog
     }
 
-    /// After how many equal observations it is replaced, if within a thousand.
+    /// Returns after how many equal observations CometBFT is replaced, if within a thousand.
     fn replaced_after(mut watchdog: Watchdog, observation: Observation) -> Option<u32> {
         (1..1_000).find(|_| matches!(watchdog.observe(&observation), Verdict::Hangs(_)))
     }

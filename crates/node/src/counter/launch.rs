@@ -1,11 +1,11 @@
-//! Starting a counter's process as a user of its own.
+//! Starts the counter's process as a separate user.
 //!
 //! | `counter_user` | the replica is root | otherwise |
 //! |---|---|---|
-//! | names a user | as that one | as that one, through `sudo` |
+//! | names a user | as that user | as that user, through `sudo` |
 //! | is absent | as [`UNASSIGNED`], where the system allows it | as the replica's user |
 //!
-//! The replica opens all that the counter needs, so that user has no access to the data folder.
+//! The replica opens every file for the counter, so that user needs no access to the data folder.
 
 use super::{COMMAND, LOCK, SOCKET, TIMEOUT, socket_in};
 use rustix::{
@@ -28,18 +28,18 @@ use std::{
 /// An id above those that `useradd` gives out, and below the dynamic ones of systemd.
 const UNASSIGNED: u32 = 61_000;
 
-/// All that a counter has of its replica's folder.
+/// The only files of the replica's folder that a counter gets.
 pub(super) struct Handles {
-    /// Bound. The counter listens by itself, so that the kernel names its user to the replica.
+    /// A bound socket. The counter calls `listen` itself, so that the kernel reports its user.
     pub(super) socket: OwnedFd,
     pub(super) lock: File,
 }
 
 impl Handles {
-    /// Makes both anew, which ends a counter that nobody can reach any more.
+    /// Replaces both files, which stops an old counter that can no longer be reached.
     pub(super) fn new(data: &Path, folder: &File) -> io::Result<Self> {
         for name in [SOCKET, LOCK] {
-            // What cannot be removed cannot be made either, which says why.
+            // If a file cannot be removed, creating it fails and reports the cause.
             let _ = fs::remove_file(data.join(name));
         }
         let (family, flags) = (AddressFamily::UNIX, SocketFlags::CLOEXEC);
@@ -50,7 +50,7 @@ impl Handles {
     }
 }
 
-/// Starts the process, apart from this one's terminal and environment.
+/// Starts the process, detached from this one's terminal and environment.
 pub(super) fn spawn(handles: &Handles, origin: &str, user: Option<&str>) -> Result<Child, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let run = |command: &mut Command| {
@@ -58,7 +58,7 @@ pub(super) fn spawn(handles: &Handles, origin: &str, user: Option<&str>) -> Resu
         command.stdin(handles.socket.try_clone()?).stdout(handles.lock.try_clone()?);
         command.stderr(Stdio::piped()).process_group(0).spawn()
     };
-    // By this path, because the other user may be kept out of the program's folder.
+    // This path works even if the other user may not enter the program's folder.
     let run_as = |(uid, gid)| run(Command::new("/proc/self/exe").arg0(&program).uid(uid).gid(gid));
     let Some(user) = user else {
         let may_switch = geteuid().is_root() && ids_of(&UNASSIGNED.to_string()).is_none();
@@ -74,7 +74,7 @@ pub(super) fn spawn(handles: &Handles, origin: &str, user: Option<&str>) -> Resu
         .map_err(|error| format!("counter_user needs sudo: {error}"))
 }
 
-/// Connects as soon as the process listens, or says why it ended.
+/// Connects as soon as the process listens, or returns the reason why it exited.
 pub(super) fn wait_for<T>(
     mut child: Child,
     connect: impl Fn() -> io::Result<T>,
@@ -95,7 +95,7 @@ pub(super) fn wait_for<T>(
     waiting.and(connected).map_err(|error| error.to_string())
 }
 
-/// The user's id and that of its group, from wherever this system keeps its accounts.
+/// Looks up a user's uid and gid, wherever this system keeps its accounts.
 pub(super) fn ids_of(user: &str) -> Option<(u32, u32)> {
     let id = |flag| {
         let output = Command::new("id").args([flag, "--", user]).output().ok()?;

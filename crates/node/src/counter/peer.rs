@@ -1,8 +1,8 @@
-//! Who may talk to a counter: its replica alone.
+//! Checks that a counter's peer is its own replica.
 //!
-//! The kernel names the peer's user. That is not enough, because the service's program runs as the
-//! replica's user. So the peer also sends `counter.lock`, open, with its first bytes. No sandbox
-//! lets a program open that file, on any kernel. A counter of an earlier release ignores it.
+//! The kernel reports the peer's user. That is not enough, because the service's program runs as
+//! the replica's user. So the peer also sends a descriptor of `counter.lock` with its first bytes.
+//! No sandbox lets a program open that file, on any kernel. Earlier releases ignore the descriptor.
 
 use rustix::{
     fs::{OFlags, fcntl_getfl},
@@ -35,7 +35,7 @@ pub(super) fn is_user(stream: &UnixStream, user: u32) -> bool {
     socket_peercred(stream).is_ok_and(|peer| peer.uid.is_root() || peer.uid.as_raw() == user)
 }
 
-/// Whether the peer's first bytes come with this file. They stay unread.
+/// Checks that the peer's first bytes carry a descriptor of `lock`. The bytes stay unread.
 pub(super) fn has_opened(stream: &UnixStream, lock: &File) -> io::Result<bool> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let (mut byte, mut control) = ([0], RecvAncillaryBuffer::new(&mut space));

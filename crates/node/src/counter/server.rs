@@ -1,4 +1,4 @@
-//! The counter's own process.
+//! The server that runs in the counter's process.
 
 use super::{
     CounterCommand, CounterReply, LINGER, TIMEOUT,
@@ -31,7 +31,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often a counter checks whether it is still wanted.
+/// How often a counter checks whether it is still needed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The most connections at once. A replica has one.
@@ -120,7 +120,7 @@ impl Chain {
 struct CounterServer {
     /// `None` until the replica has named its chain.
     chain: Mutex<Option<Chain>>,
-    /// Whether a service manager decides when it ends.
+    /// Whether a service manager decides when the counter exits.
     is_standalone: bool,
     lock: File,
     /// The replica's user.
@@ -159,7 +159,7 @@ impl CounterServer {
             self.connected.fetch_add(1, SeqCst);
             let server = Arc::clone(&self);
             let spawned = thread::Builder::new().spawn(move || {
-                // Every connection ends with an error, at the latest when its replica does.
+                // Every connection ends with an error, at the latest when its replica exits.
                 let _ = server.serve_connection(stream);
                 server.connected.fetch_sub(1, SeqCst);
             });
@@ -181,7 +181,7 @@ impl CounterServer {
         }
     }
 
-    /// `None` for an order that must not come, or not yet.
+    /// Executes a command. Returns `None` if the command is not allowed, or not yet.
     fn answer(&self, command: &CounterCommand) -> Option<CounterReply> {
         // Nothing that holds the lock can panic half-way through a change.
         let mut chain = self.chain.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,11 +1,11 @@
-//! The barrier: nothing that follows a record leaves before the record is durable.
+//! Holds back every effect that follows a record until the record is durable.
 //!
-//! The driver hands over what the replica wants done, in order. What stands before the first record
-//! is done at once, on the driver's own thread, as long as nothing handed over earlier is still
-//! waiting. The rest goes to the barrier's thread, which takes all that waits, appends its records,
-//! syncs once for all of them, and then does the rest in order, while the driver goes on and the
-//! next group gathers. So a lone request pays for one fsync and no delay, and under load one fsync
-//! serves many.
+//! The driver passes the replica's effects as steps, in order. If no earlier step is waiting, the
+//! steps before the first record run at once, on the driver's thread. The rest goes to the
+//! barrier's thread. That thread takes all waiting steps as a group, appends their records, syncs
+//! once, and runs the other steps in order. Meanwhile the driver continues, and the next group
+//! accumulates. So a single request costs one fsync and no delay, and under load many requests
+//! share one fsync.
 
 use crate::{status::BarrierMetrics, storage::full_disk::retry_while_full};
 use quorate_ledger::{Disk, Wal, WalError};
@@ -18,51 +18,37 @@ use std::{
 };
 use tracing::{error, warn};
 
-/// The driver waits while so many things wait for a sync: the disk is then the bottleneck.
+/// The driver blocks while this many steps wait for a sync, because the disk is the bottleneck.
 const WAITING_MAX: usize = 16_384;
 
-/// One thing to do, in order.
+/// An effect of the replica, as the barrier sees it.
 #[derive(Debug)]
 pub(crate) enum Step<A> {
-    /// Make this durable before any later step.
-    Persist {
-        /// The slot that it is about, if any.
-        slot: Option<Slot>,
-        /// The record.
-        bytes: Vec<u8>,
-    },
-    /// Write this in its place, with the next record that has to be durable.
-    Note {
-        /// The slot that it is about, if any.
-        slot: Option<Slot>,
-        /// The record.
-        bytes: Vec<u8>,
-    },
-    /// Drop what is no longer needed, once the log of entries is durable.
-    Forget {
-        /// The lowest slot still needed.
-        below: Slot,
-    },
-    /// From here on the write-ahead log holds every vote that binds the replica.
+    /// Makes a record durable before any later step.
+    Persist { slot: Option<Slot>, bytes: Vec<u8> },
+    /// Appends a record that becomes durable with the next `Persist`.
+    Note { slot: Option<Slot>, bytes: Vec<u8> },
+    /// Syncs the log of entries, and then drops the records of the slots below this one.
+    Forget { below: Slot },
+    /// Marks that the write-ahead log now holds every vote that binds the replica.
     Rejoined,
-    /// Let this out.
+    /// Passes an action to the outlet.
     Release(A),
 }
 
-/// Where released things go.
+/// Carries out the actions that the barrier releases.
 pub(crate) trait Outlet<A>: Send + Sync + 'static {
-    /// Does it. Called by one thread at a time, in order.
+    /// Carries out an action. One thread at a time calls this, in order.
     fn release(&self, action: A);
 
-    /// Makes everything released so far to the log of entries durable. `false` if that failed, and
-    /// the process ends for it.
+    /// Makes all entries that were released so far durable. On failure, halts and returns `false`.
     fn sync_log(&self) -> bool;
 
-    /// Ends the process: what is said here cannot be masked.
+    /// Ends the process because of a fault that cannot be masked.
     fn halt(&self, code: &'static str, reason: String);
 }
 
-/// The driver's end.
+/// The driver's handle to the barrier.
 pub(crate) struct Barrier<A, O> {
     shared: Arc<Shared<A>>,
     outlet: Arc<O>,
@@ -71,9 +57,9 @@ pub(crate) struct Barrier<A, O> {
 
 struct Shared<A> {
     waiting: Mutex<Queue<A>>,
-    /// Something came for the barrier's thread.
+    /// Signals the barrier's thread that steps are waiting.
     wake: Condvar,
-    /// There is room again for the driver.
+    /// Signals the driver that the queue has room again.
     has_room: Condvar,
     metrics: Arc<BarrierMetrics>,
 }
@@ -100,9 +86,9 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
         Ok(Self { shared, outlet, thread: Some(thread) })
     }
 
-    /// Has all steps done, in order, after those of earlier calls. Leaves `steps` empty.
+    /// Runs the steps in order, after those of earlier calls. Leaves `steps` empty.
     pub(crate) fn pass(&self, steps: &mut Vec<Step<A>>) {
-        // Only this thread adds, so what is idle now stays idle.
+        // Only this thread adds steps, so an idle barrier stays idle.
         if self.shared.is_idle() {
             release_unheld(steps, steps.len(), &*self.outlet);
         }
@@ -113,7 +99,8 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
         while waiting.steps.len() >= WAITING_MAX && !waiting.closed {
             waiting = self.shared.has_room.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
-        // Whoever works looks again before it sleeps, and who was woken is on its way.
+        // A busy worker checks the queue before it sleeps, and a nonempty queue has woken it
+        // already.
         let asleep = !waiting.busy && waiting.steps.is_empty();
         waiting.steps.append(steps);
         drop(waiting);
@@ -124,7 +111,7 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
 }
 
 impl<A, O> Drop for Barrier<A, O> {
-    /// Waits for what was handed over.
+    /// Waits until all passed steps have run.
     fn drop(&mut self) {
         self.shared.lock().closed = true;
         self.shared.wake.notify_one();
@@ -145,7 +132,7 @@ impl<A> Shared<A> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for steps; false at the end.
+    /// Waits for steps. Returns `false` once the queue is closed and empty.
     fn next(&self, steps: &mut Vec<Step<A>>) -> bool {
         let mut waiting = self.lock();
         waiting.busy = false;
@@ -169,11 +156,11 @@ struct Worker<A, O, D: Disk> {
     outlet: Arc<O>,
 }
 
-/// Why nothing may follow.
+/// The file whose failure stops the barrier.
 enum Failure {
     /// The write-ahead log.
     Wal(WalError),
-    /// The log of entries; the outlet has said so.
+    /// The log of entries. The outlet has reported the error already.
     Log,
 }
 
@@ -192,7 +179,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                     error!(%error, code = error.code(), "the write-ahead log cannot go on");
                     self.outlet.halt(error.code(), error.to_string());
                 }
-                // Whatever is still to come must not leave.
+                // No later step may run.
                 let mut waiting = self.shared.lock();
                 waiting.closed = true;
                 drop(waiting);
@@ -200,19 +187,19 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                 return;
             }
         }
-        // Notes that no record took along.
+        // This sync writes the notes that no `Persist` followed.
         if let Err(error) = self.wal.sync() {
             warn!(%error, code = error.code(), "the last records were not written");
         }
     }
 
-    /// Does a group. What changes the log's segments splits it, since it counts records before it
-    /// and after it differently.
+    /// Runs a group of steps. `Forget` and `Rejoined` change the log's segments, so they split the
+    /// group: the records before and after them are treated differently.
     fn process_group(&mut self, steps: &mut Vec<Step<A>>) -> Result<(), Failure> {
         while !steps.is_empty() {
             let is_split = |step: &Step<A>| matches!(step, Step::Forget { .. } | Step::Rejoined);
             let end = steps.iter().position(is_split).unwrap_or(steps.len());
-            // What follows records of an earlier group only need not wait for this one's.
+            // Steps before this group's first record need not wait for its sync.
             let end = end - release_unheld(steps, end, &*self.outlet);
             let (mut count, mut held) = (0, false);
             for step in &steps[..end] {
@@ -234,7 +221,8 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                 match steps.remove(0) {
                     Step::Forget { below } => self.forget(below)?,
                     Step::Rejoined => {
-                        // What the replica rejoined with must not be lost after it votes again.
+                        // The state with which the replica rejoined must be durable before it
+                        // votes.
                         self.sync_log()?;
                         retry_while_full(&self.shared.metrics.stuck, || self.wal.rejoined())?;
                     }
@@ -256,7 +244,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
         Ok(())
     }
 
-    /// The write-ahead log can repeat what the log of entries lost, until it forgets.
+    /// Syncs the log of entries first, because only the write-ahead log can restore lost entries.
     fn forget(&mut self, below: Slot) -> Result<(), Failure> {
         self.sync_log()?;
         Ok(retry_while_full(&self.shared.metrics.stuck, || self.wal.rotate(below))?)
@@ -267,7 +255,8 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     }
 }
 
-/// Lets out what no record among the first `end` steps holds back; tells how many steps that were.
+/// Releases the actions among the first `end` steps that no record holds back. Returns their
+/// number.
 fn release_unheld<A>(steps: &mut Vec<Step<A>>, end: usize, outlet: &impl Outlet<A>) -> usize {
     let holds = |step: &Step<A>| !matches!(step, Step::Release(_) | Step::Note { .. });
     let first = steps[..end].iter().position(holds).unwrap_or(end);

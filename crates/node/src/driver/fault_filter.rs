@@ -1,4 +1,4 @@
-//! The edge of a PBFT replica: passes messages on, or breaks them as an operator asked.
+//! Applies injected faults to the messages that a replica sends.
 
 use crate::{driver::thread::OutgoingFilter, peers::faults::Faults};
 use quorate_crypto::{Cosigner, Domain, VoteSigner};
@@ -11,7 +11,7 @@ use quorate_replica::Message;
 use quorate_types::{Batch, Committee, ReplicaId, UnixMillis};
 use std::sync::Arc;
 
-/// See the module.
+/// Passes messages on unchanged, or corrupts them as an operator requested.
 pub(crate) struct FaultFilter {
     pub(crate) me: ReplicaId,
     pub(crate) committee: Committee,
@@ -42,7 +42,7 @@ impl OutgoingFilter<Pbft<Batch>> for FaultFilter {
 }
 
 impl FaultFilter {
-    /// Tells one half this, and the other half something else.
+    /// Sends the message to one half of the peers, and a conflicting one to the other half.
     fn equivocate(&self, to: To, message: Pbft<Batch>, out: &mut Vec<(To, Message<Pbft<Batch>>)>) {
         let Some(other) = self.conflicting(&message).filter(|_| to == To::All) else {
             out.push((to, Message::Engine(message)));
@@ -55,7 +55,7 @@ impl FaultFilter {
         out.push((To::Group(rest.into()), Message::Engine(other)));
     }
 
-    /// Something else of the same kind for the same view and slot, rightly signed.
+    /// Builds a correctly signed message of the same kind, view and slot, with another digest.
     fn conflicting(&self, message: &Pbft<Batch>) -> Option<Pbft<Batch>> {
         let instance = message.instance;
         let sign = |header: Header, phase| {

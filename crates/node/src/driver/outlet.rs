@@ -1,4 +1,4 @@
-//! What the replica's effects do to the world: the log of entries, the links, the gateway.
+//! Carries out the replica's effects on the log of entries, the links and the gateway.
 
 use crate::{
     cometbft::CometBft,
@@ -21,14 +21,14 @@ use quorate_types::{Batch, Call, Index, LogItem, ReplicaId, Slot, StableCertific
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
 use tracing::{debug, warn};
 
-/// One thing that leaves the replica.
+/// An effect that the barrier has released.
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Append to the log of entries.
     Append { from: Index, items: Arc<Vec<LogItem>> },
-    /// Cut the log of entries.
+    /// Truncate the log of entries.
     Truncate { size: u64 },
-    /// Keep a certificate.
+    /// Store a certificate.
     Certify(Arc<StableCertificate>),
     /// Save a snapshot.
     Snapshot(Arc<Snapshot>),
@@ -38,29 +38,29 @@ pub(crate) enum Action {
     Attest(Request),
     /// Read a page of the log, and send it.
     SendPage { to: ReplicaId, question: Question },
-    /// Keep what the clients' signatures come to at a size of the log.
+    /// Store the digest of the clients' signatures up to a size of the log.
     Seal { size: u64, signatures: Signatures },
-    /// Have the own instance of the service execute a slot's calls.
+    /// Have this replica's service instance execute a slot's calls.
     Call { slot: Slot, calls: Arc<Vec<Call>> },
-    /// Tell whether the own instance kept up in a slot.
+    /// Tell the host whether its instance gave the agreed responses in a slot.
     Agreed { slot: Slot, kept_up: bool },
     /// The replica lost its disk.
     DiskLost,
-    /// It has a vote log from here on, and votes.
+    /// The replica now has a vote log, and votes.
     Voting,
     /// Answer a gateway.
     Reply { ticket: Ticket, reply: Reply },
     /// End the process.
     Halt(String),
-    /// Tell the program that orders in the engine's place.
+    /// Pass a command to CometBFT.
     ToOrderer(ToOrderer<Batch>),
 }
 
-/// Who hears what the trusted counter says.
+/// Passes the trusted counter's results to the driver.
 pub(crate) type AttestationSink =
     Box<dyn Fn(Request, Result<Certified, CounterError>) + Send + Sync + 'static>;
 
-/// See the module.
+/// The destinations of the replica's effects.
 pub(crate) struct Outlet {
     pub(crate) me: ReplicaId,
     pub(crate) n: u16,
@@ -72,11 +72,11 @@ pub(crate) struct Outlet {
     pub(crate) fatal: Fatal,
     pub(crate) pages: PageSender,
     pub(crate) host: Option<Host>,
-    /// The trusted counter, where the engine needs one, and who hears what it says.
+    /// The trusted counter, if the engine needs one, and the receiver of its results.
     pub(crate) counter: Option<(CounterProcess, AttestationSink)>,
     pub(crate) cometbft: Option<CometBft>,
     pub(crate) metrics: Arc<BarrierMetrics>,
-    /// Where to note that the keys have voted, if anywhere.
+    /// The file that records that the keys have voted, if there is one.
     pub(crate) voted_note: Option<PathBuf>,
 }
 
@@ -99,15 +99,15 @@ impl Outlet {
         }
     }
 
-    /// Notes beside the keys that they have voted. Never before there is a vote log: a crash
-    /// between the two would make a first start a lost disk, of all if their power fails at once.
+    /// Records beside the keys that they have voted. The vote log must exist first. Otherwise a
+    /// crash in between would look like a lost disk, at all replicas if their power fails at once.
     pub(crate) fn note_vote(&self) {
         const TEXT: &str =
             "These keys have voted. Without a vote log, their replica lost its disk.\n";
         let Some(path) = &self.voted_note else { return };
         match files::write_new(path, TEXT) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                // The others know it, too, as long as not all data is lost at once.
+                // The peers know it too, unless all replicas lose their data at once.
                 let path = path.display();
                 warn!(%path, %error, code = "keys-not-noted", "cannot note that the keys vote");
             }
@@ -115,7 +115,7 @@ impl Outlet {
         }
     }
 
-    /// Without its counter a replica says nothing that counts: it starts again, with another one.
+    /// Without its counter a replica cannot vote, so it halts. Its next start gets a new counter.
     fn attest(&self, request: Request) {
         let Some((counter, attested)) = &self.counter else { return };
         match counter.certify(&request) {
@@ -143,7 +143,7 @@ impl Outlet {
 
 impl barrier::Outlet<Action> for Outlet {
     fn release(&self, action: Action) {
-        // What follows may rest on what failed.
+        // A later action may depend on the one that failed.
         if self.fatal.reason().is_some() {
             return;
         }
@@ -172,12 +172,12 @@ impl barrier::Outlet<Action> for Outlet {
             Action::Seal { size, signatures } => {
                 let seal = Seal { size, signatures: signatures.digest() };
                 if let Err(error) = self.log.lock().put_seal(seal) {
-                    // The next one does as well.
+                    // The next seal can replace this one.
                     debug!(%error, code = error.code(), "a seal was not stored");
                 }
             }
             Action::Call { slot, calls } => {
-                // The replica calls nobody without an instance.
+                // Only a replica with an instance emits calls.
                 if let Some(host) = &self.host {
                     host.call(slot, calls);
                 }

@@ -1,4 +1,4 @@
-//! Who waits for which answer.
+//! Returns each reply to the request that waits for it.
 
 use quorate_replica::{Reply, Ticket};
 use quorate_types::Refusal;
@@ -12,15 +12,14 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// An answer, with when it was let out.
+/// A reply, with the time at which the barrier released it.
 #[derive(Debug)]
 pub(crate) struct TimedReply {
     pub(crate) reply: Reply,
     pub(crate) at: Instant,
 }
 
-/// Tickets and those who hold them: one entry for each request in progress, which the gateway
-/// bounds.
+/// The waiting requests, by ticket. The gateway bounds their number.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     waiting: Mutex<BTreeMap<Ticket, oneshot::Sender<TimedReply>>>,
@@ -28,7 +27,7 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    /// A new ticket.
+    /// Issues a ticket, and returns the receiver for its reply.
     pub(crate) fn register(&self) -> (Ticket, oneshot::Receiver<TimedReply>) {
         let ticket = Ticket(self.next.fetch_add(1, Relaxed));
         let (sender, receiver) = oneshot::channel();
@@ -36,19 +35,19 @@ impl Replies {
         (ticket, receiver)
     }
 
-    /// Answers whoever holds the ticket, if anybody still does.
+    /// Sends a reply to the holder of the ticket, if it still waits.
     pub(crate) fn answer(&self, ticket: Ticket, reply: Reply) {
         if let Some(sender) = self.lock().remove(&ticket) {
             let _ = sender.send(TimedReply { reply, at: Instant::now() });
         }
     }
 
-    /// Gives a ticket up; whether it was still waiting.
+    /// Cancels a ticket. Returns whether it was still waiting.
     pub(crate) fn cancel(&self, ticket: Ticket) -> bool {
         self.lock().remove(&ticket).is_some()
     }
 
-    /// Gives up all tickets, and answers everybody who holds one.
+    /// Refuses all waiting requests, and returns their tickets.
     pub(crate) fn refuse_all(&self, refusal: &Refusal) -> Vec<Ticket> {
         let waiting = std::mem::take(&mut *self.lock());
         let refused = waiting.into_iter().map(|(ticket, sender)| {

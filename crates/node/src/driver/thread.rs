@@ -1,9 +1,9 @@
 //! The thread that runs the replica.
 //!
-//! A round takes what waits (messages of every peer, requests, notices, timers that are due), asks
-//! the replica which messages are worth their signatures, verifies those together, feeds everything
-//! to the replica one by one, and passes what it wants done through the barrier. Nothing is polled:
-//! between rounds the thread sleeps until something comes or a timer is due.
+//! In each round the thread takes the waiting peer messages, requests, notices and due timers. It
+//! asks the replica which messages it needs, and verifies their signatures together. It then feeds
+//! the inputs to the replica one by one, and passes the effects to the barrier. Between rounds the
+//! thread sleeps until an input arrives or a timer is due.
 
 use crate::{
     driver::{
@@ -30,17 +30,17 @@ use std::{
 };
 use tracing::warn;
 
-/// What is said of a request that waits here while nothing can be ordered.
+/// The end of a refusal for a request that stays queued while nothing can be ordered.
 pub(crate) const MAY_TAKE_EFFECT: &str =
     "; the request waits and may still take effect: its Idempotency-Key gets the answer later";
 
-/// What stands between the replica and its links. A development cluster may be told to break it.
+/// Filters the messages from the replica to its links, so that faults can be injected.
 pub(crate) trait OutgoingFilter<M>: Send {
-    /// Pushes what is really sent in place of a message.
+    /// Appends the messages that are really sent instead of `message`.
     fn outgoing(&self, to: To, message: Message<M>, out: &mut Vec<(To, Message<M>)>);
 }
 
-/// What a driver is made of.
+/// The components that a [`Driver`] connects.
 pub(crate) struct DriverParts<P: Protocol<Command = Batch>, O, E> {
     pub(crate) me: ReplicaId,
     pub(crate) replica: Replica<P>,
@@ -51,20 +51,20 @@ pub(crate) struct DriverParts<P: Protocol<Command = Batch>, O, E> {
     pub(crate) domain: Domain,
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) filter: E,
-    /// How the engine's lanes are.
+    /// Returns the status of the engine's lanes.
     pub(crate) lanes: fn(&P) -> Vec<LaneStatus>,
-    /// Whose trusted counters have new keys that do not count yet.
+    /// Returns the replicas whose trusted counters have new keys that do not count yet.
     pub(crate) restarted_counters: fn(&P) -> Vec<ReplicaId>,
 }
 
-/// See the module.
+/// Feeds inputs to the replica, and turns its effects into steps for the barrier.
 pub(crate) struct Driver<P: Protocol<Command = Batch>, O, E> {
     parts: DriverParts<P, O, E>,
     started: Instant,
     timers: BTreeMap<Timer<P::Timer>, Time>,
     effects: Vec<Effect<P>>,
     steps: Vec<Step<Action>>,
-    /// What follows all other effects of an input.
+    /// Actions that must follow all other effects of an input.
     deferred: Vec<Action>,
     outgoing: Vec<(To, Message<P::Message>)>,
 }
@@ -76,7 +76,6 @@ where
     O: Outlet<Action>,
     E: OutgoingFilter<P::Message>,
 {
-    /// A driver whose replica was not started yet.
     pub(crate) fn new(parts: DriverParts<P, O, E>) -> Self {
         Self {
             parts,
@@ -89,7 +88,7 @@ where
         }
     }
 
-    /// Starts the replica from what the disk held, and runs it until [`Notice::Stop`].
+    /// Starts the replica from its recovered state, and runs it until [`Notice::Stop`].
     pub(crate) fn run(mut self, recovered: Recovered<P::Record>) {
         self.feed(Input::Start(Box::new(recovered)));
         let mut round = Round::default();
@@ -132,7 +131,7 @@ where
         let due: Vec<_> =
             self.timers.iter().filter(|(_, at)| **at <= now).map(|(timer, _)| *timer).collect();
         for timer in due {
-            // An earlier one may have disarmed it, or armed it anew.
+            // An earlier timer may have cancelled or reset this one.
             if self.timers.get(&timer).is_some_and(|at| *at <= now) {
                 self.timers.remove(&timer);
                 self.feed(Input::Timer(timer));
@@ -168,7 +167,7 @@ where
         }
     }
 
-    /// Takes what CometBFT says. Every replica finds the same signatures of a block to be wrong.
+    /// Handles a notice of CometBFT. All replicas reject the same signatures in a block.
     fn handle_cometbft(&mut self, notice: CometBftNotice) {
         let block = match notice {
             CometBftNotice::Works(works) => {
@@ -193,7 +192,7 @@ where
         self.feed(Input::FromOrderer(FromOrderer::Decided(block)));
     }
 
-    /// Hands requests in, all at once, so that they can share a batch.
+    /// Submits all requests together, so that they can share a batch.
     fn submit(&mut self, submits: &mut Vec<Submit>) {
         if submits.is_empty() {
             return;
@@ -226,8 +225,7 @@ where
         self.feed(Input::Submit(submissions));
     }
 
-    /// Answers a request that is not to be ordered now: by the answer that it got before, or by the
-    /// refusal.
+    /// Answers a request that cannot be ordered now, with its earlier response or else the refusal.
     fn recall(&self, request: &Request, mut refusal: Refusal) -> Reply {
         if let Some(index) = self.parts.replica.recall(request) {
             return Reply::Earlier(index);
@@ -239,7 +237,7 @@ where
         Reply::Refused(refusal)
     }
 
-    /// Gives the replica one input, and has its effects carried out.
+    /// Gives the replica one input, and passes its effects to the barrier.
     fn feed(&mut self, input: Input<P>) {
         let (now, clock) = (self.now(), wall_clock());
         self.parts.replica.handle(now, clock, input, &mut self.effects);
@@ -311,11 +309,11 @@ where
                 let kept_up = kept_up.into_iter().all(|kept_up| kept_up);
                 let agreed = Action::Agreed { slot, kept_up };
                 if !kept_up {
-                    // The host looks at what the log says, which a later effect appends.
+                    // The host then reads the log's entries, which a later effect appends.
                     self.deferred.push(agreed);
                     return;
                 }
-                // Before the log grows: the host would else read there what it is told here.
+                // This must precede the append, or the host would read the outcome from the log.
                 agreed
             }
             Effect::Reply { ticket, reply } => Action::Reply { ticket, reply },

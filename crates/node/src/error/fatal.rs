@@ -1,4 +1,4 @@
-//! What cannot be masked ends the process (P8), with its reason.
+//! Ends the process after a fault that cannot be masked (rule `stop-and-explain`).
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -7,7 +7,7 @@ use std::{
 use tokio::sync::Notify;
 use tracing::error;
 
-/// How long the orderly end may take before the process is ended where it stands.
+/// How long an orderly shutdown may take before the process is forced to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the process has to end.
@@ -17,7 +17,7 @@ pub(crate) struct Reason {
     pub(crate) message: String,
 }
 
-/// Any thread's way to end the process. The first reason counts.
+/// Lets any thread end the process. The first reason is kept.
 #[derive(Clone, Default)]
 pub(crate) struct Fatal(Arc<Inner>);
 
@@ -30,8 +30,8 @@ struct Inner {
 impl Fatal {
     /// Ends the process with exit code 1.
     ///
-    /// The caller must not go on to let anything out that rests on what failed; others may, until
-    /// the process has ended.
+    /// The caller must not release anything that depends on the failed operation. Other threads may
+    /// continue until the process has ended.
     pub(crate) fn halt(&self, code: &'static str, message: String) {
         error!(code, message, "the replica halts");
         let mut reason = self.0.reason.lock().unwrap_or_else(PoisonError::into_inner);
@@ -43,12 +43,12 @@ impl Fatal {
         self.0.halted.notify_one();
     }
 
-    /// Whether anybody ended it.
+    /// Returns the reason for the halt, if there was one.
     pub(crate) fn reason(&self) -> Option<Reason> {
         self.0.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until somebody ends it; tells why.
+    /// Waits for a halt, and returns its reason.
     pub(crate) async fn halted(&self) -> Reason {
         loop {
             if let Some(reason) = self.reason() {
@@ -58,7 +58,7 @@ impl Fatal {
         }
     }
 
-    /// Ends the process even when its threads do not: one may hang in the very disk that failed.
+    /// Exits the process after a timeout, because a thread may hang on the disk that failed.
     pub(crate) fn force_exit_later(code: i32) {
         std::thread::spawn(move || {
             std::thread::sleep(EXIT_TIMEOUT);

@@ -1,12 +1,12 @@
-//! Frames: four bytes of length, big-endian, then as many bytes. An empty frame is a heartbeat.
+//! Link framing: a four-byte big-endian length, then that many bytes. An empty frame is a
+//! heartbeat.
 
 use bytes::Bytes;
 use quorate_config::FRAME_BYTES_MAX;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// How much is set aside for a frame before its bytes arrive: a peer that only announces much
-/// costs little.
+/// The most memory allocated before a frame's bytes arrive, so that a false length costs little.
 const FIRST_ALLOCATION: usize = 64 << 10;
 
 /// Appends a frame to a buffer of frames to write.
@@ -22,7 +22,7 @@ pub(crate) fn put_frame(buffer: &mut Vec<u8>, bytes: &[u8]) {
 /// Reads the length of the next frame; `None` when the peer closed the link between two frames.
 ///
 /// # Errors
-/// What the link says, and a length above [`FRAME_BYTES_MAX`].
+/// An I/O error, or a length above [`FRAME_BYTES_MAX`].
 pub(crate) async fn read_length(link: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<usize>> {
     let mut head = [0; 4];
     match link.read(&mut head[..1]).await? {
@@ -40,7 +40,7 @@ pub(crate) async fn read_length(link: &mut (impl AsyncRead + Unpin)) -> io::Resu
 /// Reads the bytes of a frame of that length.
 ///
 /// # Errors
-/// What the link says; the end of the link inside the frame.
+/// An I/O error, or the end of the link inside the frame.
 pub(crate) async fn read_bytes(
     link: &mut (impl AsyncRead + Unpin),
     length: usize,

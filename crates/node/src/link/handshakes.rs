@@ -1,8 +1,8 @@
-//! Handshakes in progress, bounded in all and for each address.
+//! Limits the handshakes in progress, in total and per address.
 //!
-//! Whoever reaches the replica listener can begin a handshake, so the bounds are what a stranger
-//! can take up. Beyond them the oldest handshake is given up, of the same address first: a member
-//! needs a few milliseconds for its own, and so gets through where hundreds hold on to theirs.
+//! Anybody who reaches the replica listener can begin a handshake, so these limits bound what an
+//! unknown peer can occupy. Above them the oldest handshake is evicted, preferably one of the same
+//! address. A member needs only milliseconds, so it gets through while others hold theirs open.
 
 use std::{
     collections::VecDeque,
@@ -17,7 +17,7 @@ pub(super) const HANDSHAKES_MAX: usize = 64;
 /// How many of them may be with one address.
 pub(super) const HANDSHAKES_PER_ADDRESS_MAX: usize = 16;
 
-/// See the module.
+/// The handshakes in progress.
 #[derive(Default)]
 pub(super) struct Handshakes(Mutex<Pending>);
 
@@ -31,11 +31,11 @@ struct Pending {
 struct Handshake {
     number: u64,
     address: IpAddr,
-    /// Dropped when the handshake is given up.
+    /// Dropped when the handshake is evicted.
     _held: oneshot::Sender<()>,
 }
 
-/// A handshake's place, given back by a drop.
+/// Counts as one handshake until it is dropped.
 pub(super) struct Permit {
     all: Arc<Handshakes>,
     number: u64,
@@ -43,7 +43,7 @@ pub(super) struct Permit {
 }
 
 impl Handshakes {
-    /// Begins a handshake; gives up an older one where there are too many.
+    /// Begins a handshake. Evicts an older one if there are too many.
     pub(super) fn begin(self: &Arc<Self>, from: IpAddr) -> Permit {
         let address = network_of(from);
         let (held, evicted) = oneshot::channel();
@@ -73,7 +73,7 @@ impl Handshakes {
 }
 
 impl Permit {
-    /// Completes when the handshake is given up for a newer one.
+    /// Completes when a newer handshake evicts this one.
     pub(super) async fn evicted(&mut self) {
         let _ = (&mut self.evicted).await;
     }
@@ -85,7 +85,7 @@ impl Drop for Permit {
     }
 }
 
-/// Who has one IPv6 address has the 2^64 around it.
+/// Maps an IPv6 address to its /64 network, because one host usually controls all of that.
 fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.into(),

@@ -1,19 +1,19 @@
-//! Links between replicas: bytes to and from each peer, authenticated, bounded, self-healing.
+//! Authenticated links between replicas, with bounded queues and automatic reconnection.
 //!
-//! | file | holds |
+//! | module | job |
 //! |---|---|
-//! | `tls` | who may speak: TLS 1.3 with the members' raw public keys |
-//! | `settings` | what both ends must have alike |
-//! | `handshakes` | how many may be in the middle of showing who they are |
-//! | `frame` | where a message ends |
-//! | `queue` | what waits for a peer |
-//! | `twins` | two processes with one peer's keys |
-//! | this | dialling again and again, accepting, and moving frames |
+//! | `tls` | authenticates peers by TLS 1.3 with the members' raw public keys |
+//! | `settings` | compares the settings that must be equal at both ends |
+//! | `handshakes` | limits the handshakes in progress |
+//! | `frame` | delimits messages |
+//! | `queue` | buffers the frames for a peer |
+//! | `takeovers` | detects two processes with one peer's keys |
+//! | this one | dials, accepts, and moves frames |
 //!
-//! A replica dials every other one and sends on that connection alone; it receives on those that
-//! it accepted. An empty frame each second is answered by an empty frame, so that a dead path is
-//! noticed within [`SILENCE_MAX`] rather than by TCP's patience, which a partition stretches to
-//! minutes. Another transport (QUIC, say) replaces `tls` and [`dial`]; nothing else knows.
+//! A replica dials every peer and sends only on that connection. It receives on the connections
+//! that it accepted. The dialler sends an empty frame each second, and the peer answers with one.
+//! So a dead path is noticed within [`SILENCE_MAX`], whereas TCP can take minutes in a partition.
+//! Another transport, such as QUIC, would replace only `tls` and [`dial`].
 
 pub(crate) mod frame;
 mod handshakes;
@@ -56,19 +56,19 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 /// How long a connection and its handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a link says that it is alive.
+/// How often a link sends a heartbeat.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// A link that was silent for so long is given up and dialled anew.
+/// A link that is silent for this long is closed and dialled again.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// Strangers are told of so often at most, whatever their number.
+/// The shortest time between two warnings about refused links.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One write carries about so many bytes at most.
+/// The approximate limit on the bytes in one write.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// The code for whoever came without being a member of this chain.
+/// The code for a peer that is not a member of this chain.
 const UNKNOWN_PEER: &str = "link-stranger";
 
 /// Another replica, as a link sees it.
@@ -79,14 +79,14 @@ pub(crate) struct Peer {
     pub(crate) key: PublicKey,
 }
 
-/// Who takes what arrives.
+/// Receives the frames and state changes of all links.
 pub(crate) trait Receive: Send + Sync + 'static {
-    /// Takes a frame from a peer; waits while the peer's share of the inbox is full, which stops
-    /// the reading of its link. An error ends the link.
+    /// Handles a peer's frame. Waits while the peer's budget in the inbox is used up, which pauses
+    /// the reading of its link. An error closes the link.
     fn receive(&self, from: ReplicaId, bytes: Bytes)
     -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Hears that a peer can be reached now, or no longer.
+    /// Handles a link that came up or went down.
     fn link(&self, peer: ReplicaId, up: bool);
 }
 
@@ -101,13 +101,13 @@ struct Outgoing {
     state: Arc<DialState>,
 }
 
-/// How the dialling of a peer goes.
+/// The state of the outgoing link to a peer.
 #[derive(Default)]
 struct DialState {
     up: AtomicBool,
-    /// Whether the peer, when it was last reached, ran a release that takes quoted keys only.
+    /// Whether the peer, when it was last reached, ran a release that accepts only quoted keys.
     needs_quoted_keys: AtomicBool,
-    /// Why the two were not made for the same cluster, if that is what keeps them apart.
+    /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
 }
 
@@ -117,18 +117,17 @@ impl DialState {
     }
 }
 
-/// How a link does.
+/// The status of a link.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkState {
-    /// The peer.
     pub(crate) peer: ReplicaId,
     /// Whether the peer can be reached now.
     pub(crate) up: bool,
-    /// Why it is refused, where its settings are others than this replica's.
+    /// The difference in policy or settings that prevents the link, if any.
     pub(crate) mismatch: Option<String>,
     /// Bytes that wait for it.
     pub(crate) waiting_bytes: usize,
-    /// Frames that were forgotten because too many waited.
+    /// Frames that were dropped because the queue was full or the link was down.
     pub(crate) dropped: u64,
 }
 
@@ -136,7 +135,7 @@ impl Links {
     /// Starts to dial every peer, and to accept their links from `listener`.
     ///
     /// # Errors
-    /// When the identity makes no TLS configuration.
+    /// If no TLS configuration can be built from the identity.
     pub(crate) fn start(
         runtime: &Handle,
         listener: TcpListener,
@@ -199,12 +198,12 @@ impl Links {
         })
     }
 
-    /// How many peers ran an earlier release when they were last linked.
+    /// Counts the peers that ran an earlier release when they were last linked.
     pub(crate) fn earlier_releases(&self) -> usize {
         self.peers.iter().flatten().filter(|it| it.state.needs_quoted_keys.load(Relaxed)).count()
     }
 
-    /// How all links do, by peer.
+    /// Returns the status of each link, in the order of the peers.
     pub(crate) fn states(&self) -> impl Iterator<Item = LinkState> + '_ {
         (0..).map(ReplicaId).zip(self.peers.iter()).filter_map(|(peer, outgoing)| {
             let outgoing = outgoing.as_ref()?;
@@ -246,7 +245,7 @@ async fn keep_dialling(
                 last_reason = cause.to_string();
                 info!(peer = %peer.id, reason = last_reason, "link down");
             }
-            // A peer that stays away is news once, not at every attempt.
+            // The same error is logged as a warning only once.
             Err(error) if error.to_string() == last_reason => {
                 debug!(peer = %peer.id, %error, "peer still not reached");
             }
@@ -275,7 +274,7 @@ async fn dial(
     timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(too_slow)?
 }
 
-/// Sends what the queue gives until the link ends; tells why it did.
+/// Sends the queue's frames until the link ends, and returns the cause.
 async fn send_all(link: impl AsyncRead + AsyncWrite + Unpin, queue: &SendQueue) -> io::Error {
     let (mut reader, mut writer) = split(link);
     let mut heartbeat = interval(HEARTBEAT);
@@ -298,7 +297,7 @@ async fn send_all(link: impl AsyncRead + AsyncWrite + Unpin, queue: &SendQueue) 
                 break;
             }
             if last_heartbeat.elapsed() >= HEARTBEAT {
-                // Else a link that is busy for long would pass for a silent one.
+                // Without this, a link that stays busy would get no replies and look silent.
                 put_frame(&mut buffer, &[]);
                 last_heartbeat = Instant::now();
             }
@@ -315,7 +314,7 @@ async fn send_all(link: impl AsyncRead + AsyncWrite + Unpin, queue: &SendQueue) 
     }
 }
 
-/// Ends when the peer closed the link, spoke out of turn, or was silent for too long.
+/// Returns when the peer closes the link, sends data on it, or is silent for too long.
 async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
     loop {
         match timeout(SILENCE_MAX, read_length(reader)).await {
@@ -343,7 +342,7 @@ struct IncomingLink {
     takeovers: Takeovers,
 }
 
-/// Those who came without a member's key.
+/// Limits the rate of warnings about refused links.
 #[derive(Default)]
 struct RefusalLog {
     logged_at: Option<Instant>,
@@ -356,7 +355,7 @@ async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl 
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                // No descriptors, most likely: they come back when connections end.
+                // The likely cause is a lack of descriptors, which ends when connections close.
                 warn!(%error, code = "link-accept", "a link could not be accepted");
                 sleep(Duration::from_millis(100)).await;
                 continue;
@@ -412,7 +411,7 @@ impl<R: Receive> IncomingLinks<R> {
         *newest = Some(IncomingLink { link: task.abort_handle(), from: address, takeovers });
     }
 
-    /// Tells of a stranger, now and then: a log that strangers can fill is a weapon.
+    /// Logs a refused link. The rate is limited, so that unknown peers cannot fill the log.
     fn refuse(&self, address: SocketAddr, code: &str, reason: impl std::fmt::Display) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if refusals.logged_at.is_some_and(|logged_at| logged_at.elapsed() < REFUSAL_LOG_INTERVAL) {
@@ -442,7 +441,7 @@ async fn receive_all(
             let bytes = read_bytes(&mut reader, length).await?;
             receive.receive(from, bytes).await?;
         }
-        // At most two answers a heartbeat, whatever the peer asks for.
+        // The peer gets at most two replies per heartbeat interval, however many it sends.
         if length == 0 && answered.elapsed() >= HEARTBEAT / 2 {
             answered = Instant::now();
             writer.write_all(&[0; 4]).await?;

@@ -1,4 +1,4 @@
-//! What waits to be sent to one peer: bounded, oldest out first.
+//! The bounded queue of frames for one peer.
 
 use bytes::Bytes;
 use std::{
@@ -7,19 +7,18 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The most bytes that wait for one peer: a pipeline of the longest batches. What goes to all peers
-/// is in memory once.
+/// The most bytes that wait for one peer: a pipeline of the longest batches. The queues share the
+/// memory of a broadcast frame.
 const QUEUE_BYTES_MAX: usize = 128 << 20;
 
 /// The most frames that wait for one peer.
 const QUEUE_FRAMES_MAX: usize = 65_536;
 
-/// Bytes for one peer.
+/// The frames that wait for one peer.
 ///
-/// A link promises nothing: every message of a replica is sent again by its protocol when it gets
-/// lost. So a queue that is full forgets its oldest frame, which is also the one least wanted; and
-/// a peer that went away gets nothing of what was said meanwhile: suspicions and positions that
-/// have long passed would only mislead it when it is back.
+/// A link guarantees no delivery, and the protocols retransmit lost messages. So a full queue drops
+/// its oldest frame, which is the least useful one. It also drops all frames while the peer is
+/// down: outdated suspicions and positions would only mislead the peer when it returns.
 pub(crate) struct SendQueue {
     waiting: Mutex<State>,
     wake: Notify,
@@ -34,13 +33,12 @@ struct State {
 }
 
 impl SendQueue {
-    /// An empty queue.
     pub(crate) fn new() -> Self {
         let waiting = State { up: true, ..State::default() };
         Self { waiting: Mutex::new(waiting), wake: Notify::new() }
     }
 
-    /// Adds a frame; forgets the oldest ones that no longer fit.
+    /// Adds a frame, and drops the oldest ones that no longer fit.
     pub(crate) fn push(&self, frame: Bytes) {
         let mut waiting = self.lock();
         if !waiting.up {
@@ -58,7 +56,7 @@ impl SendQueue {
         self.wake.notify_one();
     }
 
-    /// Says whether the peer can be reached now; before the first time, it counts as reached.
+    /// Records whether the peer is reachable. It counts as reachable until the first call.
     pub(crate) fn set_up(&self, up: bool) {
         let mut waiting = self.lock();
         waiting.up = up;
@@ -69,8 +67,7 @@ impl SendQueue {
         }
     }
 
-    /// Takes frames out, oldest first, until they are `bytes_max` together or none is left; at
-    /// least one if there is one.
+    /// Takes frames, oldest first, until they total at least `bytes_max` or none is left.
     pub(crate) fn take(&self, bytes_max: usize, out: &mut Vec<Bytes>) {
         let mut waiting = self.lock();
         let mut bytes = 0_usize;
@@ -84,17 +81,17 @@ impl SendQueue {
         }
     }
 
-    /// Ends when something was pushed since the last call. Safe to cancel.
+    /// Completes when a frame was pushed since the last call. Safe to cancel.
     pub(crate) async fn pushed(&self) {
         self.wake.notified().await;
     }
 
-    /// How many frames were forgotten so far.
+    /// Returns how many frames were dropped so far.
     pub(crate) fn dropped(&self) -> u64 {
         self.lock().dropped
     }
 
-    /// How many bytes wait.
+    /// Returns how many bytes wait.
     pub(crate) fn bytes(&self) -> usize {
         self.lock().bytes
     }

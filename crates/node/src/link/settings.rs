@@ -1,7 +1,7 @@
-//! What replicas show each other before anything else: the settings that all must have alike.
+//! Compares the settings that must be equal at all replicas, before a link carries any message.
 //!
-//! The dialler sends its text in a frame, the acceptor answers with its own, and each compares.
-//! A released build does not know this, and is linked with by the digest of its policy alone.
+//! The dialler sends its settings in a frame, the acceptor responds with its own, and both compare.
+//! Earlier releases lack this step, so their links check only the digest of the policy.
 
 use super::{
     frame::{put_frame, read_bytes, read_length},
@@ -12,18 +12,18 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tracing::warn;
 
-/// The longest text that is read, which a cluster of the most members has room in.
+/// The longest accepted text, which is enough for the largest cluster.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// The digest of the policy, among the settings.
+/// The setting that holds the digest of the policy.
 pub(super) const POLICY_FIELD: &str = "policy";
 
-/// The peer is a member of this chain under the same policy, and has another setting.
+/// The peer is a member of this chain with the same policy, but one of its settings differs.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}; all members must have it alike")]
 pub(super) struct SettingsDiffer(Difference);
 
-/// Shows the own settings to the other side of a new link, and takes its own.
+/// Exchanges settings with the peer of a new link, and compares them.
 pub(super) async fn compare(
     link: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ours: &SharedSettings,

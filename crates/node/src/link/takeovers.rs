@@ -1,22 +1,21 @@
-//! Whether two processes use one peer's keys.
+//! Detects two processes that use one peer's keys.
 //!
-//! A process dials a peer anew only after it lost the link before, so that a link which is alive is
-//! replaced once in a while at most: when the other end noticed a break first. Two processes with
-//! one key take the link from each other for ever.
+//! A process dials again only after it has lost its link. So a live link is rarely replaced: only
+//! when the other end notices a break first. Two processes with one key replace each other's link
+//! continuously.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// So many links, each taken over from one that was alive, ..
+/// This many takeovers of a live link within [`WINDOW`] indicate two processes.
 const TAKEOVERS_MIN: u32 = 5;
 
-/// .. within this time are the work of two processes.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// It is told so often at most.
+/// The shortest time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often a peer's link was replaced while it was alive.
+/// Counts how often a peer's live link was replaced.
 #[derive(Debug, Default)]
 pub(super) struct Takeovers {
     since: Option<Instant>,
@@ -25,7 +24,7 @@ pub(super) struct Takeovers {
 }
 
 impl Takeovers {
-    /// Counts one; whether it is time to say that two processes use the key.
+    /// Counts a takeover. Returns whether to warn that two processes use the key.
     pub(super) fn count(&mut self, now: Instant) -> bool {
         if self.since.is_none_or(|since| now.duration_since(since) > WINDOW) {
             self.since = Some(now);
@@ -47,7 +46,7 @@ impl Takeovers {
 mod tests {
     use super::*;
 
-    /// How often it is told of takeovers with this pause in between.
+    /// Counts the warnings for takeovers that are `pause` apart.
     fn warnings(takeovers: u32, pause: Duration) -> usize {
         let (mut counted, start) = (Takeovers::default(), Instant::now());
         (0..takeovers).filter(|&i| counted.count(start + pause * i)).count()

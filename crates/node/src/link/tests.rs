@@ -9,10 +9,10 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The policy that all members of a chain were made for.
+/// The policy of all members of a chain.
 const POLICY: Digest = Digest([7; 32]);
 
-/// Passes on what arrives.
+/// Forwards received frames to a channel.
 struct Collect(Sender<(ReplicaId, Bytes)>);
 
 impl Receive for Collect {
@@ -64,7 +64,7 @@ fn peer(id: u16, address: &str, key: &SecretKey) -> Peer {
     Peer { id: ReplicaId(id), address: address.to_owned(), key: key.public() }
 }
 
-/// Two nodes that know each other.
+/// Starts two nodes that know each other.
 async fn pair() -> (Node, Node) {
     let ((a, at_a), (b, at_b)) = (listener().await, listener().await);
     let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
@@ -109,7 +109,7 @@ async fn a_peer_that_starts_late_is_reached() {
     assert_eq!(a.expect().await.1, &b"hello"[..]);
 }
 
-/// Whether a link from such a dialler to such a listener carries anything.
+/// Checks whether a link from this dialler to this listener carries a frame.
 async fn carries(dialler: (Chain, &SecretKey), pinned: &SecretKey, listening: Chain) -> bool {
     let (b, at_b) = listener().await;
     let (a, at_a) = listener().await;
@@ -129,7 +129,7 @@ async fn only_members_of_the_same_chain_are_heard() {
     assert!(!carries((other, &key(0)), &key(1), ours()).await, "another chain");
 }
 
-/// What came of a handshake, at the one who dialled and the one who accepted.
+/// Runs a handshake, and returns the errors of the dialler and the acceptor.
 async fn handshake(
     dialler: &Identity,
     acceptor: &Identity,
@@ -192,7 +192,7 @@ async fn members_with_another_setting_are_refused_by_its_name_and_released_ones_
 
 #[tokio::test]
 async fn a_member_is_heard_under_its_own_number_only() {
-    // Replica 2 dials; its key, and not what it would like to be, says who it is.
+    // Replica 2 dials. Only its key determines its id.
     let (b, at_b) = listener().await;
     let nowhere = "127.0.0.1:9";
     let members = [peer(0, nowhere, &key(0)), peer(2, nowhere, &key(2))];
@@ -210,7 +210,7 @@ async fn a_dialler_that_names_no_protocol_is_refused() {
     let identity = Identity::without_alpn(&key(0));
     let connector = identity.connector(ReplicaId(1), key(1).public()).unwrap();
     let stream = TcpStream::connect(&at_b).await.unwrap();
-    // The handshake itself may pass; nothing that follows is taken.
+    // The handshake itself may succeed, but no frame is accepted afterwards.
     if let Ok(mut link) = connector.connect_unchecked(stream).await {
         let mut frame = Vec::new();
         put_frame(&mut frame, b"hello");
@@ -231,7 +231,7 @@ async fn garbage_and_plain_text_end_the_connection_and_nothing_else() {
         let mut stream = TcpStream::connect(&address).await.unwrap();
         stream.write_all(garbage).await.unwrap();
         let mut answer = Vec::new();
-        // An alert may come; the end does, at the latest when the handshake takes too long.
+        // An alert may arrive. The connection closes at the latest when the handshake times out.
         let ended = timeout(HANDSHAKE_TIMEOUT + TIMEOUT, stream.read_to_end(&mut answer)).await;
         assert!(ended.is_ok(), "{garbage:?} is still connected");
     }
@@ -239,7 +239,7 @@ async fn garbage_and_plain_text_end_the_connection_and_nothing_else() {
     assert_eq!(a.expect().await.1, &b"still here"[..]);
 }
 
-/// A raw authenticated link to `b`.
+/// Opens a raw authenticated link to replica 1.
 async fn raw(at: &str) -> impl AsyncRead + AsyncWrite + Unpin {
     let identity = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(0)).unwrap();
     let connector = identity.connector(ReplicaId(1), key(1).public()).unwrap();
@@ -294,7 +294,7 @@ async fn strangers_who_hold_handshakes_open_do_not_keep_a_member_out() {
     link.write_all(&frame).await.unwrap();
     link.flush().await.unwrap();
     assert_eq!(b.expect().await.1, &b"member"[..]);
-    // All but a share of them are gone already, the others with their time.
+    // Most of them are evicted already, and the rest time out.
     for mut unknown_peer in held {
         let _ =
             timeout(TIMEOUT, unknown_peer.read_to_end(&mut Vec::new())).await.expect("given up");

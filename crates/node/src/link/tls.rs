@@ -1,18 +1,21 @@
 //! TLS 1.3 with raw public keys (RFC 7250) on both sides, each pinned to the membership.
 //!
-//! No certificates, names or authorities: a replica *is* its TLS key. The application protocol
-//! (ALPN, RFC 7301) is `quorate-replica/VERSION/CHAIN/POLICY`, so that a handshake between two
-//! chains or two versions of the link fails before a byte of either is read. POLICY is the digest
-//! of the policy that entry 0 of the log names, which nothing ever changes: members who were made
-//! for two of them share no log, and would sign different states. Each side also offers the name
-//! without a POLICY, for no other use than to tell such members why they are refused.
+//! There are no certificates, names or authorities: a replica's TLS key is its identity. The
+//! application protocol (ALPN, RFC 7301) begins with `quorate-replica/VERSION/CHAIN`, so a
+//! handshake between different chains or link versions fails before any message is read. Each side
+//! offers that name with four suffixes, in this order:
 //!
-//! Before both, it offers `quorate-replica/VERSION/CHAIN/settings`, which releases up to `febc878`
-//! do not know. Two that do show each other their settings first (`settings`), the policy's digest
-//! among them, and refuse who has others by the name of the field.
+//! 1. `/bare-keys/settings` is like the next one, and also announces that this replica orders
+//!    requests whose `Idempotency-Key` has no quotes.
 //!
-//! First of all it offers `quorate-replica/VERSION/CHAIN/bare-keys/settings`, which says the same,
-//! and that this replica orders requests whose `Idempotency-Key` has no quotes.
+//! 2. With `/settings`, both sides first compare their settings (`settings`), including the
+//!    policy's digest. A refusal names the setting that differs. Releases up to `febc878` lack this
+//!    name.
+//!
+//! 3. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
+//!    Members with different policies share no log, and would sign different states.
+//!
+//! 4. The name without a suffix only serves to tell such members why they are refused.
 
 use super::settings::{self, POLICY_FIELD, SettingsDiffer};
 use quorate_config::settings::{Difference, SharedSettings};
@@ -43,20 +46,19 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// The version of what is spoken on a link; it stands in the ALPN name.
+/// The version of the link protocol, which is part of the ALPN name.
 const LINK_VERSION: u32 = 4;
 
-/// How the name ends of what shows settings first.
+/// The suffix of the ALPN names with which both sides compare settings first.
 const SETTINGS: &[u8] = b"/settings";
 
-/// How the name ends of a replica that also takes keys without quotes.
+/// The suffix with which a replica announces that it accepts keys without quotes.
 const BARE_KEYS: &str = "/bare-keys/settings";
 
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
-/// The peer is a member of this chain, and was made for another policy; a released one does not say
-/// by what it differs.
+/// The peer is a member of this chain with another policy. Earlier releases send no difference.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the peer was made for another policy: {}",
@@ -68,7 +70,7 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0
 )]
 pub(super) struct OtherPolicy(pub(super) Option<Difference>);
 
-/// The code of a handshake that failed: the usual one, or one that says more.
+/// Returns the specific code of a failed handshake, or else `default_code`.
 pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'static str {
     match failed.get_ref() {
         Some(inner) if inner.is::<OtherPolicy>() => "link-policy-differs",
@@ -77,7 +79,7 @@ pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'stati
     }
 }
 
-/// What a side of a link calls what it speaks: with settings, with the policy, then without both.
+/// The ALPN names that one side offers, best first, and its settings.
 #[derive(Clone)]
 struct LinkProtocol {
     offered: Vec<Vec<u8>>,
@@ -97,8 +99,8 @@ impl LinkProtocol {
         Self { offered, settings: Arc::new(settings) }
     }
 
-    /// Sees to it that both sides were made for the same. A peer that names no protocol passes the
-    /// handshake, but not this.
+    /// Checks that both sides have the same policy and settings. A peer that names no protocol
+    /// passes the TLS handshake, but fails here.
     async fn check(
         &self,
         agreed: Option<Vec<u8>>,
@@ -126,7 +128,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// An identity by a TLS key, in one chain, under the policy that its entry 0 names.
+    /// Creates the identity of a TLS key for a chain and the policy that its entry 0 names.
     pub(crate) fn new(
         chain: Chain,
         policy: &Digest,
@@ -144,7 +146,7 @@ impl Identity {
         })
     }
 
-    /// An identity as released builds have it: it names the policy alone.
+    /// Creates the identity of an earlier release, which names only the policy.
     #[cfg(test)]
     pub(crate) fn released(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
         let settings = SharedSettings::default();
@@ -153,7 +155,7 @@ impl Identity {
         identity
     }
 
-    /// An identity that names no protocol in its handshakes.
+    /// Creates an identity that names no protocol in its handshakes.
     #[cfg(test)]
     pub(crate) fn without_alpn(key: &SecretKey) -> Self {
         let chain = Chain::of(&Digest::ZERO);
@@ -163,7 +165,7 @@ impl Identity {
         identity
     }
 
-    /// What accepts links from any of `members`, each by its own key.
+    /// Builds the acceptor for links from `members`, each identified by its key.
     pub(crate) fn acceptor(&self, members: Vec<(ReplicaId, PublicKey)>) -> Result<Acceptor, Error> {
         let members: Arc<[_]> = members.into();
         let verifier =
@@ -178,7 +180,7 @@ impl Identity {
         Ok(Acceptor { tls: Arc::new(config).into(), protocol: self.protocol.clone(), members })
     }
 
-    /// What dials the one replica that holds `key`.
+    /// Builds the connector for the replica that holds `key`.
     pub(crate) fn connector(&self, peer: ReplicaId, key: PublicKey) -> Result<Connector, Error> {
         let members = Arc::from([(peer, key)]);
         let verifier = PinnedKeys { members, provider: self.provider.clone() };
@@ -203,7 +205,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Shakes hands; tells who came.
+    /// Runs the handshake, and returns the peer's id with the stream.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
@@ -226,12 +228,12 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Shakes hands; the other side holds the pinned key, or this fails.
+    /// Runs the handshake, which fails unless the peer holds the pinned key.
     pub(crate) async fn connect(
         &self,
         stream: TcpStream,
     ) -> io::Result<client::TlsStream<TcpStream>> {
-        // The name is neither sent nor checked: the key is.
+        // The name is neither sent nor checked. Only the key is.
         let name = ServerName::try_from("replica.invalid").map_err(io::Error::other)?;
         let mut stream = self.tls.connect(name, stream).await?;
         let agreed = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
@@ -242,7 +244,7 @@ impl Connector {
 
 #[cfg(test)]
 impl Connector {
-    /// Shakes hands, whatever protocol the other side names.
+    /// Runs the handshake without checking the peer's protocol.
     pub(crate) async fn connect_unchecked(
         &self,
         stream: TcpStream,
@@ -266,7 +268,7 @@ fn member_of(members: &[(ReplicaId, PublicKey)], presented: &[u8]) -> Option<Rep
     members.iter().find(|(_, member)| member.0 == key).map(|(id, _)| *id)
 }
 
-/// Believes whoever holds one of the pinned keys, and nobody else.
+/// Trusts only the holders of the pinned keys.
 #[derive(Debug)]
 struct PinnedKeys {
     members: Arc<[(ReplicaId, PublicKey)]>,

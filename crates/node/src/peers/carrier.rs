@@ -1,4 +1,4 @@
-//! Drives [`quorate_replica::bodies`]: large bodies go over the links beside their messages.
+//! Drives [`quorate_replica::bodies`], which sends large bodies separately from their messages.
 
 use crate::inbox::Inbox;
 use bytes::Bytes;
@@ -21,40 +21,40 @@ use tokio::{
 };
 use tracing::debug;
 
-/// What frames about bodies begin with, and no message of a replica does.
+/// The prefix of frames about bodies. No message of a replica begins with it.
 const PREFIX: &[u8] = b"quorate-body/1 ";
 
-/// How often a body is offered to those who have not said that they have it.
+/// How often a body is offered until a quorum confirms that it has the body.
 const OFFER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a forwarded request waits for a quorum to have its body.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a whole message takes of its sender's share of the inbox at most: votes must still fit.
+/// The most that one message takes of its sender's budget in the inbox, so that votes still fit.
 const INBOX_BYTES_MAX: usize = 20 << 20;
 
 /// The longest message outside a state transfer. An engine may write it as one record.
 const ORDERED_BYTES_MAX: usize = BODY_BYTES_MAX + (1 << 20);
 const _: () = assert!(ORDERED_BYTES_MAX < quorate_ledger::wal::RECORD_BYTES_MAX);
 
-/// How often, and how many times, a body is looked for before a peer is asked again.
+/// How often, and how many times, a replica checks for a body before it repeats its request.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const POLLS_PER_PEER: u32 = 20;
 
-/// Hears of a body that a peer asked for and that is not in memory.
+/// Handles a peer's request for a body that is not in memory.
 pub(crate) type MissingBodyHandler = Box<dyn Fn(Name) + Send + Sync>;
 
-/// Hears an aside: a message that is not for the replica's pipeline.
+/// Handles a side message, which is a message that is not for the replica's pipeline.
 pub(crate) type SideMessageHandler = Box<dyn Fn(ReplicaId, &[u8]) + Send + Sync>;
 
-/// An aside travels as a piece at this offset, which no body has. Earlier releases ignore such a
-/// piece, whereas a frame of a new kind would make them close the link.
+/// A side message travels as a piece at this offset, which no body has. Earlier releases ignore
+/// such a piece, whereas a frame of a new kind would make them close the link.
 const SIDE_MESSAGE_OFFSET: u64 = u64::MAX;
 
 /// Sends a frame to a peer.
 pub(crate) type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
-/// What a carrier is made of; `M` is what replicas exchange.
+/// The settings of a [`BodyCarrier`]. `M` is the type of the messages between replicas.
 pub(crate) struct CarrierParts<M> {
     pub(crate) me: ReplicaId,
     pub(crate) committee: Committee,
@@ -64,11 +64,11 @@ pub(crate) struct CarrierParts<M> {
     pub(crate) malformed: Counter,
     /// Whether a message asks for requests to be ordered.
     pub(crate) is_forward: fn(&M) -> bool,
-    /// Whether it is of a state transfer. No other has both a request and its answer.
+    /// Whether a message belongs to a state transfer. No other has both a request and its response.
     pub(crate) is_transfer: fn(&M) -> bool,
 }
 
-/// See the module.
+/// Encodes messages without their large bodies, and transfers those bodies separately.
 pub(crate) struct BodyCarrier<M> {
     parts: CarrierParts<M>,
     runtime: Handle,
@@ -77,16 +77,16 @@ pub(crate) struct BodyCarrier<M> {
     send: OnceLock<Sender>,
     missing: OnceLock<MissingBodyHandler>,
     side_message: OnceLock<SideMessageHandler>,
-    /// Who has the bodies that are being offered.
+    /// The replicas that have each body that is being offered.
     holders: Mutex<BTreeMap<Name, watch::Sender<Tally>>>,
-    /// Bytes of the own gateway's large bodies between offer and answer: peers' stores hold them.
+    /// Limits the bytes of this gateway's large bodies in progress, which the peers must store.
     offered_bytes: Semaphore,
-    /// Bytes of each peer's whole messages on their way into the inbox.
+    /// Limits the bytes of each peer's complete messages on their way into the inbox.
     arriving: Vec<Semaphore>,
 }
 
 impl<M: Wire + Send + 'static> BodyCarrier<M> {
-    /// A carrier that sends nothing before [`Self::start`].
+    /// Creates a carrier that sends nothing before [`Self::start`].
     pub(crate) fn new(parts: CarrierParts<M>) -> Arc<Self> {
         let n = parts.committee.n();
         Arc::new(Self {
@@ -103,7 +103,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         })
     }
 
-    /// The links are there.
+    /// Starts sending, once the links exist.
     pub(crate) fn start(self: &Arc<Self>, send: Sender) {
         let _ = self.send.set(send);
         let carrier = Arc::clone(self);
@@ -116,7 +116,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         });
     }
 
-    /// The frame for a message.
+    /// Encodes a message as a frame.
     pub(crate) fn encode(self: &Arc<Self>, message: &M) -> Bytes {
         match self.outline(message) {
             Encoded::Plain(bytes) => bytes.into(),
@@ -124,7 +124,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         }
     }
 
-    /// Writes a value, and keeps its large bodies for those who ask.
+    /// Encodes a value, and keeps its large bodies for peers that request them.
     pub(crate) fn outline(self: &Arc<Self>, value: &impl Wire) -> Encoded {
         if !self.parts.outlines {
             return Encoded::Plain(value.to_wire());
@@ -138,18 +138,18 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         })
     }
 
-    /// Keeps a body for those who ask.
+    /// Keeps a body for peers that request it.
     pub(crate) fn keep(self: &Arc<Self>, body: Body) {
         self.handle(Input::Keep(body));
     }
 
-    /// A body that was seen lately.
+    /// Returns a body that is still in memory.
     pub(crate) fn find(&self, name: &Name) -> Option<Body> {
         locked(&self.bodies).find(self.now(), name)
     }
 
-    /// Asks the peers in turn until one gives this body. Each is asked twice: after the first time
-    /// it may have read it from its disk.
+    /// Asks the peers in turn until one sends this body. Each is asked twice, because the first
+    /// request may make it load the body from its disk.
     pub(crate) async fn obtain(self: &Arc<Self>, name: Name) -> Body {
         let CarrierParts { me, committee, .. } = self.parts;
         loop {
@@ -166,17 +166,17 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         }
     }
 
-    /// Says who hears of bodies that peers ask for in vain. It must not wait.
+    /// Sets the handler for requests of bodies that are not in memory. It must not block.
     pub(crate) fn on_missing(&self, handler: MissingBodyHandler) {
         let _ = self.missing.set(handler);
     }
 
-    /// Says who hears the asides of peers. It must not wait.
+    /// Sets the handler for the peers' side messages. It must not block.
     pub(crate) fn on_side_message(&self, handler: SideMessageHandler) {
         let _ = self.side_message.set(handler);
     }
 
-    /// Sends an aside, on a chain whose replicas all read pieces.
+    /// Sends a side message, on a chain whose replicas all read pieces.
     pub(crate) fn send_side_message(&self, to: ReplicaId, bytes: &[u8]) {
         if self.parts.outlines {
             let name = Body::new(Bytes::new()).name();
@@ -187,7 +187,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         }
     }
 
-    /// Takes a frame if it is about bodies.
+    /// Handles a frame about bodies. Returns `false` for any other frame.
     pub(crate) fn receive(self: &Arc<Self>, from: ReplicaId, frame: &[u8]) -> bool {
         let bytes = frame.strip_prefix(PREFIX).filter(|_| self.parts.outlines);
         let message = bytes.and_then(|bytes| Message::from_wire(bytes, bytes.len()).ok());
@@ -205,8 +205,8 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         message.map(|message| self.handle(Input::Message(from, message))).is_some()
     }
 
-    /// Ends when a request with this body may be ordered: at once, unless it is large. What it
-    /// gives is to be kept until the request is answered.
+    /// Waits until a request with this body may be ordered, which is at once unless it is large.
+    /// The caller must keep the permit until the request is answered.
     pub(crate) async fn prepare(self: &Arc<Self>, bytes: &Bytes) -> Option<SemaphorePermit<'_>> {
         if !self.parts.outlines || !is_offered(bytes) {
             return None;
@@ -218,7 +218,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         Some(permit)
     }
 
-    /// Offers a body until a quorum has it. It stays in the share of the gateway that it came to.
+    /// Offers a body until a quorum has it. The body counts against the gateway that received it.
     async fn spread(self: &Arc<Self>, body: &Body, gateway: ReplicaId) {
         let CarrierParts { me, committee, .. } = self.parts;
         let mut alone = Tally::new(committee);
@@ -236,7 +236,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         }
     }
 
-    /// Tells all peers that a body will be needed, and is here.
+    /// Tells all peers that they will need a body, and that this replica has it.
     pub(crate) fn offer(&self, name: Name) {
         let others = self.parts.committee.replicas().filter(|peer| *peer != self.parts.me);
         others.for_each(|peer| self.send_to(peer, &Message::Offer(name)));
@@ -253,7 +253,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     }
 
     fn handle(self: &Arc<Self>, input: Input) {
-        // Locked until all is sent: pieces are taken in their order alone.
+        // The lock is held until everything is sent, because peers accept pieces only in order.
         let (mut bodies, mut out) = (locked(&self.bodies), Vec::new());
         bodies.handle(self.now(), input, &mut out);
         for effect in out {
@@ -277,7 +277,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         debug!(%peer, "a large body, or the message around it, is not what was announced");
     }
 
-    /// Puts a whole message into the inbox; `None` where it is lost instead.
+    /// Puts a complete message into the inbox. Returns `None` if the message is dropped instead.
     async fn deliver(self: Arc<Self>, from: ReplicaId, whole: Whole) -> Option<()> {
         let (bytes, bodies) = (whole.bytes(), whole.bodies().to_vec());
         let weight = u32::try_from(bytes.max(LARGE_BYTES)).ok()?;
@@ -289,7 +289,8 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
             return None;
         };
         if (self.parts.is_forward)(&message) {
-            // A Byzantine gateway may have offered it to nobody else, to make the order wait.
+            // A Byzantine gateway may have offered the body to no other peer, to stall the
+            // ordering.
             for body in bodies.iter().filter(|body| is_offered(body.bytes())) {
                 timeout(FORWARD_TIMEOUT, self.spread(body, from)).await.ok()?;
             }

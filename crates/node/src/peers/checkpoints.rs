@@ -1,14 +1,13 @@
-//! Checkpoints of a service whose program the replicas run: what takes the place of old requests.
+//! Compares and fetches the checkpoints of a service's program, which replace old requests.
 //!
-//! At the same entries of the log, all instances are started anew with the files that they wrote
-//! ([`quorate_host::program::states`]). Here replicas tell each other the hashes of what they hold
-//! there. A state that f + 1 of them name is one that a correct replica holds, so the requests
-//! before it may be pruned. A replica fetches the state from one of those who hold it if its
-//! instance cannot get there by the log: it lacks such requests, after a lost disk or a long
-//! absence, or its replay of them differs.
+//! At the same entries of the log, all instances restart from the files that they wrote
+//! ([`quorate_host::program::states`]). Replicas then announce the hashes of those states. If f + 1
+//! of them announce a state, a correct replica holds it, so the requests before it may be pruned. A
+//! replica fetches a state from one of its holders if its instance cannot reach that state from the
+//! log: it lacks the requests after a lost disk or a long absence, or its replay differs.
 //!
-//! Frames of a kind of their own carry this between nodes; the replicas' protocol knows nothing of
-//! it. Replicas without the setting do not link with those who have it.
+//! These messages have their own kind of frame, which the replicas' protocol never sees. Replicas
+//! without the checkpoint setting do not link with replicas that have it.
 
 use crate::{link::Links, status::NodeStatus};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -36,40 +35,40 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// The first bytes of such a frame, which begins no message of a replica.
+/// The prefix of these frames. No message of a replica begins with it.
 const PREFIX: &[u8] = b"quorate-state/1 ";
 
-/// How often replicas say what they hold.
+/// How often replicas announce their states.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// How much of a state goes in one frame.
+/// The most bytes of a state in one frame.
 const PART_BYTES: u64 = 1 << 20;
 
-/// The most states that one replica names: the newest, and those that are still needed.
+/// The most states that one replica announces: the newest, and those that are still needed.
 const ANNOUNCED_MAX: usize = 8;
 
-/// How many frames wait here; who asks more gets no answer, and asks again.
+/// How many frames may wait. Further ones are dropped, and their senders repeat them.
 const WAITING_MAX: usize = 16;
 
-/// How long a part is waited for, in periods, before another replica is asked.
+/// How many periods a replica waits for a part before it asks another peer.
 const TIMEOUT_PERIODS: u32 = 3;
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CheckpointMessage {
-    /// What the sender holds.
+    /// The states that the sender holds.
     Holds(Vec<State>),
-    /// Send a part of this state.
+    /// A request for a part of a state.
     Ask { state: State, from: u64 },
     /// A part of a state.
     Part { state: State, from: u64, bytes: Vec<u8> },
 }
 
-/// See the module.
+/// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
     versions: Versions,
     /// How many replicas include a correct one.
     one_correct: usize,
-    /// After how many entries there is one.
+    /// The number of entries between two checkpoints.
     interval_entries: u64,
     vouched: AtomicU64,
     messages: Sender<(ReplicaId, CheckpointMessage)>,
@@ -81,14 +80,14 @@ pub(crate) struct Checkpoints {
 struct Fetch {
     state: State,
     source: ReplicaId,
-    /// How much of it is here.
+    /// The bytes received so far.
     received: u64,
-    /// Since how many periods nothing came.
+    /// The periods since the last part arrived.
     silent_periods: u32,
 }
 
 impl Checkpoints {
-    /// Those of a replica's program; `None` where it has none.
+    /// Returns `None` unless the replica runs a program with checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(Reset::Program(plan)) = &config.instance()?.reset else { return None };
         let interval_entries = plan.checkpoint_entries?;
@@ -112,28 +111,28 @@ impl Checkpoints {
         })
     }
 
-    /// Before which entry no request is needed any more.
+    /// Returns the entry before which no request is needed any more.
     pub(crate) fn vouched(&self) -> u64 {
         self.vouched.load(Relaxed)
     }
 
-    /// Whether replicas should hold a later state alike by now, after so many entries without one.
+    /// Whether replicas should have agreed on a checkpoint within this many entries.
     pub(crate) fn is_overdue(&self, entries: u64) -> bool {
         entries > self.interval_entries.saturating_mul(3)
     }
 
-    /// Takes a frame of this kind; `false` for any other.
+    /// Handles a frame about checkpoints. Returns `false` for any other frame.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
         let Some(bytes) = frame.strip_prefix(PREFIX) else { return false };
         match CheckpointMessage::from_wire(bytes, frame.len()) {
-            // Who is not heard says it again.
+            // The sender repeats a message that is dropped.
             Ok(message) => _ = self.messages.try_send((from, message)),
             Err(error) => warn!(%from, %error, code = "state-malformed", "a frame is malformed"),
         }
         true
     }
 
-    /// Compares states with the others, for as long as the process lives.
+    /// Compares states with the peers until the process ends.
     pub(crate) async fn run(
         self: Arc<Self>,
         links: Links,
@@ -166,12 +165,12 @@ fn frame(message: &CheckpointMessage) -> Bytes {
     [PREFIX, &message.to_wire()].concat().into()
 }
 
-/// What is known of the others.
+/// The states that peers have announced, and the fetch in progress.
 struct CheckpointSync {
     checkpoints: Arc<Checkpoints>,
     announced: BTreeMap<ReplicaId, Vec<State>>,
     fetch: Option<Fetch>,
-    /// Who was asked last. The next time it is another one, if there is.
+    /// The peer that was asked last. The next request goes to another one, if possible.
     last_source: Option<ReplicaId>,
 }
 
@@ -182,8 +181,8 @@ impl CheckpointSync {
         Self { checkpoints, announced: BTreeMap::new(), fetch: None, last_source: None }
     }
 
-    /// Looks what changed; tells the replicas that are up what this one holds, and asks for what it
-    /// lacks: a state that replaces the requests before entry `pruned`.
+    /// Announces this replica's states to the peers that are up. If it has no state that replaces
+    /// the requests before entry `pruned`, it also requests one.
     async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64) -> Outgoing {
         let own = self.in_background(|versions| {
             versions.pack_newest().map_err(io::Error::other)?;
@@ -213,7 +212,7 @@ impl CheckpointSync {
         others + usize::from(own) >= self.checkpoints.one_correct
     }
 
-    /// Goes on fetching a state that replaces everything before an entry, or begins to.
+    /// Begins or continues to fetch a state that replaces the requests before entry `pruned`.
     fn request_part(
         &mut self,
         up: &[ReplicaId],
@@ -291,7 +290,7 @@ impl CheckpointSync {
         }
     }
 
-    /// Works with files elsewhere than where frames are heard.
+    /// Runs file operations outside the task that handles frames.
     async fn in_background<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Versions) -> io::Result<T> + Send + 'static,
@@ -299,7 +298,7 @@ impl CheckpointSync {
         let versions = self.checkpoints.versions.clone();
         match spawn_blocking(move || work(&versions)).await {
             Ok(Ok(done)) => Some(done),
-            // Another state may have taken the place of this one meanwhile.
+            // Another state may have replaced this one meanwhile.
             Ok(Err(error)) => {
                 info!(%error, "a state of the instance is not there");
                 None
@@ -320,7 +319,7 @@ mod tests {
     }
 
     impl Cluster {
-        /// Replicas of which the first ones hold a state, and the others nothing.
+        /// Creates `n` replicas, of which the first hold the states `texts` and the others nothing.
         fn new(texts: &[&str], n: usize) -> Self {
             let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
             let replicas = folders.iter().enumerate().map(|(i, folder)| {
@@ -335,7 +334,7 @@ mod tests {
             Self { replicas: replicas.collect(), folders }
         }
 
-        /// Lets all say what they have to, until nobody answers; `forge` may change what is said.
+        /// Ticks every replica and delivers all messages. `forge` may change each message.
         async fn run_round(&mut self, pruned: &[u64], forge: impl Fn(u16, &mut CheckpointMessage)) {
             let all: Vec<_> = (0..).map(ReplicaId).take(self.replicas.len()).collect();
             let mut outgoing = Vec::new();

@@ -1,4 +1,4 @@
-//! From links to the inbox: frames become messages.
+//! Decodes the frames from the links, and passes them to the inbox or to their own handlers.
 
 use crate::{
     inbox::{Inbox, Notice},
@@ -13,18 +13,18 @@ use std::{io, sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tracing::debug;
 
-/// A link is not read for so long while its peer's share of the inbox is full; then what it brings
-/// is dropped, so that its heartbeats are heard.
+/// How long a link pauses while its peer's budget in the inbox is used up. Its message is then
+/// dropped, so that its heartbeats are still read.
 const INBOX_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The destinations of incoming frames.
 pub(crate) struct Dispatcher<M> {
     pub(crate) inbox: Arc<Inbox<M>>,
     pub(crate) carrier: Arc<BodyCarrier<M>>,
     pub(crate) status: Arc<NodeStatus>,
-    /// `None` in clusters that were made without shares.
+    /// `None` in clusters that were created without shares.
     pub(crate) shares: Option<Arc<SecretShares>>,
-    /// `None` where the service has none.
+    /// `None` if the service has no checkpoints.
     pub(crate) checkpoints: Option<Arc<Checkpoints>>,
 }
 

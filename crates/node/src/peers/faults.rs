@@ -1,7 +1,7 @@
-//! Faults that an operator injects, in development clusters only: what a Byzantine replica does.
+//! Byzantine behaviour that an operator injects, in development clusters only.
 //!
-//! They act at the driver's edges, on what the replica sends, signs and serves. The replica inside
-//! stays correct, and does not know.
+//! Faults change what the replica sends, signs and serves, outside the replica itself. The replica
+//! stays correct, and does not know of them.
 
 use crate::link::Links;
 use bytes::Bytes;
@@ -23,15 +23,15 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Old messages that are sent again.
+/// How many old messages are kept to be sent again.
 const REPLAYED_MAX: usize = 256;
 
-/// Messages that are held back, of all peers together.
+/// How many messages may be delayed, for all peers together.
 const DELAYED_MAX: usize = 65_536;
 
-/// The fault of now.
+/// The fault that is currently injected.
 pub(crate) struct Faults {
-    /// Spares those who ask at every message the lock.
+    /// Avoids taking the lock for every message while no fault is set.
     active: AtomicBool,
     state: Mutex<State>,
     delayed: mpsc::Sender<Delayed>,
@@ -51,7 +51,7 @@ struct Delayed {
 }
 
 impl Faults {
-    /// No fault yet; a task on `runtime` holds back what is to be late.
+    /// Starts without a fault. A task on `runtime` sends the delayed frames.
     pub(crate) fn new(runtime: &tokio::runtime::Handle, links: Links) -> Self {
         let (delayed, mut receiver) = mpsc::channel::<Delayed>(DELAYED_MAX);
         runtime.spawn(async move {
@@ -63,19 +63,18 @@ impl Faults {
         Self { active: AtomicBool::new(false), state: Mutex::default(), delayed }
     }
 
-    /// Sets the fault, or clears it. A replica that replays begins with the `old` answer, or else
-    /// with the next one that it gives.
+    /// Sets or clears the fault. A replica that replays serves the response `old`, or else its next
+    /// response.
     pub(crate) fn set(&self, fault: Option<Fault>, old: Option<Proven>) {
         *self.lock() = State { fault, served: old, ..State::default() };
         self.active.store(fault.is_some(), Release);
     }
 
-    /// The fault of now.
     pub(crate) fn fault(&self) -> Option<Fault> {
         self.active.load(Acquire).then(|| self.lock().fault).flatten()
     }
 
-    /// Sends, or does not, or late, or something old as well.
+    /// Sends a frame, or drops, delays or adds an old one as the fault requires.
     pub(crate) fn send(&self, links: &Links, to: ReplicaId, bytes: Bytes) {
         if !self.active.load(Acquire) {
             links.send(to, bytes);
@@ -86,7 +85,7 @@ impl Faults {
             Some(Fault::Mute) => {}
             Some(Fault::Delay { ms }) => {
                 let due = Instant::now() + Duration::from_millis(ms);
-                // What does not fit is lost, as on any bad network.
+                // A frame that does not fit is lost, as on a bad network.
                 let _ = self.delayed.try_send(Delayed { due, to, bytes });
             }
             Some(Fault::Replay) => {
@@ -108,7 +107,7 @@ impl Faults {
         }
     }
 
-    /// Signs another head than the replica's own: evidence that convinces anybody.
+    /// Signs another head than the replica's own, which is evidence that anybody can verify.
     pub(crate) fn cosign_wrongly(cosign: Cosign, origin: &str, cosigner: &Cosigner) -> Cosign {
         let mut wrong = cosign;
         wrong.head.root.0[0] ^= 1;
@@ -117,7 +116,7 @@ impl Faults {
         wrong
     }
 
-    /// Serves another answer than the quorum's, or an old one.
+    /// Corrupts a response, or replaces it with an old one, as the fault requires.
     pub(crate) fn serve(&self, proven: Proven) -> Proven {
         let mut state = self.lock();
         match state.fault {
@@ -132,7 +131,7 @@ impl Faults {
     }
 }
 
-/// Another content where there is one, another status where there is none.
+/// Changes the body, or the status if the body is empty.
 fn corrupt(mut proven: Proven) -> Proven {
     let mut body = proven.response.body.to_vec();
     match body.first_mut() {

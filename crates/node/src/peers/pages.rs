@@ -1,4 +1,4 @@
-//! Reads pages of the log for peers that lag, off the path of everything else.
+//! Reads pages of the log for lagging peers, on a separate thread.
 
 use crate::{link::Links, peers::faults::Faults};
 use bytes::Bytes;
@@ -19,10 +19,10 @@ use std::{
 };
 use tracing::debug;
 
-/// Questions that wait, of all peers together. One who asks and is not heard asks again.
+/// How many requests may wait, for all peers together. A peer repeats a request that is dropped.
 const WAITING_MAX: usize = 32;
 
-/// Hands questions for pages to a thread of their own.
+/// Passes requests for pages to the thread.
 pub(crate) struct PageSender(SyncSender<PageRequest>);
 
 struct PageRequest {
@@ -30,12 +30,12 @@ struct PageRequest {
     question: Question,
 }
 
-/// What answers them.
+/// Answers requests for pages.
 pub(crate) struct PageReader {
     pub(crate) reader: LogReader<FileDisk>,
     pub(crate) links: Links,
     pub(crate) faults: Arc<Faults>,
-    /// Makes a message of an answer.
+    /// Encodes a page as a frame.
     pub(crate) encode: Box<dyn Fn(Sync) -> Bytes + Send>,
 }
 
@@ -47,7 +47,7 @@ impl PageSender {
         Ok(Self(sender))
     }
 
-    /// Has a page sent, unless too many questions wait.
+    /// Queues a request for a page, unless too many wait.
     pub(crate) fn send(&self, to: ReplicaId, question: Question) {
         if self.0.try_send(PageRequest { to, question }).is_err() {
             debug!(%to, "a question for a page is passed over: others wait");

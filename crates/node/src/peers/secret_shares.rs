@@ -1,9 +1,9 @@
-//! How replicas come to the secret that they have in common.
+//! Derives the secret that all replicas have in common.
 //!
-//! Each adds a share, whose hash stands in the configuration of every member from the beginning. As
-//! long as a replica lacks the secret, it asks the others for their shares, over the links on which
-//! each has shown who it is. It checks them against their hashes, and keeps the secret that they
-//! make with its keys. `quorate init` for one folder writes the secret itself: nobody asks then.
+//! Each replica contributes a share, whose hash is in every member's configuration from the start.
+//! While a replica lacks the secret, it requests the peers' shares over the authenticated links. It
+//! checks them against their hashes, and stores the resulting secret with its keys. If `quorate
+//! init` creates all replicas in one folder, it writes the secret itself.
 
 use crate::link::Links;
 use bytes::Bytes;
@@ -18,36 +18,36 @@ use std::{
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-/// The first bytes of a frame with a share, which begins no message of a replica.
+/// The prefix of a frame with a share. No message of a replica begins with it.
 const PREFIX: &[u8] = b"quorate-share/1 ";
 
-/// What stands between mark and share: whether the sender wants that of the other.
+/// The byte between prefix and share, which says whether the sender wants the receiver's share.
 const REQUEST: u8 = b'?';
 const REPLY: u8 = b'!';
 
-/// How often those who have not answered are asked.
+/// How often missing shares are requested.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
-/// A replica's share, and those of the others that came so far.
+/// A replica's own share, and the shares that it has received.
 pub(crate) struct SecretShares {
     keys: PathBuf,
     own: Share,
     hashes: Vec<Digest>,
-    /// By replica; `None` once the secret is there.
+    /// The shares by replica; `None` once the secret exists.
     collected: Mutex<Option<Vec<Option<Share>>>>,
     send: OnceLock<Sender>,
 }
 
 impl SecretShares {
-    /// The replica's own share; `None` in clusters that were made without shares.
+    /// Loads the replica's share. Returns `None` in clusters that were created without shares.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let hashes = config.members().iter().map(|member| member.share).collect::<Option<_>>()?;
         match Self::read(config.keys(), config.me(), hashes) {
             Ok(shares) => Some(Arc::new(shares)),
             Err(error) => {
-                // Most services need no secret; a program that does says so at its start.
+                // Most services need no secret. A program that does reports that at its start.
                 warn!(%error, code = error.code(), "this replica's share cannot be read");
                 None
             }
@@ -61,13 +61,13 @@ impl SecretShares {
                 let share = |i| (i == me.position()).then(|| own.clone());
                 Some((0..hashes.len()).map(share).collect())
             }
-            // One that cannot be read is not replaced: the program that needs it says why.
+            // An unreadable secret is not replaced. The program that needs it reports the error.
             Ok(_) | Err(_) => None,
         };
         Ok(Self { keys, own, hashes, collected: Mutex::new(collected), send: OnceLock::new() })
     }
 
-    /// Asks for shares over these links until the secret is there, and answers who asks.
+    /// Requests shares until the secret exists, and enables replies to the peers' requests.
     pub(crate) async fn gather(self: Arc<Self>, links: Links) {
         let sender = links.clone();
         let _ = self.send.set(Box::new(move |to, frame| sender.send(to, frame)));
@@ -83,7 +83,7 @@ impl SecretShares {
         }
     }
 
-    /// Takes a frame that holds a share; `false` for any other.
+    /// Handles a frame with a share. Returns `false` for any other frame.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
         let Some([kind, bytes @ ..]) = frame.strip_prefix(PREFIX) else { return false };
         let hash = self.hashes.get(from.position());
@@ -105,7 +105,7 @@ impl SecretShares {
         [PREFIX, &[kind], self.own.bytes()].concat().into()
     }
 
-    /// Whose shares are not there yet.
+    /// Returns the replicas whose shares are missing.
     fn missing(&self) -> Vec<ReplicaId> {
         let collected = self.collected.lock().unwrap_or_else(PoisonError::into_inner);
         let all = (0..).map(ReplicaId).zip(collected.iter().flatten());
@@ -127,7 +127,7 @@ impl SecretShares {
                 *collected = None;
             }
             Err(error) => {
-                // The next answer is the next attempt.
+                // Requesting this share again triggers the next attempt.
                 shares[from.position()] = None;
                 warn!(%error, code = error.code(), "the secret of all replicas cannot be written");
             }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use tempfile::TempDir;
 
-    /// Replicas with a folder of keys each.
+    /// Creates replicas, each with a folder of keys.
     fn replicas(n: u16) -> Vec<(TempDir, Arc<SecretShares>)> {
         let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
         let shares = folders.iter().map(|folder| {
@@ -168,7 +168,7 @@ mod tests {
             };
             assert!(asked.send.set(Box::new(send)).is_ok());
         }
-        // The last alone asks; who was asked has its share then, and lacks that of the other.
+        // Only the last replica asks. The other two then have its share, but not each other's.
         let (_, last) = &replicas[2];
         assert_eq!(last.missing(), [ReplicaId(0), ReplicaId(1)]);
         for i in [0, 1] {

@@ -1,16 +1,16 @@
-//! File descriptors: how many the process may have, and who gets them.
+//! Raises the limit on file descriptors, and divides them between the replica and its clients.
 //!
-//! Clients that hold connections open must not take the descriptors by which a replica reaches its
-//! peers and its disk. So it keeps some for itself, and has its listeners refuse connections (503)
-//! before the others are used up.
+//! Clients that hold connections open must not use up the descriptors that a replica needs for its
+//! peers and its disk. So it reserves some, and its listeners refuse connections (503) above the
+//! rest.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Files, listeners, the runtime's own, handshakes of peers, a service instance.
+/// Reserved for files, listeners, the runtime, the peers' handshakes and a service instance.
 const RESERVED: usize = 160;
 
-/// What a peer takes: links both ways, one of them twice while it is dialled anew.
+/// Reserved per peer: a link in each direction, and replacements while they are dialled again.
 const PER_PEER: usize = 4;
 
 /// How many connections each listener may hold open.
@@ -20,7 +20,7 @@ pub(crate) struct ConnectionLimits {
     pub(crate) operations: usize,
 }
 
-/// As many descriptors as the system allows.
+/// Raises the soft limit to the hard limit.
 pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -29,7 +29,7 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// The connections that leave this replica of `n` descriptors enough, of those that are asked for.
+/// Limits `connections_max` so that a replica in a cluster of `n` keeps enough descriptors.
 pub(crate) fn connection_limits(n: usize, connections_max: usize) -> ConnectionLimits {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return ConnectionLimits { gateway: connections_max, operations: connections_max };
@@ -50,7 +50,7 @@ pub(crate) fn connection_limits(n: usize, connections_max: usize) -> ConnectionL
 
 fn split_limit(limit: usize, n: usize, connections_max: usize) -> ConnectionLimits {
     let reserved = RESERVED + PER_PEER * n;
-    // Where that is nearly all, clients get a quarter: a replica that serves nobody is of no use.
+    // Clients get at least a quarter, because a replica that serves nobody is useless.
     let available = limit.saturating_sub(reserved).max(limit / 4);
     let operations = (available / 8).max(1);
     ConnectionLimits {

@@ -1,4 +1,4 @@
-//! How much of the disk a replica's data takes, and how much is left.
+//! Measures the size of a replica's data folder, and the free space on its disk.
 
 use std::{
     fs,
@@ -8,35 +8,34 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For how long an answer is given again: a folder's files are counted one by one.
+/// How long a measurement is reused, because it visits every file.
 const CACHE_TIME: Duration = Duration::from_secs(10);
 
-/// More folders and files than a replica ever makes are not counted.
+/// After this many files no further folder is entered. A replica never creates as many.
 const FILES_MAX: usize = 100_000;
 
-/// See the module.
+/// Measures a data folder, and caches the result.
 #[derive(Debug)]
 pub(crate) struct DiskUse {
     folder: PathBuf,
     cached: Mutex<Option<(Instant, DiskBytes)>>,
 }
 
-/// Bytes of a disk.
+/// A measurement of the disk.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct DiskBytes {
-    /// Those that the data takes.
+    /// The bytes that the data takes.
     pub(crate) used: u64,
-    /// Those that the replica may still write.
+    /// The bytes that the replica may still write.
     pub(crate) free: u64,
 }
 
 impl DiskUse {
-    /// That of a data folder.
     pub(crate) fn of(folder: PathBuf) -> Self {
         Self { folder, cached: Mutex::default() }
     }
 
-    /// The bytes as they are now, or were a moment ago. What cannot be read counts as nothing.
+    /// Returns a recent measurement. Unreadable files count as empty.
     pub(crate) fn bytes(&self) -> DiskBytes {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, bytes)) = *cached
@@ -61,7 +60,7 @@ fn used(folder: &Path) -> u64 {
             if metadata.is_dir() && seen < FILES_MAX {
                 folders.push(entry.path());
             }
-            // Whatever the unit of the file system, blocks are counted by 512 bytes.
+            // `blocks` counts units of 512 bytes on every file system.
             bytes = bytes.saturating_add(metadata.blocks().saturating_mul(512));
         }
     }

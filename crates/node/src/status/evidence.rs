@@ -1,11 +1,11 @@
-//! Evidence against replicas, which outlives this process: it may be needed long after.
+//! Stores evidence against replicas on disk, because it may be needed long after this process ends.
 //!
-//! One file an accused replica and charge, `evidence/r2-wrong-result.json` in the data folder,
-//! with what `quorate verify --evidence` takes. The first of a kind is kept, since it is the one
-//! with the story. An operator who has seen to it acknowledges it, which puts an empty
-//! `r2-wrong-result.json.ack` beside it: it stays on record, and is no longer told as news. Should
-//! the replica do the same again, that is kept as `r2-wrong-result.2.json`. So there are at most as
-//! many files as replicas times charges, and one for each acknowledgement.
+//! Each accused replica and charge has one file in the data folder, such as
+//! `evidence/r2-wrong-result.json`, which `quorate verify --evidence` reads. The first piece of
+//! each kind is kept, because it shows how the fault began. An operator acknowledges it with an
+//! empty `r2-wrong-result.json.ack`: the evidence stays, but is no longer reported as new. A
+//! further offence is then stored as `r2-wrong-result.2.json`. So there is at most one file per
+//! replica and charge, plus one per acknowledgement.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::Divergent;
@@ -22,43 +22,43 @@ use std::{
 use tracing::warn;
 
 const FOLDER: &str = "evidence";
-/// More files than any committee of 64 replicas has charges against it: others are not ours.
+/// This exceeds the number of charges against a committee of 64 replicas.
 const FILES_MAX: usize = 1_024;
-/// A charge's messages are two certificates at most, and base64 takes a third more.
+/// A charge's messages are at most two certificates, and base64 adds a third.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A piece of evidence in a data folder.
 #[derive(Clone, Debug)]
 pub struct EvidenceFile {
-    /// Where it lies.
+    /// The path of the file.
     pub path: PathBuf,
-    /// Against whom, and what convinces others.
+    /// The accused replica, and the evidence that others can verify.
     pub divergent: Divergent,
-    /// Whether an operator has seen to it.
+    /// Whether an operator has acknowledged it.
     pub acknowledged: bool,
 }
 
 impl EvidenceFile {
-    /// What the replica is charged with.
+    /// Returns the charge against the replica.
     #[must_use]
     pub fn charge(&self) -> &str {
         charge(&self.divergent)
     }
 
-    /// Marks it as seen to. The replica whose folder it is tells it no longer as news.
+    /// Acknowledges the evidence, so that the replica no longer reports it as new.
     ///
     /// # Errors
-    /// Those of writing a file.
+    /// If the file cannot be written.
     pub fn acknowledge(&self) -> io::Result<()> {
         write(&ack_path(&self.path), "")
     }
 }
 
-/// All evidence in a data folder, in the order of replicas and charges. What cannot be read is
-/// passed over with a warning: it convicts nobody.
+/// Reads all evidence in a data folder, sorted by replica and charge. Skips an unreadable file with
+/// a warning, because it proves nothing.
 ///
 /// # Errors
-/// Those of reading the data folder; one without evidence is none.
+/// If the data folder cannot be read. A folder without evidence is not an error.
 pub fn evidence_in(data: &Path) -> io::Result<Vec<EvidenceFile>> {
     fs::read_dir(data)?;
     let mut found = Vec::new();
@@ -74,34 +74,34 @@ pub fn evidence_in(data: &Path) -> io::Result<Vec<EvidenceFile>> {
     Ok(found)
 }
 
-/// What is held against whom.
+/// The evidence that this replica holds.
 #[derive(Debug)]
 pub(crate) struct Evidence {
     folder: PathBuf,
-    /// By the name of its file.
+    /// The evidence by file name.
     items: Mutex<BTreeMap<String, Item>>,
 }
 
 #[derive(Clone, Debug)]
 struct Item {
     divergent: Divergent,
-    /// Whether it outlives the process.
+    /// Whether it was written to the disk.
     saved: bool,
 }
 
-/// How much there is.
+/// The amount of evidence, for metrics.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct EvidenceCounts {
     /// Replicas against which there is evidence, acknowledged or not.
     pub(crate) convicted: usize,
     /// Pieces that nobody acknowledged.
     pub(crate) unacknowledged: usize,
-    /// Pieces that could not be written down, and end with this process.
+    /// Pieces that could not be written, and are lost when this process ends.
     pub(crate) unsaved: usize,
 }
 
 impl Evidence {
-    /// What earlier processes kept in this data folder.
+    /// Loads the evidence in a data folder.
     pub(crate) fn open(data: &Path) -> Self {
         let found = evidence_in(data).unwrap_or_default().into_iter().filter_map(|file| {
             let name = file.path.file_name()?.to_str()?.to_owned();
@@ -110,8 +110,8 @@ impl Evidence {
         Self { folder: data.join(FOLDER), items: Mutex::new(found.collect()) }
     }
 
-    /// Keeps an accusation that convinces others, unless one of its kind is news already. What came
-    /// over a link without a transferable signature convinces nobody else.
+    /// Stores an accusation, unless one of its kind is still unacknowledged. Ignores an accusation
+    /// without transferable signatures, which nobody else could verify.
     pub(crate) fn keep(&self, accusation: &Accusation) {
         let Accusation { replica, charge, evidence } = accusation;
         if evidence.is_empty() {
@@ -131,7 +131,7 @@ impl Evidence {
         let messages: Vec<_> = evidence.iter().map(|bytes| STANDARD.encode(bytes)).collect();
         let evidence = json!({ "charge": charge, "messages": messages });
         let divergent = Divergent { id: replica.0, evidence };
-        // The same again proves no further deed.
+        // The same messages prove no further offence.
         if (1..=before)
             .any(|nth| items.get(&file_name(nth)).is_some_and(|it| it.divergent == divergent))
         {
@@ -145,7 +145,7 @@ impl Evidence {
         items.insert(name, Item { divergent, saved: written.is_ok() });
     }
 
-    /// What nobody acknowledged, and what somebody did.
+    /// Returns the unacknowledged evidence and the acknowledged evidence.
     pub(crate) fn all(&self) -> (Vec<Divergent>, Vec<Divergent>) {
         let items = self.lock();
         let (acknowledged, unacknowledged): (Vec<_>, Vec<_>) =
@@ -156,7 +156,6 @@ impl Evidence {
         (divergent(unacknowledged), divergent(acknowledged))
     }
 
-    /// How much there is.
     pub(crate) fn counts(&self) -> EvidenceCounts {
         let items = self.lock();
         let convicted: BTreeSet<u16> = items.values().map(|items| items.divergent.id).collect();
@@ -167,7 +166,7 @@ impl Evidence {
         }
     }
 
-    /// Asked of the disk each time: the operator's command is another process.
+    /// Checks the disk each time, because the operator's command is another process.
     fn is_acknowledged(&self, name: &str) -> bool {
         ack_path(&self.folder.join(name)).exists()
     }
@@ -186,14 +185,14 @@ fn charge(divergent: &Divergent) -> &str {
     divergent.evidence.get("charge").and_then(serde_json::Value::as_str).unwrap_or("unknown")
 }
 
-/// The file that says that a piece of evidence was acknowledged.
+/// Returns the path of the file that acknowledges a piece of evidence.
 fn ack_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(".ack");
     name.into()
 }
 
-/// The finished files in the folder, which need not exist.
+/// Lists the complete files in the folder, which need not exist.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let paths = entries.filter_map(|entry| Some(entry.ok()?.path()));

@@ -1,10 +1,10 @@
-//! Which replicas this one reaches, and whether they make a quorum with it.
+//! Tracks which replicas this one reaches, and whether they form a quorum with it.
 //!
-//! Without a quorum nothing is ordered, and whoever waits would learn no reason. So requests are
-//! refused then, and told who is missing; but not because a link breaks for a moment.
+//! Without a quorum nothing is ordered, and a waiting client would learn no reason. So the replica
+//! then refuses requests and names the missing peers. A link that breaks briefly is not an outage.
 //!
-//! A replica whose trusted counter restarted is no part of a quorum until all replicas have agreed
-//! to the counter's new key, which they cannot while one is missing.
+//! A replica whose trusted counter restarted does not count towards a quorum until all replicas
+//! have agreed to the counter's new key. They cannot do that while one is missing.
 
 use quorate_gateway::codes;
 use quorate_types::{Committee, Refusal, ReplicaId};
@@ -14,10 +14,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// How long a quorum may be out of reach before requests are refused for it.
+/// How long a quorum may be unreachable before requests are refused.
 const OUTAGE_GRACE: Duration = Duration::from_millis(800);
 
-/// The same right after the start, when the others may be starting, too.
+/// The grace period right after the start, when the peers may be starting too.
 const START_GRACE: Duration = Duration::from_secs(4);
 
 /// Tracks the links that are up, and since when they make no quorum.
@@ -33,19 +33,19 @@ struct LinksUp {
     up: BTreeSet<ReplicaId>,
     /// The replicas whose counters' new keys do not count yet.
     restarted: Vec<ReplicaId>,
-    /// From when on the lack of a quorum counts as an outage; `None` while there is one.
+    /// The time from which the missing quorum counts as an outage; `None` while there is a quorum.
     outage_at: Option<Instant>,
 }
 
 impl Reachability {
-    /// No link is up yet.
+    /// Starts with no link up.
     pub(crate) fn new(me: ReplicaId, committee: Committee) -> Self {
         let outage_at = (committee.quorum() > 1).then(|| Instant::now() + START_GRACE);
         let links = LinksUp { up: BTreeSet::new(), restarted: Vec::new(), outage_at };
         Self { me, committee, links: watch::Sender::new(links) }
     }
 
-    /// A link came up, or broke.
+    /// Records that a link came up or went down.
     pub(crate) fn link(&self, peer: ReplicaId, up: bool) {
         self.links.send_modify(|links| {
             match up {
@@ -56,7 +56,7 @@ impl Reachability {
         });
     }
 
-    /// Takes the engine's list of the replicas whose counters' new keys do not count yet.
+    /// Records the replicas whose counters' new keys do not count yet.
     pub(crate) fn counters_restarted(&self, restarted: Vec<ReplicaId>) {
         self.links.send_if_modified(|links| {
             let changed = links.restarted != restarted;
@@ -68,7 +68,8 @@ impl Reachability {
         });
     }
 
-    /// Notes whether the replicas that are reached can order anything.
+    /// Schedules an outage if the reachable replicas cannot order anything, and clears it
+    /// otherwise.
     fn update_outage(&self, links: &mut LinksUp) {
         let reached = links.up.len() + 1;
         let voters = reached - self.without_vote(links).len();
@@ -78,18 +79,18 @@ impl Reachability {
         };
     }
 
-    /// The replicas that are reached, and whose counters' keys do not count.
+    /// Returns the reachable replicas whose counters' keys do not count.
     fn without_vote(&self, links: &LinksUp) -> Vec<ReplicaId> {
         let is_reached = |id: &ReplicaId| *id == self.me || links.up.contains(id);
         links.restarted.iter().copied().filter(is_reached).collect()
     }
 
-    /// Whether the replicas that are reached now make no quorum with this one.
+    /// Whether this replica and its reachable peers are too few for a quorum now.
     pub(crate) fn lacks_quorum(&self) -> bool {
         self.links.borrow().outage_at.is_some()
     }
 
-    /// Why nothing can be ordered, once a quorum was out of reach for longer than a hiccup.
+    /// Returns a refusal if the quorum has been unreachable for longer than the grace period.
     pub(crate) fn outage(&self) -> Option<Refusal> {
         let outage_at = self.links.borrow().outage_at;
         outage_at.is_some_and(|at| at <= Instant::now()).then(|| self.refusal())
@@ -100,7 +101,7 @@ impl Reachability {
         replica == self.me || self.links.borrow().up.contains(&replica)
     }
 
-    /// The refusal that names who is missing.
+    /// Builds the refusal that names the missing replicas.
     pub(crate) fn refusal(&self) -> Refusal {
         let links = self.links.borrow();
         let missing = self.committee.replicas().filter(|id| *id != self.me);
@@ -139,7 +140,7 @@ impl Reachability {
             };
             tokio::select! {
                 () = begins => return,
-                // The sender lives as long as this.
+                // This cannot fail, because `self` owns the sender.
                 _ = links.changed() => {}
             }
         }
@@ -152,7 +153,7 @@ impl Reachability {
     }
 }
 
-/// `r1`, `r1 and r2`, `r1, r2 and r3`.
+/// Formats replicas as `r1`, `r1 and r2`, or `r1, r2 and r3`.
 pub(crate) fn names(replicas: &[ReplicaId]) -> String {
     let names: Vec<_> = replicas.iter().map(|id| format!("r{}", id.0)).collect();
     match names.split_last() {

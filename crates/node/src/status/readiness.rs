@@ -1,34 +1,34 @@
-//! Whether a request that is sent here would be answered, told without flapping.
+//! Decides, without flapping, whether this replica would answer a request.
 //!
-//! Load balancers and rolling restarts go by it. So a replica that was behind is ready once it has
-//! kept up for a while, and one that is ready stays so through a view change.
+//! Load balancers and rolling restarts depend on readiness. So a replica that was behind becomes
+//! ready only after it has kept up for a while, and a ready replica stays ready in a view change.
 
 use quorate_replica::ReplicaStatus;
 use std::time::{Duration, Instant};
 
-/// How many slots below what others certified still count as having caught up: under load their
-/// word is always a little ahead.
+/// How many slots a replica may lag and still count as caught up. Under load the peers'
+/// certificates are always a little ahead.
 const BEHIND_MAX: u64 = 16;
 
-/// How long a replica that was behind must keep up. Others say twice a second how far they are.
+/// How long a replica that was behind must keep up. Peers report their progress twice per second.
 const KEPT_UP_MIN: Duration = Duration::from_millis(1_200);
 
 /// How long a ready replica may fail to work before it is no longer ready: a view change and a
 /// short transfer only delay requests.
 const TROUBLE_MAX: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// The readiness of a replica, with the history that delays its changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readiness {
     ready: bool,
     /// Whether it was behind, or could not vote, since it was ready last.
     was_behind: bool,
-    /// Since when it works, where it is not ready; since when it does not, where it is.
+    /// The time since which `ready` has disagreed with whether the replica works.
     changed_at: Option<Instant>,
 }
 
 impl Readiness {
-    /// Takes what the replica says of itself, and whether it says that it works.
+    /// Updates the readiness from the replica's status, and whether it reports that it works.
     pub(crate) fn update(&mut self, status: &ReplicaStatus, works: bool, now: Instant) {
         let behind = status.behind.is_none_or(|slots| slots > BEHIND_MAX);
         let works = works && !behind;
@@ -51,7 +51,6 @@ impl Readiness {
         }
     }
 
-    /// Whether it is ready.
     pub(crate) fn is_ready(&self) -> bool {
         self.ready
     }
@@ -63,7 +62,7 @@ mod tests {
     use quorate_replica::Deployments;
     use quorate_types::{ReplicaId, Slot, View};
 
-    /// What a replica says that is so many slots behind.
+    /// Returns the status of a replica that is this many slots behind.
     fn status(behind: Option<u64>) -> ReplicaStatus {
         ReplicaStatus {
             view: View(0),
@@ -80,7 +79,7 @@ mod tests {
         }
     }
 
-    /// Tells, every 100 ms, whether it is ready.
+    /// Applies each status the given number of times, 100 ms apart, and returns each readiness.
     fn simulate(steps: &[(ReplicaStatus, bool, usize)]) -> Vec<bool> {
         let (mut readiness, mut now) = (Readiness::default(), Instant::now());
         let mut samples = Vec::new();
@@ -107,7 +106,7 @@ mod tests {
             (status(None), true, 2),
             (status(Some(500)), true, 5),
             (syncing, false, 5),
-            // At what was certified when the transfer began; then it hears how far the others are.
+            // The transfer reaches its target. The replica then learns that the peers are further.
             (status(Some(3)), true, 4),
             (status(Some(200)), true, 4),
             (status(Some(0)), true, 40),

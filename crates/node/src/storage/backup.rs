@@ -1,14 +1,14 @@
-//! What a backup holds of a replica, and how a data folder is made of it again.
+//! Copies a replica's data into a backup, and restores a data folder from one.
 //!
 //! A backup holds what a quorum certified: the log up to a certified head, its certificates, and
-//! the newest snapshot below it. It is copied item by item through the ledger, not file by file, so
-//! it may be taken of a replica that runs, and restored for any replica of the chain: nothing in it
-//! is one replica's own.
+//! the newest snapshot below it. It is copied item by item through the ledger, so the replica may
+//! keep running. Nothing in it is specific to one replica, so it can restore any replica of the
+//! chain.
 //!
-//! It holds no votes. A vote log that comes back from a copy has forgotten the votes since, and a
-//! replica that voted by it could vote twice. So a restored folder has none, and the replica that
-//! finds none knows that its disk was lost (rule 28a): it neither votes, cosigns nor leads before
-//! it has rejoined. What the backup spares it is to fetch what it holds.
+//! It holds no votes. A copied vote log lacks the later votes, so a replica that used it could vote
+//! twice. A restored folder therefore has no vote log, and the replica treats its disk as lost
+//! (rule `rejoin-before-voting`): it neither votes, cosigns nor leads until it has rejoined. The
+//! backup only saves it from fetching that data.
 //!
 //! A restore that is interrupted leaves an empty data folder, and can be run again.
 
@@ -27,29 +27,29 @@ use quorate_system::files::Staging;
 use quorate_types::{Index, LogItem, Slot, StableCertificate, UnixMillis};
 use std::{fs, io, path::Path};
 
-/// Items that are read before they are written.
+/// How many items are read before they are written.
 const BATCH_ITEMS: usize = 64;
 
-/// What a file system puts into an empty folder of its own.
+/// A folder that a file system creates in its own root.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Where a log and snapshots lie.
+/// The locations of a log and its snapshots.
 #[derive(Clone, Debug)]
 pub struct Folders<D> {
     /// The log of entries.
     pub log: D,
     /// Snapshots.
     pub snapshots: D,
-    /// Whose they are.
+    /// The chain and replica that they belong to.
     pub owner: Owner,
 }
 
-/// What was copied.
+/// The result of a copy.
 #[derive(Clone, Debug)]
 pub struct Copied {
-    /// The certificate of the newest head: nothing behind it was copied.
+    /// The certificate of the newest head. Nothing after it was copied.
     pub certificate: StableCertificate,
-    /// The slot of the snapshot, where there is one.
+    /// The slot of the snapshot, if there is one.
     pub snapshot: Option<Slot>,
 }
 
@@ -65,30 +65,30 @@ pub enum BackupError {
     /// No head of the log is certified.
     #[error("the log holds no certified head, so there is nothing to vouch for a backup")]
     Uncertified,
-    /// A certificate is not that of a quorum of this cluster, or not of this log.
+    /// A certificate lacks a quorum of this cluster, or does not match this log.
     #[error("the log is not the one that was certified: {0}")]
     NotCertified(String),
-    /// The snapshot is not what a snapshot should be.
+    /// The snapshot is malformed.
     #[error("the snapshot is damaged: {0}")]
     SnapshotMalformed(String),
-    /// There is something where a data folder is to be made.
+    /// The destination is not empty.
     #[error("{0} is there already; restore never overwrites")]
     Exists(String),
     /// The replica's keys or its `data` setting cannot be used, or the replica runs.
     #[error("{message}")]
     Keys {
-        /// A stable word.
+        /// A stable code.
         code: &'static str,
-        /// Why.
+        /// The cause.
         message: String,
     },
-    /// The folder cannot be made.
+    /// The folder cannot be created.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
 impl BackupError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns a stable code that `quorate explain` knows.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -103,7 +103,7 @@ impl BackupError {
         }
     }
 
-    /// Whether what was read is damaged or forged, rather than the disk at fault.
+    /// Whether the data is damaged or forged, as opposed to a failure of the disk.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(
@@ -116,19 +116,19 @@ impl BackupError {
     }
 }
 
-/// Copies what a quorum certified into folders without a log.
+/// Copies the certified data into folders that have no log yet.
 ///
-/// The folder that is read may grow meanwhile: nothing behind the newest head that was certified
-/// when it was opened is copied.
+/// The source may grow meanwhile. The copy ends at the newest head that was certified when the
+/// source was opened.
 ///
 /// # Errors
-/// [`BackupError`]; what was written so far stays.
+/// [`BackupError`]. Files that were already written stay.
 pub fn copy<S: Disk, T: Disk>(
     from: &Folders<S>,
     to: &Folders<T>,
     policy: &Policy,
 ) -> Result<Copied, BackupError> {
-    // First the snapshot: the log only grows, and is to reach it.
+    // The snapshot is read first, because the log only grows and must reach the snapshot.
     let newest = Snapshots::new(from.snapshots.clone(), from.owner).newest()?.snapshot;
     let snapshot = match newest {
         None => None,
@@ -152,7 +152,7 @@ pub fn copy<S: Disk, T: Disk>(
     Ok(Copied { certificate, snapshot: slot })
 }
 
-/// The newest certificate of the log's own entries, checked to be that.
+/// Returns the newest certificate within the log, after verifying it against the entries.
 fn newest_certificate<D: Disk>(
     reader: &LogReader<D>,
     policy: &Policy,
@@ -166,7 +166,7 @@ fn newest_certificate<D: Disk>(
     }
 }
 
-/// Copies the log up to a certified head, so that at any time what is there is certified.
+/// Copies the log up to a certified head, and each certificate right after its entries.
 fn copy_log<S: Disk, T: Disk>(
     reader: &LogReader<S>,
     newest: &StableCertificate,
@@ -218,17 +218,17 @@ fn copy_log<S: Disk, T: Disk>(
     Ok(())
 }
 
-/// The clients' signatures so far, which no exchange covers: each slot's opening leads by them to
-/// the state that its entries state. Peers would take wrong ones for a lie of this replica.
+/// Verifies the clients' signatures, which no exchange's hash covers. With a slot's opening they
+/// must produce the state digest in its entries. Peers would blame this replica for wrong ones.
 struct SignatureChain {
-    /// `None` behind exchanges that were pruned, until the next seal.
+    /// `None` after pruned exchanges, until the next seal.
     signatures: Option<Signatures>,
-    /// The slot whose opening is still to come, by its time: entries of one slot share it.
+    /// The time of the slot whose opening is still missing. All entries of a slot share one time.
     open_slot: Option<UnixMillis>,
 }
 
 impl SignatureChain {
-    /// Takes the next item; `seal` tells the signatures before an entry, where they are known.
+    /// Adds the next item. `seal` returns the signatures before an entry, if they are known.
     fn add(
         &mut self,
         item: &LogItem,
@@ -254,7 +254,7 @@ impl SignatureChain {
             signatures.add(entry.index, signature);
         }
         let Some(opening) = item.opening else {
-            // Genesis answers nobody and is no slot's.
+            // The genesis entry belongs to no slot.
             self.open_slot = (entry.index > Index(0)).then_some(entry.time);
             return Ok(());
         };
@@ -273,14 +273,14 @@ impl SignatureChain {
     }
 }
 
-/// Makes the data folder of a replica of a backup, and no vote log: the replica lost its disk, and
-/// rejoins when it is started.
+/// Creates a replica's data folder from a backup. It gets no vote log, so the replica rejoins at
+/// its next start as after a lost disk.
 ///
 /// # Errors
-/// [`BackupError`]; [`BackupError::Exists`] where there is any data, [`BackupError::Keys`] while
-/// the replica runs. Nothing is left of a restore that fails.
+/// [`BackupError`]; [`BackupError::Exists`] if the folder has any data, [`BackupError::Keys`] while
+/// the replica runs. A failed restore leaves nothing behind.
 pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, BackupError> {
-    // Held until the end, so that nobody starts the replica meanwhile.
+    // The lock is held until the end, so that nobody starts the replica meanwhile.
     let (_, _lock) = load_keys(config)
         .map_err(|error| BackupError::Keys { code: error.code, message: error.message })?;
     let data = config.data();
@@ -288,7 +288,7 @@ pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Ba
     notes::check_not_left_behind(config)
         .map_err(|error| BackupError::Keys { code: error.code, message: error.message })?;
     check_empty(&data)?;
-    // This makes a missing data folder for its owner alone.
+    // This creates a missing data folder, with access only for its owner.
     FileDisk::open(&data)?;
     let staging = Staging::begin(&data, RESTORE).map_err(unwritable)?;
     let (log, snapshots) = DataFolder::without_votes(staging.path())?;
@@ -297,7 +297,7 @@ pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Ba
     Ok(copied)
 }
 
-/// Refuses a folder in which anything lies.
+/// Refuses a folder that is not empty.
 ///
 /// # Errors
 /// [`BackupError::Exists`], [`BackupError::Disk`].
@@ -327,7 +327,7 @@ mod tests {
     };
     use std::sync::Arc;
 
-    /// A slot of one entry, of a request that a client signed, with its opening.
+    /// Builds a slot with one signed request, and its opening.
     fn slot(before: &mut Signatures, number: u64) -> LogItem {
         let signature = ClientSignature {
             key: PublicKey([7; 32]),

@@ -1,8 +1,7 @@
-//! Waits for room on a disk that is full, for one that is read-only to be writable again, or for a
-//! file descriptor.
+//! Retries writes while the disk is full or read-only, or the process lacks file descriptors.
 //!
-//! Nothing leaves meanwhile and nothing is lost: every write that is tried again begins by cutting
-//! off what the one before left unfinished.
+//! Meanwhile no effect is released and nothing is lost: each retry first truncates what the
+//! previous attempt left unfinished.
 
 use quorate_ledger::{DiskError, LogError, WalError};
 use std::{
@@ -12,15 +11,15 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// How long a full disk is left alone before the next attempt.
+/// The pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// An error that may be one of a disk without room.
+/// An error that a full disk may have caused.
 pub(crate) trait DiskFailure {
-    /// The disk's own error, if that is all there is to it.
+    /// Returns the disk's error, if that is the only cause.
     fn disk_error(&self) -> Option<&DiskError>;
 
-    /// The disk's error, if what was asked may be asked again.
+    /// Returns the disk's error, if the operation may be retried.
     fn transient(&self) -> Option<&DiskError> {
         self.disk_error().filter(|error| error.is_passing())
     }
@@ -38,7 +37,7 @@ impl DiskFailure for LogError {
     }
 }
 
-/// Tries again for as long as the disk is only full or read-only. `stuck` is 1 meanwhile.
+/// Retries `write` while it fails with a transient disk error. `stuck` is 1 meanwhile.
 pub(crate) fn retry_while_full<E: DiskFailure>(
     stuck: &AtomicU64,
     mut write: impl FnMut() -> Result<(), E>,

@@ -21,7 +21,7 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
     Ok((keys, lock))
 }
 
-/// The members that the configuration lists.
+/// Builds the membership that the configuration lists.
 pub(crate) fn membership(config: &Config) -> Membership {
     let votes = config.members().iter().map(|member| member.keys.vote).collect();
     Membership {

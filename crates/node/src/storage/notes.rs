@@ -1,4 +1,4 @@
-//! Two notes by which a replica tells a changed setting from a lost disk or a damaged log.
+//! Two files by which a replica distinguishes a changed setting from a lost disk or a damaged log.
 //!
 //! ```text
 //! KEYS/data.txt       the `data` setting of the last start
@@ -59,12 +59,12 @@ pub(crate) fn check_not_left_behind(config: &Config) -> Result<(), RunError> {
     Err(RunError::new("config-data-moved", message))
 }
 
-/// Notes the `data` setting of a replica that has opened its folder.
+/// Records the `data` setting of a replica that has opened its folder.
 pub(crate) fn note_location(config: &Config) {
     write(&config.keys().join(LOCATION), &format!("{}\n", config.file().data.display()));
 }
 
-/// Notes the settings of a replica whose log has no entry but the first.
+/// Records the settings of a replica whose log has only its first entry.
 pub(crate) fn note_settings(config: &Config) {
     write(&config.data().join(SETTINGS), &SharedSettings::of(config.file()).text());
 }
@@ -77,7 +77,7 @@ pub(crate) fn check_engine(config: &Config) -> Result<(), RunError> {
     }
 }
 
-/// The settings that were changed since the replica's log was begun, as a sentence. A change may be
+/// Describes the settings that have changed since the replica's log was begun. A change may be
 /// deliberate, so this only explains why a log does not replay.
 #[must_use]
 pub fn changed_settings(config: &Config) -> Option<String> {
@@ -136,7 +136,7 @@ mod tests {
         Config::check(file, config.folder().to_owned()).unwrap()
     }
 
-    /// Whether the replica starts as one that lost its disk, or the code of its refusal.
+    /// Returns whether the replica starts as after a lost disk, or the code of its refusal.
     fn is_lost(config: &Config) -> Result<bool, &'static str> {
         let opened = recovery::open::<wire::Record<Batch>>(config);
         opened.map(|opened| opened.recovered.lost).map_err(|error| error.code)

@@ -1,16 +1,16 @@
-//! Prunes the log: exchanges that `[log]` no longer keeps, and that nobody needs.
+//! Prunes the exchanges that `[log]` no longer keeps and that no reader needs.
 //!
-//! | who reads old exchanges | what takes their place |
+//! | reader of old exchanges | what it uses instead |
 //! |---|---|
-//! | this replica, after a restart | the older of its two saved snapshots: nothing behind that is pruned |
-//! | a replica that lags | the last `snapshots.install_lag` entries are kept; before them it takes a certified snapshot, and entries without exchanges |
+//! | this replica, after a restart | the older of its two saved snapshots: nothing after that is pruned |
+//! | a lagging replica | the last `snapshots.install_lag` entries are kept; for earlier ones it fetches a certified snapshot, and entries without exchanges |
 //! | a replica that lost its disk | the same |
-//! | a retry that asks for its first answer | nothing: as many entries as retries reach back are kept, and ten minutes of them |
-//! | a fresh instance of a service that runs outside | a checkpoint that f + 1 replicas hold alike ([`crate::peers::checkpoints`]); without checkpoints it executes all of the log, so nothing is pruned |
-//! | `quorate snapshot` and `restore` | a backup holds what is kept, with the snapshot |
-//! | `quorate audit`, and who asks for an old exchange | the archive |
+//! | a retry that needs its first response | nothing: all entries within the replay window are kept, and at least ten minutes of them |
+//! | a fresh instance of an external service | a checkpoint that is equal at f + 1 replicas ([`crate::peers::checkpoints`]); without checkpoints it replays the whole log, so nothing is pruned |
+//! | `quorate snapshot` and `restore` | a backup holds the kept exchanges and the snapshot |
+//! | `quorate audit`, or a client that requests an old exchange | the archive |
 //!
-//! It runs on the thread that saves snapshots, a small step at a time.
+//! Pruning runs in small steps, on the thread that saves snapshots.
 
 use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
 use quorate_config::Config;
@@ -29,13 +29,13 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// How often it is looked whether something grew too old.
+/// How often the pruner checks for exchanges that have become too old.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// How long to wait while something is in the way, such as a full disk under the archive.
+/// How long to wait after an obstacle, such as a full disk under the archive.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// Why less is pruned than `[log]` says.
+/// The reason why less is pruned than `[log]` configures.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Obstacle {
     /// A stable code that `quorate explain` knows.
@@ -44,17 +44,16 @@ pub(crate) struct Obstacle {
     pub(crate) reason: String,
 }
 
-/// What is told of pruning.
+/// The current obstacle, for `status` and metrics.
 #[derive(Debug, Default)]
 pub(crate) struct PruningStatus(Mutex<Option<Obstacle>>);
 
 impl PruningStatus {
-    /// Why less is pruned than `[log]` says, if so.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Notes an obstacle, and says so once.
+    /// Sets or clears the obstacle, and logs a change.
     fn set(&self, obstacle: Option<Obstacle>) {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if *current == obstacle {
@@ -68,16 +67,16 @@ impl PruningStatus {
     }
 }
 
-/// What is kept whatever `[log]` says.
+/// The part of the log that is kept regardless of `[log]`.
 #[derive(Clone, Copy, Debug)]
 struct MinimumRetention {
-    /// Entries at the log's end.
+    /// This many entries at the log's end.
     entries: u64,
-    /// Agreed time before its end.
+    /// This much agreed time before the log's end.
     age: Duration,
 }
 
-/// See the module.
+/// Archives and prunes old exchanges.
 pub(crate) struct Pruner {
     log: Arc<LogWriter>,
     reader: LogReader<FileDisk>,
@@ -86,15 +85,15 @@ pub(crate) struct Pruner {
     archive: Option<PathBuf>,
     writer: String,
     status: Arc<PruningStatus>,
-    /// What spares instances of the service old requests.
+    /// The checkpoints that replace old requests for service instances.
     checkpoints: Option<Arc<Checkpoints>>,
     /// The sizes of the log at the two newest snapshots, the older one first.
     saved: [Option<u64>; 2],
-    /// Whether there may be something to do, or when to look again.
+    /// The time of the next step; `None` means at once.
     next: Option<Instant>,
 }
 
-/// The limits.
+/// The limits in `[log]`.
 #[derive(Clone, Copy, Debug)]
 struct RetentionLimits {
     age: Option<Duration>,
@@ -146,21 +145,20 @@ impl Pruner {
         }
     }
 
-    /// What is told of it.
     pub(crate) fn status(&self) -> Arc<PruningStatus> {
         Arc::clone(&self.status)
     }
 
-    /// Notes that a snapshot was saved, of a log of that size.
+    /// Records that a snapshot was saved at this size of the log.
     pub(crate) fn saved(&mut self, size: u64) {
         self.saved = [self.saved[1], Some(size)];
         self.next = Some(Instant::now());
     }
 
-    /// Does a part of what there is to do, if anything.
+    /// Does one step of pruning, if one is due.
     ///
     /// # Errors
-    /// [`LogError`], where the process has to end.
+    /// A [`LogError`] that must end the process.
     pub(crate) fn step(&mut self) -> Result<(), LogError> {
         let now = Instant::now();
         if self.next.is_some_and(|next| next > now) {
@@ -179,7 +177,7 @@ impl Pruner {
         Ok(())
     }
 
-    /// One step; `true` while more is to be done.
+    /// Does one step. Returns whether more work remains.
     fn advance(&self) -> Result<bool, ArchiveError> {
         if self.log.free()? {
             return Ok(true);
@@ -203,7 +201,7 @@ impl Pruner {
         Ok(below > pruned || wrote)
     }
 
-    /// Says so where instances of the service that differ keep the log from being pruned.
+    /// Reports an obstacle if instances with different checkpoints keep the log from being pruned.
     fn report_overdue_checkpoint(&self) {
         let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| self.keep.is_limited()) else {
             return;
@@ -218,7 +216,7 @@ impl Pruner {
         self.status.set(is_overdue.then_some(Obstacle { code: "log-needed", reason }));
     }
 
-    /// What an error means for the operator.
+    /// Describes an error for the operator.
     fn obstacle(&self, error: &ArchiveError) -> Obstacle {
         let (code, reason) = match error {
             ArchiveError::Log(LogError::Disk(DiskError::Io { operation: "free", .. })) => {
@@ -233,7 +231,7 @@ impl Pruner {
         Obstacle { code, reason }
     }
 
-    /// Where exchanges begin, if the log's first ones came from others without theirs.
+    /// Returns where exchanges begin, if the log's first entries were fetched without them.
     fn fetched_without_exchanges(&self, pruned: u64) -> Result<Option<u64>, LogError> {
         let lacks = |index: u64| -> Result<bool, LogError> {
             Ok(self.reader.item(Index(index))?.is_some_and(|item| lacks_exchange(&item)))
@@ -245,7 +243,7 @@ impl Pruner {
         Ok((lacks(first)? && lacks(seal.size - 1)?).then_some(seal.size))
     }
 
-    /// Up to where exchanges are to go: what the limits say, and nobody needs.
+    /// Returns the index below which exchanges exceed the limits and are no longer needed.
     fn wanted(&self) -> Result<u64, LogError> {
         let (reader, size) = (&self.reader, self.reader.size());
         let Some(saved) = self.saved[0] else { return Ok(0) };
@@ -257,7 +255,7 @@ impl Pruner {
             let excess = reader.exchange_bytes()?.saturating_sub(bytes);
             if excess > 0 {
                 let last = reader.reach(Index(reader.pruned()), excess)?;
-                // It is pruned at seals alone: at the first one that leaves few enough.
+                // The log is pruned only at seals, so this takes the first seal that frees enough.
                 let seal = reader.seal_behind(last.0).map_or(size, |seal| seal.size);
                 wanted = wanted.max(seal);
             }
@@ -279,7 +277,7 @@ impl Pruner {
         Ok(seal.map_or(0, |seal| seal.size))
     }
 
-    /// The first entry that is not older than that: their times ascend.
+    /// Finds the first entry that is not older than `time`. The entries' times ascend.
     fn first_since(&self, time: UnixMillis) -> Result<u64, LogError> {
         let (mut low, mut high) = (self.reader.pruned(), self.reader.size());
         while low < high {
@@ -298,11 +296,11 @@ impl Pruner {
         Ok(entry.and_then(|text| Entry::parse(&text).ok()).map_or(UnixMillis(0), |it| it.time))
     }
 
-    /// Writes one more file of the archive where it does not reach that far; tells how far it does,
-    /// and whether one was written.
+    /// Writes one more file of the archive, if it ends before `wanted`. Returns where the archive
+    /// ends, and whether a file was written.
     fn archive(&self, pruned: u64, wanted: u64) -> Result<(u64, bool), ArchiveError> {
         let Some(folder) = &self.archive else { return Ok((wanted, false)) };
-        // Opened each time: a disk keeps its files open.
+        // The disk is opened each time, because it keeps its files open.
         let disk = FileDisk::open(folder)?;
         let mut archived = pruned;
         for part in archive::parts(&disk)? {

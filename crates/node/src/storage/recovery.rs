@@ -1,4 +1,4 @@
-//! What the disk held at start.
+//! Reads the data folder at the start.
 
 use super::notes;
 use crate::error::RunError;
@@ -16,7 +16,7 @@ use quorate_types::{Digest, Index, LogItem, Wire};
 use std::sync::Arc;
 use tracing::{info, warn};
 
-/// The three parts of the ledger, open, and what they held.
+/// The three open parts of the ledger, and the state recovered from them.
 pub(crate) struct OpenedLedger<R> {
     pub(crate) wal: Wal<FileDisk>,
     pub(crate) log: Log<FileDisk>,
@@ -24,7 +24,7 @@ pub(crate) struct OpenedLedger<R> {
     pub(crate) recovered: Recovered<R>,
 }
 
-/// Opens the data folder, repairs what a crash left, and reads what the replica starts from.
+/// Opens the data folder, repairs the effects of a crash, and reads the replica's initial state.
 pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError> {
     notes::check_location(config)?;
     let folder = DataFolder::open(config).map_err(|error| {
@@ -50,7 +50,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let reader = log.reader();
     check_genesis(config, &reader)?;
     check_settings(config, reader.size())?;
-    // A log that was lost, or cut below the snapshot, is fetched again from the others.
+    // A log that was lost, or truncated below the snapshot, is fetched again from the peers.
     let snapshot = newest_snapshot(&mut snapshots)?.filter(|snapshot| {
         let reached = snapshot.frontier.size() <= reader.size();
         if !reached {
@@ -58,12 +58,12 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
         }
         reached
     });
-    // Entry 0 is genesis, which every replica makes by itself.
+    // Entry 0 is genesis, which every replica creates by itself.
     let first = snapshot.as_ref().map_or(1, |snapshot| snapshot.frontier.size());
     let items = items(&reader, first)?;
     let end = first + items.len() as u64;
     if end < reader.size() {
-        // It was fetched without them, and the snapshot that was to follow did not come.
+        // These entries were fetched without exchanges, and the snapshot after them never arrived.
         warn!(entry = end, "requests and answers are missing from there on: fetched again");
         log.truncate_to(end).map_err(|e| RunError::new(e.code(), e))?;
     }
@@ -83,7 +83,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     Ok(OpenedLedger { wal: wal.wal, log, snapshots, recovered })
 }
 
-/// Notes the settings while nothing depends on them yet, and compares them from then on.
+/// Records the settings while nothing depends on them yet, and compares them from then on.
 fn check_settings(config: &Config, log_size: u64) -> Result<(), RunError> {
     if log_size > 1 {
         notes::check_engine(config)?;
@@ -94,8 +94,8 @@ fn check_settings(config: &Config, log_size: u64) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Votes on the order are CometBFT's, in a log of its own. So one that is missing here tells of no
-/// lost vote, and the replica need not rejoin.
+/// CometBFT keeps its ordering votes in its own log. So a missing vote log here means no lost vote,
+/// and the replica need not rejoin.
 fn create_vote_log(config: &Config) -> Result<(), RunError> {
     match DataFolder::create(config) {
         Ok(()) | Err(WalError::Exists) => Ok(()),
@@ -103,8 +103,8 @@ fn create_vote_log(config: &Config) -> Result<(), RunError> {
     }
 }
 
-/// A log that begins with another policy is that of another cluster, or of this one under other
-/// rules: what it holds could not be executed again.
+/// Refuses a log that begins with another policy or time. It belongs to another cluster or to other
+/// rules, so it could not be replayed.
 fn check_genesis(config: &Config, reader: &LogReader<FileDisk>) -> Result<(), RunError> {
     if reader.size() == 0 {
         return Ok(());
@@ -127,7 +127,7 @@ fn check_genesis(config: &Config, reader: &LogReader<FileDisk>) -> Result<(), Ru
 fn records<R: Wire>(records: Vec<WalRecord>) -> Result<Vec<Record<R>>, RunError> {
     let decode = |record: WalRecord| {
         Record::from_wire(&record.bytes, RECORD_BYTES_MAX).map_err(|error| {
-            // Its checksum is right, so it is as it was written.
+            // The checksum is correct, so the record is not damaged.
             let message = format!(
                 "the vote log is intact, and was written under another `engine` or by a later \
                  release: {error}"
@@ -150,7 +150,7 @@ fn newest_snapshot(snapshots: &mut Snapshots<FileDisk>) -> Result<Option<Snapsho
     Ok(Some(snapshot))
 }
 
-/// The log from a place on, as far as it can be executed again.
+/// Reads the log from the index `first`, as far as it can be replayed.
 fn items(reader: &LogReader<FileDisk>, first: u64) -> Result<Vec<LogItem>, RunError> {
     let failed = |error: LogError| RunError::new(error.code(), error);
     let mut items = Vec::new();

@@ -1,8 +1,8 @@
-//! Saves snapshots, off the request path, and writes the log back and prunes it in between.
+//! Saves snapshots on a separate thread, which also syncs and prunes the log in between.
 //!
-//! Nobody waits for the log to be durable but a snapshot, which would then have megabytes of it
-//! synced at once; and while the disk is at that, the write-ahead log's syncs wait, and with them
-//! every request. So the log is synced in small portions all along.
+//! Only a snapshot needs the log to be durable. Syncing megabytes of it at once would delay the
+//! write-ahead log's syncs, and with them every request. So the thread syncs the log continuously,
+//! in small portions.
 
 use crate::{
     error::fatal::Fatal,
@@ -21,13 +21,13 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// Snapshots that wait to be saved. The next one is newer and as good, so few may wait.
+/// How many snapshots may wait to be saved. Few are needed, because the next one supersedes them.
 const WAITING_MAX: usize = 1;
 
-/// How long what was appended to the log is in memory alone at most, while no snapshot is saved.
+/// How long appended entries may stay unsynced while no snapshot is being saved.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Hands snapshots to a thread of their own.
+/// Passes snapshots to the thread.
 pub(crate) struct SnapshotSaver(SyncSender<Arc<Snapshot>>);
 
 impl SnapshotSaver {
@@ -45,7 +45,7 @@ impl SnapshotSaver {
         Ok(Self(sender))
     }
 
-    /// Saves it, unless others still wait.
+    /// Queues a snapshot, unless another one still waits.
     pub(crate) fn save(&self, snapshot: Arc<Snapshot>) {
         match self.0.try_send(snapshot) {
             Ok(()) => {}
@@ -81,7 +81,7 @@ impl Worker {
     fn write_back(&self) -> Result<(), Halted> {
         match self.log.write_back() {
             Err(error) if error.is_fatal() => Err(self.halt(error.code(), error.to_string())),
-            // A snapshot will need it, and will say what is wrong.
+            // The next snapshot needs this sync too, and reports the error.
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -92,13 +92,13 @@ impl Worker {
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), Halted> {
         let slot = snapshot.slot();
-        // A snapshot says that the log below it is whole, so the log comes first.
+        // A snapshot implies that the log below it is complete, so the log is synced first.
         match self.log.sync() {
             Ok(()) => {}
             Err(error) if error.is_fatal() => {
                 return Err(self.halt(error.code(), error.to_string()));
             }
-            // The one before still stands, and the write-ahead log is kept above it.
+            // The previous snapshot is still valid, and the write-ahead log is kept above it.
             Err(error) => {
                 warn!(%slot, %error, code = error.code(), "no snapshot was saved");
                 return Ok(());
@@ -123,5 +123,5 @@ impl Worker {
     }
 }
 
-/// The process ends.
+/// The process is halting.
 struct Halted;

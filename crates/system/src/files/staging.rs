@@ -1,4 +1,4 @@
-//! Several new files and folders that appear together or not at all.
+//! Publishes several new files and folders together, or not at all.
 //!
 //! ```text
 //! DIR/.LABEL.unfinished/         locked by the process that writes
@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A hidden folder in which a command writes what [`Self::commit`] then publishes.
+/// A hidden folder in which a command writes the files that [`Self::commit`] publishes.
 #[derive(Debug)]
 pub struct Staging {
     dir: PathBuf,
@@ -29,7 +29,7 @@ pub struct Staging {
     _created: CreatedFolders,
 }
 
-/// Folders that were made for a staging, innermost first. They are removed if they stay empty.
+/// The folders created for a staging, innermost first. They are removed if they stay empty.
 #[derive(Debug)]
 struct CreatedFolders(Vec<PathBuf>);
 
@@ -40,11 +40,11 @@ impl Drop for CreatedFolders {
 }
 
 impl Staging {
-    /// Begins to write into `dir`, which is made if it is missing. Runs with the same label exclude
-    /// each other, and clean up after each other.
+    /// Begins to write into `dir`, which is created if it is missing. Runs with the same label
+    /// exclude each other, and clean up after each other.
     ///
     /// # Errors
-    /// What the system says; [`ErrorKind::WouldBlock`] while another process writes there.
+    /// An I/O error; [`ErrorKind::WouldBlock`] while another process writes there.
     pub fn begin(dir: &Path, label: &str) -> io::Result<Self> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
@@ -55,7 +55,7 @@ impl Staging {
         let lock = lock(&root)?;
         let (new, ready) = (root.join("new"), root.join("ready"));
         if ready.exists() {
-            // If a name was taken since, what took it stays.
+            // If one of the names exists by now, the existing file stays.
             match publish(&ready, dir) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
                 _ => fs::remove_dir_all(&ready)?,
@@ -72,7 +72,7 @@ impl Staging {
     /// Cleans up after a run that was killed, if there was one.
     ///
     /// # Errors
-    /// As [`Self::begin`].
+    /// The same as for [`Self::begin`].
     pub fn settle(dir: &Path, label: &str) -> io::Result<()> {
         match dir.join(Self::name(label)).exists() {
             true => Self::begin(dir, label).map(drop),
@@ -80,23 +80,23 @@ impl Staging {
         }
     }
 
-    /// The name of the hidden folder.
+    /// Returns the name of the hidden folder.
     #[must_use]
     pub fn name(label: &str) -> String {
-        // A label may be a file's name, and as long as a name can be.
+        // A label may be a file name of the maximum length, so it is shortened.
         format!(".{}.unfinished", label.chars().take(60).collect::<String>())
     }
 
-    /// Where to write.
+    /// Returns the folder to write into.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.new
     }
 
-    /// Makes all that was written durable, and moves it into the folder.
+    /// Makes the written files durable, and moves them into the destination.
     ///
     /// # Errors
-    /// What the system says; [`ErrorKind::AlreadyExists`] if a name is taken. Nothing is published.
+    /// An I/O error; [`ErrorKind::AlreadyExists`] if a name is taken. Nothing is published then.
     pub fn commit(self) -> io::Result<()> {
         sync_tree(&self.new)?;
         let ready = self.root.join("ready");
@@ -109,13 +109,13 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // A kill during the removal must not leave a part that passes for complete.
+        // A kill during the removal must not leave a partial `ready` that looks complete.
         let _ = fs::rename(self.root.join("ready"), &self.new);
         let _ = fs::remove_dir_all(&self.root);
     }
 }
 
-/// Makes the hidden folder if it is missing, and locks it.
+/// Creates the hidden folder if it is missing, and locks it.
 fn lock(root: &Path) -> io::Result<File> {
     let busy = || io::Error::new(ErrorKind::WouldBlock, "another command is writing there");
     let is_new = match DirBuilder::new().mode(0o700).create(root) {
@@ -139,7 +139,7 @@ fn lock(root: &Path) -> io::Result<File> {
     if opened.ino() == named.ino() { Ok(folder) } else { Err(busy()) }
 }
 
-/// Moves all entries or none. Files go last, because they say that the folders are complete.
+/// Moves all entries or none. Files move last, because they signal that the folders are complete.
 fn publish(from: &Path, to: &Path) -> io::Result<()> {
     let entry = |entry: io::Result<fs::DirEntry>| {
         entry.and_then(|entry| Ok((!entry.file_type()?.is_dir(), entry.file_name())))
@@ -166,7 +166,7 @@ fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
         let message = format!("{} exists already", to.display());
         return Err(io::Error::new(ErrorKind::AlreadyExists, message));
     }
-    // Not every file system knows the flag.
+    // Not every file system supports the flag.
     fs::rename(from, to)
 }
 

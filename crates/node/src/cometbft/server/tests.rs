@@ -21,7 +21,7 @@ use quorate_types::{Asked, Batch, Index, Item, ReplicaId, Salt, UnixMillis};
 use tempfile::TempDir;
 use tokio::{sync::mpsc, time::timeout};
 
-/// What CometBFT does, in as few words.
+/// A minimal ABCI client that plays CometBFT.
 struct Mock {
     stream: UnixStream,
     buffer: BytesMut,
@@ -36,7 +36,7 @@ impl Mock {
         self.stream.write_all(&bytes).await.unwrap();
     }
 
-    /// The next answer, unless there is none yet.
+    /// Returns the next response, or `None` if none arrives soon.
     async fn receive(&mut self) -> Option<ResponseKind> {
         loop {
             if let Some(message) = next_message(&mut self.buffer).unwrap() {
@@ -58,7 +58,7 @@ fn the_parent_of_a_process_is_known() {
     assert_eq!(parent_of(i32::MAX), None);
 }
 
-/// A replica's side, whose peers say nothing.
+/// The ABCI server of a replica whose peers are silent.
 struct Fixture {
     server: Arc<Server>,
     carrier: Arc<BodyCarrier<PeerMessage>>,
@@ -117,7 +117,7 @@ impl Fixture {
         }
     }
 
-    /// The height that it tells a CometBFT that starts.
+    /// Returns the height that the server reports to a starting CometBFT.
     async fn info(&self) -> i64 {
         match self.server.answer(Some(RequestKind::Info(Empty {})), &mut 0).await.unwrap() {
             ResponseKind::Info(info) => info.last_block_height,
@@ -125,7 +125,7 @@ impl Fixture {
         }
     }
 
-    /// The `retain_height` after a block, where all peers have that block too.
+    /// Commits a block that all peers have too, and returns the `retain_height`.
     async fn commit(&self, mut block: u64) -> i64 {
         self.passed.send_replace(Some(block));
         for peer in 1..4 {
@@ -145,7 +145,7 @@ impl Fixture {
         Mock { stream, buffer: BytesMut::new() }
     }
 
-    /// What it proposes of this pool.
+    /// Returns the server's proposal for this pool.
     async fn propose(&self, pool: &[Bytes]) -> Vec<Bytes> {
         let request = PrepareProposal { max_tx_bytes: 1 << 20, txs: pool.to_vec(), height: 5 };
         match self.server.answer(Some(RequestKind::PrepareProposal(request)), &mut 0).await.unwrap()
@@ -168,7 +168,7 @@ impl Fixture {
         answer == ResponseKind::ProcessProposal(Decision::ACCEPT)
     }
 
-    /// The batches that the replica is given of the first block.
+    /// Decides the first block, and returns the batches that the replica gets.
     async fn decide(&self, txs: &[Bytes]) -> Vec<Option<Batch>> {
         let block = FinalizeBlock { height: 1, txs: txs.to_vec(), time: None };
         self.server.answer(Some(RequestKind::FinalizeBlock(block)), &mut 0).await.unwrap();
@@ -185,7 +185,7 @@ fn cluster() -> (TempDir, Vec<Config>) {
     (folder, created.configs.iter().map(|path| Config::load(path).unwrap()).collect())
 }
 
-/// A batch with a body of 2 MiB, and the transaction that a replica makes of it.
+/// Returns a batch with a body of 2 MiB, and its transaction.
 fn large(fixture: &Fixture) -> (Batch, Bytes) {
     let request = quorate_types::Request {
         method: "PUT".to_owned(),
@@ -211,7 +211,7 @@ async fn a_block_names_a_large_body_which_is_on_disk_before_the_vote() {
     assert!(first.votes_for(&block).await && !other.votes_for(&block).await);
     assert_eq!(Fixture::new(&configs[0]).decide(&block).await, [Some(batch)], "after a restart");
 
-    // Who missed it waits, until state transfer brings it past the block.
+    // A replica that missed the body waits until state transfer brings it past the block.
     assert!(timeout(Duration::from_millis(200), other.decide(&block)).await.is_err());
     other.passed.send_replace(Some(1));
     assert_eq!(other.decide(&block).await, []);

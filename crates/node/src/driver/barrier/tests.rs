@@ -60,7 +60,7 @@ impl Disk for SlowDisk {
     }
 }
 
-/// Passes on what is released, and why the process would have ended.
+/// Reports each released action, and the code of a halt.
 struct RecordingOutlet {
     released: Mutex<Sender<u32>>,
     halted: Mutex<Sender<&'static str>>,
@@ -84,7 +84,7 @@ impl Outlet<u32> for RecordingOutlet {
 }
 
 struct Fixture {
-    /// Dropped first: a sync that waits for permission then goes on, so that a failing test ends.
+    /// Dropped first, which unblocks a waiting sync, so that a failing test ends.
     permit: Sender<bool>,
     barrier: Barrier<u32, RecordingOutlet>,
     outlet: Arc<RecordingOutlet>,
@@ -148,7 +148,7 @@ fn nothing_leaves_before_the_record_it_follows_is_durable() {
     fixture.pass([Step::Release(1), persist(1), Step::Release(2)]);
     assert_eq!(fixture.next(), 1, "what stands before the record needs no sync");
     fixture.assert_nothing_released();
-    // The driver goes on; what it hands over meanwhile keeps its place, records or not.
+    // The driver continues. Later steps keep their order, with or without records.
     fixture.pass([Step::Release(3)]);
     fixture.pass([persist(2), Step::Release(4), persist(3), Step::Release(5)]);
     fixture.assert_nothing_released();

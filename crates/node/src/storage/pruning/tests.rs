@@ -11,7 +11,7 @@ use std::fs;
 const ENTRIES: u64 = 100;
 const DAY: u64 = 24 * 60 * 60 * 1000;
 
-/// An entry with an exchange of 1 KB, of which every tenth ends a slot.
+/// Builds an entry with an exchange of 1 KB. Every tenth entry ends a slot.
 fn item(index: u64, time: u64) -> LogItem {
     let digest = Digest([7; 32]);
     let kind = if index == 0 { EntryKind::Policy(digest) } else { EntryKind::Exchange(digest) };
@@ -55,7 +55,7 @@ fn certificate(size: u64) -> StableCertificate {
     }
 }
 
-/// A replica's log of a hundred entries, a slot in ten; the first half is two days old.
+/// A log of a hundred entries, ten per slot. The first half is two days old.
 struct Fixture {
     folder: tempfile::TempDir,
     pruner: Pruner,
@@ -89,7 +89,7 @@ impl Fixture {
         Self { folder, pruner }
     }
 
-    /// Saves snapshots of these sizes, and prunes as long as there is something to do.
+    /// Records snapshots of these sizes, prunes until nothing is left to do, and returns the index.
     fn prune(&mut self, saved: [u64; 2]) -> u64 {
         saved.into_iter().for_each(|size| self.pruner.saved(size));
         for _ in 0..50 {
