@@ -4,252 +4,247 @@
 pub const EXPLANATIONS: &[(&str, &str)] = &[
     (
         "config-unreadable",
-        "The configuration file does not exist, may not be read, or holds no UTF-8 text.",
+        "The configuration file does not exist, is not readable, or is not UTF-8 text.",
     ),
     (
         "config-syntax",
-        "The configuration is not TOML, lacks a field, has one that nobody knows, or gives a field \
-         the wrong type. The message shows the line. docs/configuration.md names every field.",
+        "The configuration is not TOML, or a key is missing, unknown or of the wrong type. The \
+         message shows the line. docs/reference/configuration.md lists every key.",
     ),
-    ("config-value", "A field of the configuration holds something that the field does not take."),
-    ("config-out-of-bounds", "A number in the configuration lies outside what can work."),
-    ("config-duplicate-id", "Two members of the configuration have one id. Ids count from 0."),
-    (
-        "config-missing-id",
-        "The members' ids have a gap. They count from 0, and the number of members follows.",
-    ),
-    (
-        "config-duplicate-name",
-        "Two members have one cosigner name; the policy needs distinct ones.",
-    ),
-    ("config-duplicate-address", "One address is used twice, by two members or by two listeners."),
+    ("config-value", "A key of the configuration has a value that it does not accept."),
+    ("config-out-of-bounds", "A number in the configuration is outside its allowed range."),
+    ("config-duplicate-id", "Two members have the same id. Ids count from 0."),
+    ("config-missing-id", "The members' ids have a gap. Number the members from 0, without gaps."),
+    ("config-duplicate-name", "Two members have the same cosigner name. Each needs its own."),
+    ("config-duplicate-address", "Two members or two listeners have the same address."),
     (
         "config-duplicate-key",
-        "One public key stands in two places. Each replica has four keys with one use each, so \
-         that one leak is not all. `quorate init` makes them.",
+        "A public key appears twice. Each replica has four keys with one purpose each, so that one \
+         leak does not expose all of them. `quorate init` creates them.",
     ),
-    ("config-not-a-member", "`replica` names no member of the configuration."),
+    ("config-not-a-member", "`replica` is not the id of any member in the configuration."),
     (
         "config-no-quorum",
-        "So few or so many members form no quorum: it takes at least 4 replicas to survive a fault, \
-         or 3 with an engine that has trusted counters (`hybster`, `dqhybster`), and at most 1024. \
-         docs/trusted-counters.md says what those trust.",
+        "The number of members is not supported. To survive a fault, a cluster needs at least 4 \
+         replicas, or 3 with an engine that has trusted counters (`hybster`, `dqhybster`). The \
+         maximum is 1024. docs/operate/trusted-counters.md explains what those engines trust.",
     ),
     (
         "counter-start",
-        "The trusted counter, a small process beside the replica, does not start or does not answer. \
-         The message says what the system said. It is the same program as the replica, and listens \
-         at `counter.sock` in the data folder. With `counter_socket` it runs on its own: start \
-         `quorate counter --socket PATH --replica-user USER`, and name the replica's user there.",
+        "The trusted counter, a small process beside the replica, does not start or does not \
+         answer. The message has the system's error. The counter is the same program as the \
+         replica, and listens on `counter.sock` in the data folder. With `counter_socket` it runs \
+         separately: start `quorate counter --socket PATH --replica-user USER` with the replica's \
+         user.",
     ),
     (
         "counter-lost",
-        "The trusted counter of this replica ended while the replica ran. Without it no vote of the \
-         replica counts, so it ends, too. Start it again: the next counter has another key, and \
-         counts as soon as all replicas are there. docs/trusted-counters.md says more.",
+        "This replica's trusted counter exited. The replica cannot vote without it, so it stopped \
+         too. Restart the replica. The new counter has a new key, which counts as soon as all \
+         replicas are connected. See docs/operate/trusted-counters.md.",
     ),
     ("config-unknown-engine", "This build has no ordering engine of that name."),
     (
         "config-unknown-service",
-        "The program that was started has no service of that name. A service in Rust is part of one \
-         program: use that one instead of `quorate`, for `start`, `dev`, `audit`, `snapshot` and \
-         `restore`. The error names the services that this program has.",
+        "This program has no service of that name. A Rust service is part of its own program: use \
+         that program instead of `quorate` for `start`, `dev`, `audit`, `snapshot` and `restore`. \
+         The error lists the services that this program has.",
     ),
     (
         "config-not-for-development",
-        "`development = true` opens fault injection and all exchanges. It goes with a NAME that \
-         ends in .localhost only, so that nobody mistakes such a cluster for a real one.",
+        "`development = true` allows fault injection and makes all exchanges public. It requires a \
+         NAME that ends in .localhost, so that nobody mistakes such a cluster for a real one.",
     ),
     (
         "config-policy",
-        "The members' public keys make no valid policy, most likely because one of them is weak.",
+        "The members' public keys do not form a valid policy. Most likely one is weak.",
     ),
     (
         "config-policy-differs",
-        "The configuration makes another policy than the one that the replica was made for, which \
-         `policy` names and whose hash is entry 0 of the log. Name, members, keys and what \
-         `[copy]` says of answers are fixed by it: put back what was changed.",
+        "The configuration produces a different policy than the replica was created for. `policy` \
+         names the original, whose hash is entry 0 of the log. It fixes the name, the members, the \
+         keys and the response rules in `[copy]`. Undo the change.",
     ),
     (
         "config-answers-differ",
-        "What `[copy]` says of answers (canonical_json, volatile_fields, request_fields, \
-         response_fields) is not what the policy says. All members share it, and clients know it \
-         by the policy that they pin, so it cannot be changed in one place: put into `[copy]` what \
-         the message gives as the policy's. A new cluster gets other rules by the options of \
-         `quorate init`.",
+        "The response rules in `[copy]` (canonical_json, volatile_fields, request_fields, \
+         response_fields) differ from the policy. All members share these rules, and clients pin \
+         them with the policy, so one member cannot change them. Copy the policy's values from the \
+         message into `[copy]`. For other rules, create a new cluster with the options of `quorate \
+         init`.",
     ),
     (
         "policy-answers",
-        "A line of the policy begins with `# quorate-answers/` and is none of the rules about \
-         answers that this build knows, stands twice, or names a field that it cannot be about. \
-         docs/proof.md lists them.",
+        "A line of the policy that begins with `# quorate-answers/` is unknown to this build, \
+         appears twice, or names a header that it cannot apply to. docs/reference/proof.md lists \
+         the valid lines.",
     ),
     (
         "policy-rules",
-        "The policy names the rules that its chain follows (`# quorate-rules/N`), and this build does \
-         not know them, or they stand there twice. A newer release of quorate reads the chain.",
+        "The policy names the rules of its chain (`# quorate-rules/N`) twice, or this build does \
+         not know them. For unknown rules, install a newer release of quorate.",
     ),
-    ("init-exists", "`quorate init` never overwrites. Name another folder, or move the old one."),
+    ("init-exists", "`quorate init` never overwrites. Choose another folder, or move the old one."),
     (
         "init-ports",
-        "The ports of so many replicas overlap (gateways, operations and links lie 100 apart), or \
-         end above 65535.",
+        "With this many replicas, the ports overlap or exceed 65535. The ranges for gateways, \
+         operations and links are 100 apart.",
     ),
     (
         "first-start",
-        "The members of this cluster made their files by themselves, so no replica can tell its \
-         first start from a lost disk. It asks all others, and votes once every one of them has \
-         said that it stands at the beginning, too. The message names who is missing: start those \
-         replicas, and see that their addresses can be reached. Later starts need no others.",
+        "The members of this cluster created their files separately, so a replica cannot \
+         distinguish its first start from a lost disk. It votes only after all other replicas have \
+         confirmed that they are starting for the first time too. Start the replicas that the \
+         message names, and check that their addresses are reachable. Later starts do not need the \
+         other replicas.",
     ),
     (
         "keys-not-noted",
-        "A replica that begins to vote notes that in `keys/voted.txt`, so that its keys never begin \
-         anew, even if all replicas lose their data at once. The folder of the keys takes no file. \
-         Everything else works; let the replica write there when you can.",
+        "The replica cannot write `keys/voted.txt`. That file records that the keys have voted, so \
+         that they are never treated as new, even if all replicas lose their data at once. \
+         Everything else works. Make the folder writable for the replica when you can.",
     ),
     (
         "member-file",
-        "A member file cannot be read, or holds something that no member can have. Ask whose it is \
-         for another copy of the `member.toml` that `quorate member new` wrote; it may be saved \
-         again as text, but not edited.",
+        "A member file cannot be read, or has an invalid value. Ask its owner for another copy of \
+         the `member.toml` that `quorate member new` wrote. It may be saved again as text, but not \
+         edited.",
     ),
     (
         "member-clock",
-        "A member file says that it was made later than it is here. The chain begins at that time, \
-         so no request could be ordered before. Set the clocks of both machines (NTP).",
+        "A member file's creation time is in the future on this machine. The chain begins at that \
+         time, so no request could be ordered before it. Set the clocks of both machines (NTP).",
     ),
     (
         "member-not-listed",
-        "`quorate init --member` finds out by the keys in DIR/keys which member this is, and none of \
-         the files given is of these keys. Name this folder's own member.toml among them.",
+        "`quorate init --member` identifies this member by the keys in DIR/keys, and none of the \
+         given files has these keys. Add this folder's own member.toml to them.",
     ),
     (
         "member-used",
-        "These keys already serve a cluster with other members or settings; `keys/cluster.txt` says \
-         which. Keys that voted in one cluster must not vote in another. Run the same command as \
-         before to repair that one. If the first command had a mistake and the replica never \
-         voted, move away the files that the message lists, and run the corrected command; the \
-         other members change nothing. Otherwise every member runs `quorate member new` in a new \
-         folder.",
+        "These keys already serve a cluster with other members or settings; `keys/cluster.txt` \
+         says which. Keys that voted in one cluster must not vote in another. To repair that \
+         cluster, run the same command as before. If the first command had a mistake and the \
+         replica never voted, move away the files that the message lists, and run the corrected \
+         command; the other members change nothing. Otherwise every member runs `quorate member \
+         new` in a new folder.",
     ),
     (
         "config-genesis-differs",
-        "`genesis_ms` is not the time at which the log in the data folder begins. All members share \
-         it, and it never changes: put back what was there.",
+        "`genesis_ms` is not the time at which the log in the data folder begins. All members \
+         share that time, and it never changes. Restore the previous value.",
     ),
     (
         "link-settings-differ",
-        "Another member's configuration differs from this one in a setting that all must have \
-         alike, which the message names. The replicas do not link, since one of them would execute \
-         or count otherwise. Put the value of all others back, and start that replica again.",
+        "A setting that must be equal at all members differs at another member. The message names \
+         it. The two replicas do not link, because they would execute or count differently. \
+         Restore the value that the other members use, and restart that replica.",
     ),
     (
         "link-pace-differs",
-        "A setting that only sets the pace differs at another member. The two work together; make \
-         it alike when you can.",
+        "A setting that only affects speed differs at another member. The two replicas still work \
+         together. Make the values equal when you can.",
     ),
-    ("init-hosts", "`--host` is given once for all replicas, or once for each of them."),
+    ("init-hosts", "Give `--host` once for all replicas, or once for each of them."),
     (
         "backup-uncertified",
-        "The log holds no certified head yet, so there is nothing that a quorum vouches for. Back \
-         up once the first request was answered.",
+        "The log has no certified head yet, so there is nothing to back up. Try again after the \
+         first request has been answered.",
     ),
     (
         "backup-not-certified",
-        "What was to be backed up or restored is not what a quorum of this cluster certified. \
-         Take another backup, of another replica if need be.",
+        "The data to back up or restore does not match what a quorum of this cluster certified. \
+         Take a new backup, from another replica if necessary.",
     ),
     (
         "restore-exists",
-        "`quorate restore` never overwrites. Move the data folder away first, and only if it is \
-         lost: a replica with a whole data folder needs no backup.",
+        "`quorate restore` never overwrites. If the data folder is damaged, move it away first. A \
+         replica with an intact data folder needs no backup.",
     ),
     (
         "init-one-copy",
-        "A service that runs outside has one instance beside each replica, and all replicas were \
-         given the same one. Write {i} where the number of the replica belongs, for example \
-         `--service 'http://127.0.0.1:900{i}'`.",
+        "Each replica needs its own instance of an external service, but all replicas were given \
+         the same one. Write {i} for the replica's number, for example `--service \
+         'http://127.0.0.1:900{i}'`.",
     ),
     (
         "deploy-missing",
-        "The replicas agreed to go on with a new version of the service's program, and this \
-         replica does not have it, so its instance answers nothing. Run `quorate deploy --config \
-         quorate.toml` with the same command line and files as the others; the instance goes on \
-         within half a minute.",
+        "The replicas agreed on a new version of the service's program, but this replica lacks it, \
+         so its instance answers nothing. Run `quorate deploy --config quorate.toml` with the same \
+         command line and files as the others. The instance continues within half a minute.",
     ),
     (
         "deploy-same-version",
-        "The service runs this very version: the command line and the files are the same. What \
-         counts of files is their names, contents and whether they are programs; not what is in \
-         node_modules, .git and virtual environments of Python.",
+        "The service already runs this version: the command line and the files are the same. A \
+         version covers each file's name, contents and executable bit. It excludes node_modules, \
+         .git and Python's virtual environments.",
     ),
     (
         "deploy-outdated",
-        "Another version was decided on while this one was accepted, or the files changed \
-         meanwhile. Run `quorate deploy` again.",
+        "The cluster decided on another version while this one was being accepted, or the files \
+         changed meanwhile. Run `quorate deploy` again.",
     ),
     (
         "deploy-malformed",
-        "What was sent is no version of a program, or no operator's word for one. `quorate deploy` \
-         makes both.",
+        "The request is not a valid program version, or not a valid acceptance of one. Use \
+         `quorate deploy`, which creates both.",
     ),
     (
         "deploy-unanswered",
-        "Too few replicas answered, or the acceptance was not ordered in time, or the new version \
-         takes long to start. `quorate status` tells how it stands; the same command may be run \
-         again at any time.",
+        "Too few replicas answered, the acceptance was not ordered in time, or the new version is \
+         slow to start. `quorate status` shows the progress. It is safe to run the same command \
+         again.",
     ),
     (
         "deploy-no-program",
-        "Only a program that the replicas run themselves (`--run` of `quorate dev` and `quorate \
-         init`) gets new versions by `quorate deploy`, and only on chains whose policy \
-         says `# quorate-rules/2`.",
+        "`quorate deploy` works only for a program that the replicas run themselves (`--run` of \
+         `quorate dev` and `quorate init`), and only on chains whose policy says `# \
+         quorate-rules/2`.",
     ),
     (
         "deploy-not-signed",
-        "A new version of the program is accepted only from who holds the replica's keys. Run \
-         `quorate deploy --config quorate.toml` as the user who may read them.",
+        "Only the holder of a replica's keys may give it a new version of the program. Run \
+         `quorate deploy --config quorate.toml` as a user who may read them.",
     ),
     (
         "deploy-config",
-        "One command deploys to all replicas of a cluster for development. Where organisations run \
-         a replica each, every one of them accepts a version at its own: `--config quorate.toml`.",
+        "One command deploys to all replicas only in a development cluster. If each organisation \
+         runs its own replica, each accepts the version there with `--config quorate.toml`.",
     ),
     (
         "cometbft-missing",
-        "The engine `cometbft` needs the program of that name beside each replica. With Go there, \
-         `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27` puts it where it is \
-         found; else name it: `quorate dev --cometbft PROGRAM`, or the variable QUORATE_COMETBFT \
+        "The engine `cometbft` needs the program of that name beside each replica. If Go is \
+         installed, run `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27`. Otherwise \
+         give its path with `quorate dev --cometbft PROGRAM`, or in the variable QUORATE_COMETBFT \
          for `quorate start`.",
     ),
     (
         "cometbft-broken",
-        "The program that is to be CometBFT cannot be run, or does not say its version. Perhaps it \
-         is another program, or one for another kind of machine.",
+        "The CometBFT program does not run, or does not print its version. It may be a different \
+         program, or built for another kind of machine.",
     ),
     (
         "cometbft-version",
-        "Replicas speak ABCI 2.0 with CometBFT, as releases 0.38 do. It takes 0.38.27 or a newer \
-         one of that line. The message has the command that installs it. 0.38.27 prints `0.38.26`, \
-         so Go's build information decides: name the program itself, and not a script around it.",
+        "Replicas need CometBFT 0.38.27 or a newer 0.38, which speaks ABCI 2.0. The message has \
+         the command that installs it. 0.38.27 prints `0.38.26`, so the replica reads Go's build \
+         information: give the path of the program itself, not of a wrapper script.",
     ),
     (
         "cometbft-folder",
-        "The folder `data/cometbft` of the replica cannot be made or written, or CometBFT has no \
-         port there: it listens at the port 100 above that of `listen.replica`.",
+        "The replica cannot create or write `data/cometbft`, or CometBFT has no valid port. It \
+         listens on the port 100 above that of `listen.replica`.",
     ),
     (
         "cometbft-ended",
-        "The CometBFT of this replica ended by itself. The message has its last lines, and \
-         `data/cometbft/cometbft.log` has more. It is started again, after pauses of up to 30 s; \
-         meanwhile other replicas have this one's requests ordered.",
+        "This replica's CometBFT exited. The message has its last lines, and \
+         `data/cometbft/cometbft.log` has more. The replica restarts it after pauses of up to 30 \
+         s. Meanwhile other replicas submit this one's requests for ordering.",
     ),
     (
         "cometbft-hangs",
-        "The CometBFT of this replica did not answer, or got no block although the others have \
-         more, and was replaced. If it happens again, check the machine's load and disk, and that \
-         the members reach each other's CometBFT port.",
+        "This replica's CometBFT did not answer, or got no block although the others are ahead, so \
+         it was restarted. If this happens again, check the machine's load and disk, and that the \
+         members reach each other's CometBFT port.",
     ),
     (
         "cometbft-behind",
@@ -263,44 +258,44 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     ),
     (
         "cometbft-refuses",
-        "CometBFT did not take a batch of requests: it starts, or too much waits already. The \
-         batch is handed over again until it is ordered.",
+        "CometBFT refused a batch of requests, because it is starting or its pool is full. The \
+         replica resubmits the batch until it is ordered.",
     ),
     (
         "cometbft-junk",
-        "A block of CometBFT holds transactions that are no requests, or have a wrong signature. \
-         All replicas pass over them. Only a member can have sent them: find out which one runs \
-         something else than this program.",
+        "A CometBFT block has transactions that are not requests, or have an invalid signature. \
+         All replicas skip them. Only a member can have sent them: find out which one runs \
+         different software.",
     ),
     (
         "cometbft-connection",
-        "A connection between the replica and its CometBFT broke. Most often CometBFT was ended in \
-         the midst of a message; it is started again.",
+        "A connection between the replica and its CometBFT broke. Usually CometBFT was stopped in \
+         the middle of a message. The replica restarts it.",
     ),
     (
         "cometbft-stranger",
-        "A process that is not the replica's own CometBFT connected to the socket by which it tells \
-         what was ordered, and was refused. Find out which one: on a replica's machine nothing \
-         else should run as its user.",
+        "A process other than the replica's own CometBFT connected to the socket that delivers \
+         ordered blocks, and was refused. Find that process: nothing else should run as the \
+         replica's user.",
     ),
-    ("program-starting", "The replica starts its instance of the service. Ask again in a moment."),
+    ("program-starting", "The replica is starting its service instance. Try again in a moment."),
     (
         "program-start",
-        "The system did not start the service's program (`run` in `[copy]`, or `--run`): the \
+        "The system could not start the service's program (`run` in `[copy]`, or `--run`). The \
          message has the reason.",
     ),
     (
         "program-ended",
-        "The service's program ended by itself. The message has its last lines, and \
-         `data/program/output.log` in the replica's folder has more. It is started again, after \
-         pauses of up to 30 s, and executes the requests of the log again. It must run in the \
+        "The service's program exited. The message has its last lines, and \
+         `data/program/output.log` in the replica's folder has more. The replica restarts it after \
+         pauses of up to 30 s, and replays the log's requests. The program must run in the \
          foreground, and finds its files in a copy of the folder that `--files` names. If it \
          misses a file outside that folder, the sandbox hides it: add the path to `open` in \
-         `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/sandbox.md).",
+         `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/reference/sandbox.md).",
     ),
     (
         "program-not-listening",
-        "The service's program runs, but nobody listens at the port that it was given within \
+        "The service's program runs, but did not listen on its port within \
          `copy.start_timeout_ms`. Write `{port}` where its command line takes the port, or have it \
          read the variable PORT.",
     ),
@@ -312,93 +307,93 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     ),
     (
         "program-files",
-        "The folder of the service's program cannot be made or copied (`files` in `[copy]`, or \
-         `--files`): the message has the reason.",
+        "The folder of the service's program (`files` in `[copy]`, or `--files`) cannot be created \
+         or copied. The message has the reason.",
     ),
     (
         "program-files-too-large",
-        "The folder of the service's program is copied for each start, and is too large for that. \
-         Name the folder that holds the program and nothing else with `--files`. Folders called \
-         node_modules and .git, and virtual environments of Python, are linked and count as one \
-         file.",
+        "The folder of the service's program is too large to copy at each start. Give `--files` a \
+         folder that holds only the program. node_modules, .git and Python's virtual environments \
+         are linked instead, and count as one file each.",
     ),
     (
         "program-busy",
-        "A program that was started before in this replica's data folder did not end. End it, or \
-         wait; the replica tries again.",
+        "An earlier program still runs in this replica's data folder. Stop it, or wait: the \
+         replica tries again.",
     ),
     (
         "program-unconfined",
-        "The service's program would run beside the replica's private keys, and this system cannot \
-         keep it away from them: that takes Linux 5.13 or later with Landlock, and a system \
-         call filter that allows it, as the example unit for systemd has. For development, \
-         under a NAME that ends in .localhost, it runs all the same. Else run the instance as \
-         another user or on another machine, and name it by `service = \"http://HOST:PORT\"`.",
+        "This system cannot keep the service's program from reading the replica's private keys. \
+         That needs Linux 5.13 or later with Landlock, and a system call filter that allows \
+         Landlock, as in the example unit for systemd. In development, with a NAME that ends in \
+         .localhost, the program runs anyway. Otherwise run the instance as another user or on \
+         another machine, and set `service = \"http://HOST:PORT\"`.",
     ),
     (
         "sandbox-gap",
-        "This system cannot enforce a part of the program's sandbox, or does so by taking \
-         something from the program. `quorate status` lists these parts. Most need a newer Linux, \
-         or user namespaces, which containers and some distributions forbid (docs/sandbox.md).",
+        "This system cannot enforce a part of the program's sandbox, or only by restricting the \
+         program further. `quorate status` lists these parts. Most need a newer Linux, or user \
+         namespaces, which containers and some distributions forbid (docs/reference/sandbox.md).",
     ),
     (
         "share-differs",
-        "A replica gave a share of the common secret that is not the one that its hash in the \
-         configuration (`share` in `[[members]]`) names. It is asked again. Its operator should \
-         look at `share.key`, which was made together with the replica's keys.",
+        "A replica sent a share of the common secret that does not match its hash in the \
+         configuration (`share` in `[[members]]`). It is asked again. Its operator should check \
+         `share.key`, which was created together with the replica's keys.",
     ),
     (
         "agreed-secret",
-        "The instances of the service draw equal random values by a secret that all replicas have \
-         in common, `common.key` in the replica's folder of keys. Where organisations set up a \
-         cluster together, it is made when all replicas have run at the same time once, and the \
-         program starts then. If the file was lost, the others' shares make it again.",
+        "The service instances derive equal random values from a secret that all replicas share: \
+         `common.key` in the folder of the keys. If organisations set up a cluster together, the \
+         secret is created once all replicas run at the same time, and the program starts then. A \
+         lost file is rebuilt from the other replicas' shares.",
     ),
     (
         "agreed-files",
-        "What gives the service's program agreed time and randomness cannot be written into the \
-         program's folder. The message names the file and the reason.",
+        "The files that give the service's program agreed time and randomness cannot be written \
+         into its folder. The message names the file and the reason.",
     ),
     (
         "copy-unreachable",
-        "The instance of the service beside this replica takes no connection. Start it. Nothing \
-         was sent to it; if it had executed requests before, what it holds is unknown.",
+        "This replica's service instance accepts no connection. Start it. Nothing was sent to it, \
+         but if it had executed requests before, its state is unknown.",
     ),
     (
         "copy-timed-out",
-        "The instance of the service beside this replica gave no whole answer within \
-         `copy.call_timeout_ms`. The request is not sent again, since it may have been executed; \
-         what the instance holds is unknown.",
+        "This replica's service instance sent no complete response within `copy.call_timeout_ms`. \
+         The request is not sent again, because it may have been executed. The instance's state is \
+         unknown.",
     ),
     (
         "copy-broke-off",
-        "The instance of the service beside this replica ended the connection before its answer \
-         was whole. The request is not sent again, since it may have been executed; what the \
-         instance holds is unknown.",
+        "This replica's service instance closed the connection before its response was complete. \
+         The request is not sent again, because it may have been executed. The instance's state is \
+         unknown.",
     ),
     (
         "copy-garbage",
-        "The instance of the service beside this replica answered with something that is not \
-         HTTP/1.1: most likely another program listens there.",
+        "This replica's service instance sent a response that is not HTTP/1.1. Most likely another \
+         program listens on its port.",
     ),
     (
         "copy-replaced",
-        "The instance of the service that this replica used was started anew: another process \
-         listens in its place, and what the first one held is gone unless it kept it on a disk. It \
-         is restored, or fenced, as the configuration says (`copy.restore`).",
+        "This replica's service instance was restarted: another process now listens on its port, \
+         and any state that was not on disk is lost. The replica restores or fences the instance, \
+         as `copy.restore` says.",
     ),
     (
         "copy-unknown",
-        "The replica was started again, and its instance of the service may have executed requests \
-         that nobody here remembers: with `restore = \"replay\"` it is reset and executes all of \
-         them again, with `restore = \"snapshot\"` those since its state was saved, else it is \
-         fenced.",
+        "The replica restarted, and its service instance may have executed requests that the \
+         replica has no record of. With `restore = \"replay\"` the instance is reset and replays \
+         all requests. With `restore = \"snapshot\"` it replays those since its last saved state. \
+         Otherwise it is fenced.",
     ),
     (
         "copy-differs",
-        "A replica's instance of the service gave another answer than f+1 instances agreed on. \
-         That proves no lie: a program whose answers depend on its clock, on chance, on hash seeds \
-         or on threads does the same. If it is this replica's own, it is restored or fenced.",
+        "A replica's service instance gave a different response than f+1 instances agreed on. That \
+         does not prove that the replica is Byzantine: a program that depends on its clock, \
+         randomness, hash seeds or threads does the same. If the instance is this replica's own, \
+         it is restored or fenced.",
     ),
     (
         "replay-differs",
@@ -437,80 +432,83 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
         "Too few replicas answered, or the acceptance was not ordered in time. It is safe to run \
          `quorate accept-difference` again.",
     ),
-    ("copy-silent", "A replica's instance of the service gave no answer where one was agreed on."),
+    ("copy-silent", "A replica's service instance gave no response, but the others agreed on one."),
     (
         "copy-fenced",
-        "It is not known what this replica's instance of the service holds, and the configuration \
-         says no way to restore it (`restore = \"fence\"`, the default). The replica goes on \
-         ordering and recording what the others' instances answer, and reports no answers of its \
-         own, until it has `restore = \"replay\"` with `reset_url` or `reset_command`. An instance \
-         that the replica runs itself (`--run`) is restored without any of that.",
+        "The state of this replica's service instance is unknown, and the configuration has no way \
+         to restore it (`restore = \"fence\"`, the default). The replica keeps ordering and \
+         records the other instances' responses, but reports none of its own. To fix this, set \
+         `restore = \"replay\"` with `reset_url` or `reset_command`. An instance that the replica \
+         runs itself (`--run`) is restored without these settings.",
     ),
     (
         "copy-reset-failed",
-        "`copy.reset_url` was not answered 2xx, or `copy.reset_command` ended without success, \
-         within 30 s. It is tried again, after pauses of up to 30 s.",
+        "`copy.reset_url` did not respond with 2xx, or `copy.reset_command` did not succeed, \
+         within 30 s. The replica tries again after pauses of up to 30 s.",
     ),
     (
         "copy-load-failed",
         "`copy.load_url` did not answer the PUT of the instance's saved state with 2xx within 30 \
-         s. It is tried again, after pauses of up to 30 s; a state that the instance refuses, or \
-         that three attempts did not bring in step, is thrown away.",
+         s. The replica tries again after pauses of up to 30 s. It discards a state that the \
+         instance refuses, or with which three attempts to catch up have failed.",
     ),
     (
         "copy-snapshot-failed",
-        "The instance's state was not saved: `copy.save_url` did not answer a GET with 200 and at \
-         most `copy.snapshot_bytes_max` bytes within 10 s, or the disk did not take it. The \
-         snapshot before stays, and saving is tried again later.",
+        "The instance's state was not saved. Either `copy.save_url` did not answer a GET with 200 \
+         and at most `copy.snapshot_bytes_max` bytes within 10 s, or the write to disk failed. The \
+         previous snapshot stays, and the replica tries again later.",
     ),
     (
         "copy-snapshot-unusable",
-        "The instance's snapshot was damaged on the disk or refused by the instance, or with it \
-         the instance did not answer the log's requests as was agreed. It was thrown away: the \
-         instance is reset and executes all requests again where a reset is configured, else it is \
-         fenced.",
+        "The instance's snapshot was discarded: it was damaged, the instance refused it, or the \
+         instance's responses after loading it differed from the log. If a reset is configured, \
+         the instance is reset and replays all requests. Otherwise it is fenced.",
     ),
     (
         "copy-busy",
-        "The instance of the service beside this replica lags by more slots than wait for it. It \
-         executes them from the log.",
+        "This replica's service instance lags by more slots than its queue holds. It catches up \
+         from the log.",
     ),
     (
         "copy-request-unwritable",
-        "The request was ordered, but holds bytes that HTTP/1.1 cannot carry to the instances of \
-         the service, so that none of them saw it.",
+        "The request was ordered, but has bytes that HTTP/1.1 cannot carry, so no service instance \
+         received it.",
     ),
-    ("key-not-listed", "The private keys are not those whose public halves the members list."),
+    (
+        "key-not-listed",
+        "The private keys do not match this replica's public keys in `[[members]]`.",
+    ),
     ("key-unusable", "The TLS key cannot be used."),
     (
         "tls-unreadable",
-        "The gateway's certificate or its key cannot be read. While the replica runs, the \
-         certificate that it has stays in use.",
+        "The gateway's certificate or its key cannot be read. A running replica keeps using its \
+         current certificate.",
     ),
     (
         "tls-malformed",
-        "The gateway's certificate or its key is not PEM, or does not hold what it should. While \
-         the replica runs, the certificate that it has stays in use.",
+        "The gateway's certificate or its key is not PEM, or has the wrong contents. A running \
+         replica keeps using its current certificate.",
     ),
     (
         "tls-unusable",
-        "The gateway's certificate and key are not made for each other, or are of a kind that \
-         cannot be used. During a renewal that replaces one file after the other this is said \
-         once, and passes; while the replica runs, the certificate that it has stays in use.",
+        "The gateway's certificate and key do not match, or are of an unsupported kind. This \
+         appears once during a renewal that replaces one file after the other, and is then \
+         harmless. A running replica keeps using its current certificate.",
     ),
     ("port-in-use", "Another process listens on the port. Stop it, or choose another port."),
     (
         "listen",
-        "The system refuses to listen on the address; most likely it is none of this machine's.",
+        "The system refuses to listen on the address. Check that it belongs to this machine.",
     ),
-    ("runtime", "The system gave no thread, event loop or signal handler."),
+    ("runtime", "The system could not provide a thread, event loop or signal handler."),
     (
         "halted",
-        "The replica met what cannot be masked, such as a result of its own that differs from the \
-         quorum's, and stopped rather than give a wrong answer (promise P8). The others go on.",
+        "The replica met a fault that cannot be masked, such as its own result differing from the \
+         quorum's. It stopped rather than give a wrong response (rule `stop-and-explain`). The \
+         other replicas continue.",
     ),
     ("panic", "An invariant of the program is broken. Keep the log and report it."),
-    ("log-gap", "The log of entries does not end where the replica goes on."),
+    ("log-gap", "The log does not end at the entry where the replica wants to append."),
     (
         "config-data-moved",
         "`data` in quorate.toml was changed, and the new path does not lead to the replica's data. \
@@ -519,86 +517,89 @@ pub const EXPLANATIONS: &[(&str, &str)] = &[
     ),
     (
         "config-data-differs",
-        "The data is intact, but was written under other settings than quorate.toml has now, such \
-         as another `service` or `engine`. Put the setting back. Do not remove the data.",
+        "The data is intact, but was written with different settings than quorate.toml has now, \
+         such as another `service` or `engine`. Restore the setting. Do not remove the data.",
     ),
-    ("disk-lost", "The vote log is gone. The replica neither votes nor leads before it rejoined."),
+    (
+        "disk-lost",
+        "The vote log is gone. The replica neither votes nor leads until it has rejoined.",
+    ),
     (
         "log-needed",
-        "`[log]` in the configuration limits how long requests and answers are kept, and they are \
-         still needed: the service runs outside, and a fresh instance of it executes the log from \
-         its beginning. Nothing is pruned. `quorate archive` writes them to files all the same. A \
-         program that keeps its state in files alone can have checkpoints in their place \
-         (`checkpoint_entries` in `[copy]`). Where it has, and this is said all the same, the \
-         files that it writes differ from replica to replica: by times, ids or ports that are not \
-         the agreed ones.",
+        "`[log]` limits how long requests and responses are kept, but nothing is pruned: a fresh \
+         instance of an external service replays the log from its beginning. `quorate archive` \
+         still writes them to files. A program that keeps all its state in files can use \
+         checkpoints instead (`checkpoint_entries` in `[copy]`). If it does and this message still \
+         appears, its files differ between replicas, for example by times, ids or ports that were \
+         not agreed.",
     ),
     (
         "state-missing",
-        "This replica's instance of the service needs requests that were pruned from the log, as \
-         after a lost disk. The replica fetches a checkpoint from the others, f + 1 of which must \
-         hold the same one; this takes some seconds after they are reached.",
+        "This replica's service instance needs requests that were pruned from the log, for example \
+         after a lost disk. The replica fetches a checkpoint that f + 1 other replicas hold. This \
+         takes a few seconds once they are reachable.",
     ),
     (
         "state-forged",
-        "A replica named one state of the service's instance and sent another. It is not used, \
-         and another replica is asked.",
+        "A replica sent a different checkpoint than it announced. This replica discards it, and \
+         asks another one.",
     ),
-    ("state-malformed", "A replica sent something else than a word about its checkpoints."),
+    ("state-malformed", "A replica sent a malformed message about its checkpoints."),
     (
         "log-not-freed",
-        "The file system under the data folder cannot give back room within a file (`fallocate` \
-         with `FALLOC_FL_PUNCH_HOLE`), so pruning the log frees nothing. ext4, XFS, Btrfs and \
-         tmpfs can.",
+        "The data folder's file system cannot free space inside a file (`fallocate` with \
+         `FALLOC_FL_PUNCH_HOLE`), so pruning the log frees nothing. ext4, XFS, Btrfs and tmpfs \
+         can.",
     ),
     (
         "archive-failed",
-        "What is to be pruned from the log could not be written to the archive (`archive` in \
-         `[log]`): its disk is full, missing or broken. Nothing is pruned before it is archived; \
-         the replica goes on, and tries again. Make room there.",
+        "The replica could not write to the archive (`archive` in `[log]`): its disk is full, \
+         missing or broken. Nothing is pruned before it is archived. The replica keeps running and \
+         tries again. Free space on that disk, or repair it.",
     ),
     ("log-unreadable", "The log of entries cannot be read here. Ask another replica."),
     ("forged", "A peer delivered a message with a wrong signature."),
     ("link-refused", "A peer could not be reached, or did not hold the key that is pinned for it."),
     (
         "link-stranger",
-        "Somebody without a member's key, or of another chain, dialled a replica, or held a \
-         handshake open. Told once a second at most, with the number of those left out; the bounds \
-         are 64 handshakes at a time, 16 of one address.",
+        "A peer without a member's key, or from another chain, dialled this replica or held a \
+         handshake open. This is logged at most once per second, with the number of suppressed \
+         messages. At most 64 handshakes run at a time, and 16 per address.",
     ),
     (
         "link-policy-differs",
-        "A member of this very chain was made for another policy: its `name`, `members` or rules \
-         about answers in `[copy]` are not this replica's. The two would sign different logs from \
-         entry 0 on, so neither hears the other. Compare what `quorate policy show` says at both, \
-         and make the one that is wrong anew from the cluster's `quorate.toml` and `policy.txt`.",
+        "A member of this chain was created for another policy: its `name`, `members` or response \
+         rules in `[copy]` differ from this replica's. The two would sign different logs from \
+         entry 0 on, so they do not link. Compare the output of `quorate policy show` at both, and \
+         recreate the wrong one from the cluster's `quorate.toml` and `policy.txt`.",
     ),
     (
         "link-broken",
-        "A link of a peer was ended: it broke, or the peer sent what no replica sends.",
+        "A peer's link was closed, because it broke or the peer sent an invalid frame.",
     ),
-    ("link-accept", "A link could not be accepted, most likely for want of descriptors."),
+    ("link-accept", "A link could not be accepted, most likely for lack of file descriptors."),
     (
         "descriptors-few",
-        "The system allows the process fewer open files than `limits.connections_max` and the \
-         replica itself need. The replica keeps what it needs and takes fewer clients; others get \
-         503. Raise the limit (`LimitNOFILE=` in a systemd unit, `ulimit -Hn` in a shell) to \
-         `connections_max` and a few hundred more, or lower `connections_max`.",
+        "The limit on open files is too low for `limits.connections_max` and the replica's own \
+         needs. The replica reserves what it needs and accepts fewer clients; the others get 503. \
+         Raise the limit (`LimitNOFILE=` in a systemd unit, `ulimit -Hn` in a shell) to a few \
+         hundred above `connections_max`, or lower `connections_max`.",
     ),
     (
         "link-key-twice",
-        "A peer's links are replaced over and over while they are alive, as two processes with that \
-         peer's keys do it: a copied folder was started, perhaps on another host. Its votes can \
-         contradict each other, which convicts it. Tell its operator to stop one of the two.",
+        "A peer's live link is replaced again and again, which means that two processes use its \
+         keys. Probably a copy of its folder was started, perhaps on another host. The two can \
+         cast conflicting votes, which is evidence against that replica. Tell its operator to stop \
+         one of them.",
     ),
     ("dev-running", "Another `quorate dev` runs in that folder."),
     (
         "dev-other-settings",
-        "`quorate dev --dir` resumes a cluster with the settings it was made with.",
+        "`quorate dev --dir` resumes a cluster only with its original settings.",
     ),
     ("dev-no-quorum", "Too few replicas of the local cluster could be started."),
     ("dev-spawn", "A replica's process could not be started."),
-    ("dev-wait", "A replica's process was lost."),
+    ("dev-wait", "The status of a replica's process could not be read."),
 ];
 
 #[cfg(test)]

@@ -183,7 +183,7 @@ impl CounterProcess {
             Ok((_, CounterReply::Serves(other))) => Err(failed(format!(
                 "it serves the chain {other}; restart it if that chain is no longer in use"
             ))),
-            Ok(_) => Err(failed("it answers something else".to_owned())),
+            Ok(_) => Err(failed("it sent an unexpected reply".to_owned())),
             Err(error) => Err(failed(error.to_string())),
         }
     }
@@ -198,7 +198,7 @@ impl CounterProcess {
         stream.set_read_timeout(Some(TIMEOUT))?;
         let uid = rustix::net::sockopt::socket_peercred(&stream)?.uid.as_raw();
         if user.is_some_and(|user| launch::ids_of(user).is_none_or(|ids| ids.0 != uid)) {
-            tracing::warn!(uid, "the trusted counter runs as another user than counter_user");
+            tracing::warn!(uid, "the trusted counter does not run as counter_user");
         }
         let reply =
             peer::introduce(&stream, lock, &frame(command)).and_then(|()| read(&mut stream));
@@ -222,7 +222,7 @@ impl CounterProcess {
     pub fn endorse(&self, identity: &Path) -> Result<(PublicKey, Signature), String> {
         match self.call(&CounterCommand::Endorse(identity.as_os_str().as_bytes().to_vec())) {
             Ok(CounterReply::Endorsed(reply)) => reply,
-            _ => Err("it knows no identities; remove counter.lock to end an older one".to_owned()),
+            _ => Err("it is too old for identities; remove counter.lock to stop it".to_owned()),
         }
     }
 
@@ -245,7 +245,7 @@ impl CounterProcess {
     fn key(&self, command: &CounterCommand) -> Result<PublicKey, CounterError> {
         match self.call(command)? {
             CounterReply::Key(key) => Ok(key),
-            _ => Err(CounterError::Gone("it answers something else".to_owned())),
+            _ => Err(CounterError::Gone("it sent an unexpected reply".to_owned())),
         }
     }
 
@@ -256,7 +256,7 @@ impl CounterProcess {
     pub fn certify(&self, request: &Request) -> Result<Certified, CounterError> {
         match self.call(&CounterCommand::Certify(request.clone()))? {
             CounterReply::Certified(reply) => reply,
-            _ => Err(CounterError::Gone("it answers something else".to_owned())),
+            _ => Err(CounterError::Gone("it sent an unexpected reply".to_owned())),
         }
     }
 }

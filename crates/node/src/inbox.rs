@@ -258,7 +258,7 @@ mod tests {
         inbox.take(None, &mut round);
         drop(round);
         put(&inbox, 0, 2).await;
-        assert!(inbox.reserve(ReplicaId(2), 1).await.is_none(), "a stranger has no share");
+        assert!(inbox.reserve(ReplicaId(2), 1).await.is_none(), "an unknown peer has no budget");
         assert!(inbox.reserve(ReplicaId(0), PEER_BYTES_MAX + 1).await.is_none());
     }
 

@@ -215,7 +215,7 @@ impl Running {
             }
         });
         if timeout(SHUTDOWN_TIMEOUT, last).await.is_err() {
-            warn!("the disk did not take the last words in time");
+            warn!("the last writes did not finish in time");
         }
         if let Some(counter) = self.counter {
             counter.end();
@@ -645,7 +645,7 @@ async fn wait_for_stop(stop: &watch::Sender<bool>) -> Result<(), RunError> {
 fn end_with_parent(stop: &Arc<watch::Sender<bool>>) -> Result<(), RunError> {
     let signal = rustix::process::Signal::KILL;
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(signal)) {
-        warn!(%error, "the kernel will not tell when the parent dies");
+        warn!(%error, "the kernel will not signal the parent's exit");
     }
     let stop = Arc::clone(stop);
     let watch = move || {

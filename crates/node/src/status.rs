@@ -194,7 +194,7 @@ impl NodeStatus {
                 }
                 Heard::Differs => {
                     let code = "copy-differs";
-                    warn!(%replica, %slot, code, "an instance gave another answer");
+                    warn!(%replica, %slot, code, "an instance gave a different answer");
                 }
             }
         }
@@ -246,7 +246,7 @@ impl NodeStatus {
     /// Records that the replica entered a view under a primary, or left it.
     pub(crate) fn record_view(&self, view: View, primary: Option<ReplicaId>) {
         match primary {
-            Some(primary) => info!(%view, %primary, "works in a view"),
+            Some(primary) => info!(%view, %primary, "entered a view"),
             None => info!(%view, "left a view"),
         }
         self.metrics.view_changes.inc();
@@ -348,7 +348,7 @@ impl NodeStatus {
 
     /// Writes as counters the values that older names export as gauges.
     fn write_counters(&self, metrics: &mut Exposition, dropped: u64) {
-        let help = "Frames forgotten because too many waited";
+        let help = "Frames dropped from the send queues";
         metrics.counter("links_dropped_total", help, dropped);
         let syncs = self.barrier.syncs.load(Relaxed);
         metrics.counter("wal_syncs_total", "Groups of records made durable", syncs);
@@ -364,13 +364,13 @@ impl NodeStatus {
 }
 
 fn register_instance(registry: &mut Registry, instance: &InstanceFigures, gauges: &Gauges) {
-    let calls = "Requests that the own instance was to execute";
+    let calls = "Requests passed to this replica's instance";
     registry.register("copy_calls", calls, instance.calls.clone());
-    let failures = "Requests that the own instance gave no answer to";
+    let failures = "Requests that this replica's instance did not answer";
     registry.register("copy_failures", failures, instance.failures.clone());
-    let in_step = "1 if the own instance executed everything";
+    let in_step = "1 if this replica's instance executed everything";
     registry.register("copy_in_step", in_step, gauges.instance_in_step.clone());
-    let divergent = "Replicas whose instances did otherwise than agreed";
+    let divergent = "Replicas whose instances did not give the agreed response";
     registry.register("copies_divergent", divergent, gauges.copies_divergent.clone());
 }
 
@@ -378,12 +378,12 @@ fn registry(metrics: &NodeMetrics, gauges: &Gauges) -> Registry {
     let mut registry = Registry::with_prefix("quorate");
     let counters = [
         ("requests", "Requests handed to the replica", &metrics.requests),
-        ("requests_refused", "Requests that it refused", &metrics.refused),
+        ("requests_refused", "Requests that the replica refused", &metrics.refused),
         ("entries", "Entries appended to the log", &metrics.entries),
         ("messages", "Messages from peers that were verified", &metrics.messages),
-        ("messages_unwanted", "Messages that nobody needed", &metrics.messages_unwanted),
+        ("messages_unwanted", "Messages dropped as unneeded", &metrics.messages_unwanted),
         ("messages_forged", "Messages with a wrong signature", &metrics.messages_forged),
-        ("messages_malformed", "Frames that are no message", &metrics.messages_malformed),
+        ("messages_malformed", "Frames that could not be decoded", &metrics.messages_malformed),
         ("view_changes", "Views entered or left", &metrics.view_changes),
         ("certificates", "Heads certified", &metrics.certificates),
     ];
@@ -399,11 +399,11 @@ fn registry(metrics: &NodeMetrics, gauges: &Gauges) -> Registry {
         ("ready", "1 if a request would be ordered", &gauges.ready),
         ("links_up", "Peers that can be reached", &gauges.links_up),
         ("links_waiting_bytes", "Bytes that wait for peers", &gauges.links_waiting_bytes),
-        ("links_dropped", "Frames forgotten because too many waited", &gauges.links_dropped),
+        ("links_dropped", "Frames dropped from the send queues", &gauges.links_dropped),
         ("wal_syncs", "Groups of records made durable", &gauges.wal_syncs),
         ("wal_records", "Records made durable", &gauges.wal_records),
         ("wal_sync_microseconds", "Time spent writing and syncing", &gauges.wal_sync_us),
-        ("wal_stuck", "1 while the disk takes nothing", &gauges.wal_stuck),
+        ("wal_stuck", "1 while the disk refuses writes", &gauges.wal_stuck),
     ];
     for (name, help, gauge) in readings {
         registry.register(name, help, gauge.clone());

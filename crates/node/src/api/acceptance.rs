@@ -77,7 +77,7 @@ impl<M: Wire + Send + 'static> Node<M> {
         let limit = config.file().limits.certify_timeout();
         let ordered = timeout(limit, self.submit(signed.into_request(Salt(salt)))).await;
         let submitted = ordered.map_err(|_| {
-            let detail = "the acceptance was not ordered in time; it is safe to ask again";
+            let detail = "the acceptance was not ordered in time; it is safe to try again";
             Refusal::new(504, "difference-unanswered", detail)
         })??;
         Ok(RecordedAcceptance { entry: submitted.proven.facts.index.0 })

@@ -134,7 +134,7 @@ impl<M> Node<M> {
             return not_ready("the disk is full, or read-only");
         }
         let Some(replica_status) = &latest.replica else {
-            return not_ready("the replica recovers");
+            return not_ready("the replica is recovering");
         };
         if let Some(missing) = &replica_status.first_start {
             return not_ready(&self.first_start_reason(missing));
@@ -156,8 +156,8 @@ impl<M> Node<M> {
             ReplicaStatus { votes: false, .. } => {
                 not_ready("the replica lost its disk and has not rejoined yet")
             }
-            ReplicaStatus { syncing: true, .. } => not_ready("the replica fetches what it lacks"),
-            ReplicaStatus { primary: None, .. } => not_ready("a view change runs"),
+            ReplicaStatus { syncing: true, .. } => not_ready("the replica is catching up"),
+            ReplicaStatus { primary: None, .. } => not_ready("a view change is in progress"),
             _ => not_ready("the replica is not caught up"),
         }
     }
@@ -174,9 +174,8 @@ impl<M> Node<M> {
         let needed = committee.one_correct();
         (usable < needed).then(|| {
             codes::TOO_FEW_INSTANCES.refusal(format!(
-                "too few instances of the service answer: it takes {needed}, and those of {} gave \
-                 no answer, or another one, when last asked; `quorate status` of each says how it \
-                 is",
+                "too few instances of the service answer: {needed} are needed, and those of {} last \
+                 gave no answer or a different one; run `quorate status` for each of them",
                 names(&divergent)
             ))
         })
@@ -208,7 +207,7 @@ impl<M> Node<M> {
             names.map(|it| format!("{} ({} at {})", it.id, it.name, it.address)).collect();
         let all = members.len();
         match names.is_empty() {
-            true => format!("all {all} replicas are there, and find out whether they may begin"),
+            true => format!("all {all} replicas are connected, and check that they may begin"),
             false => format!(
                 "the first start needs all {all} replicas at once; missing: {}",
                 names.join(", ")
@@ -244,7 +243,7 @@ impl<M> Node<M> {
                 inner.inbox.notify(Notice::Abandon(ticket));
             }
             inner.status.reachability.outage_ends().await;
-            info!("a quorum is reached again");
+            info!("a quorum is reachable again");
         }
     }
 
@@ -402,7 +401,7 @@ impl<M: Wire + Send + 'static> Backend for Node<M> {
             let detail = "too many requests wait to be ordered";
             return Err(Refusal::new(503, "overloaded", detail).retry_after(1));
         }
-        let stopping = |_| Refusal::new(503, "not-ready", "the replica stops").retry_after(1);
+        let stopping = |_| Refusal::new(503, "not-ready", "the replica is stopping").retry_after(1);
         let TimedReply { reply, at } = receiver.await.map_err(stopping)?;
         let (proven, timing) = match reply {
             Reply::Certified(certified) => {
@@ -447,7 +446,7 @@ impl<M: Wire + Send + 'static> Node<M> {
         blocking(move || published.earlier_response(index)).await?.map_err(|refusal| match refusal
             .status
         {
-            404 => Refusal::new(503, "not-ready", "the answer was given before; ask for it again")
+            404 => Refusal::new(503, "not-ready", "the earlier response is not ready; try again")
                 .retry_after(1),
             410 => codes::ANSWER_PRUNED.refusal(refusal.detail),
             _ => refusal,
@@ -459,7 +458,7 @@ impl<M: Wire + Send + 'static> Node<M> {
 pub(crate) async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let failed = |_| Refusal::new(503, "log-unreadable", "the read was given up");
+    let failed = |_| Refusal::new(503, "log-unreadable", "the read was cancelled");
     spawn_blocking(read).await.map_err(failed)
 }
 
@@ -473,13 +472,13 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
         let (latest, committee) = (inner.status.latest(), inner.config.committee());
         let mut metrics =
             inner.status.exposition(&inner.links, self.not_ready_reason(&latest).is_none());
-        metrics.gauge("replicas", "How many replicas there are", committee.n());
-        metrics.gauge("quorum", "How many of them order a request", committee.quorum());
+        metrics.gauge("replicas", "Replicas in the cluster", committee.n());
+        metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum());
         let disk = inner.disk_use.bytes();
         metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
-        metrics.gauge("disk_free_bytes", "Bytes that may still be written there", disk.free);
+        metrics.gauge("disk_free_bytes", "Free bytes on the data folder's disk", disk.free);
         let pruned = inner.published.pruned();
-        metrics.gauge("log_pruned", "Entries without their requests and answers", pruned);
+        metrics.gauge("log_pruned", "Entries whose exchanges were pruned", pruned);
         let stuck = u8::from(inner.pruning.obstacle().is_some());
         metrics.gauge("log_pruning_stuck", "1 while less is pruned than configured", stuck);
         let without_owner =
@@ -490,9 +489,9 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
         let help = "1 while the CometBFT of this replica does not work";
         metrics.gauge("cometbft_down", help, down);
         let exits = cometbft.map_or(0, |cometbft| cometbft.exits);
-        metrics.counter("cometbft_ends_total", "How often it ended or was replaced", exits);
+        metrics.counter("cometbft_ends_total", "Exits and replacements of CometBFT", exits);
         let ahead = Duration::from_millis(ahead_ms(&latest).unwrap_or(0)).as_secs_f64();
-        let help = "By how much the agreed time is ahead of this clock";
+        let help = "How far the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
         quorate_host::write_metrics(inner.status.instance(), &mut metrics);
         sequencers::write_metrics(inner.sequencers.as_ref(), &mut metrics);
@@ -525,7 +524,7 @@ impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
             return Err(Refusal::new(403, "faults-refused", detail));
         }
         if self.0.cometbft.is_some() && fault == Some(Fault::Equivocate) {
-            let detail = "where CometBFT orders, replicas send no proposals or votes of their own";
+            let detail = "with CometBFT, replicas send no proposals or votes of their own";
             return Err(Refusal::new(403, "faults-refused", detail));
         }
         tracing::warn!(?fault, "fault injection");

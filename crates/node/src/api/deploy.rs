@@ -109,7 +109,7 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         let limit = inner.config.file().limits.certify_timeout();
         let ordered = timeout(limit, self.submit(acceptance.into_request(Salt(salt)))).await;
         let response = ordered.map_err(|_| {
-            let detail = "the acceptance was not ordered in time; it may still be";
+            let detail = "the acceptance was not ordered in time, but may still be ordered";
             Refusal::new(504, "deploy-unanswered", detail)
         })??;
         match response.proven.response.status {
@@ -117,7 +117,7 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
             // The acceptance came too late to count, but the others decided on the same version.
             _ if inner.version_from(deployment).await == Some(version) => Ok(()),
             _ => {
-                let detail = "another deployment was decided meanwhile; ask again";
+                let detail = "another deployment was decided meanwhile; try again";
                 Err(Refusal::new(409, "deploy-outdated", detail))
             }
         }
@@ -155,12 +155,12 @@ impl<M> Inner<M> {
             return Err(Refusal::new(409, "deploy-no-program", detail));
         }
         if !deploy::is_possible(self.config.rules()) {
-            let detail = "this chain follows the first rules, which know no deployments";
+            let detail = "this chain follows version 1 of the rules, which has no deployments";
             return Err(Refusal::new(409, "deploy-no-program", detail));
         }
         let expected = || self.vote_signer.sign(&statement(&self.domain(), new)).to_string();
         if !self.config.file().development && new.signature != Some(expected()) {
-            let detail = "only who holds the replica's keys may have it run a program";
+            let detail = "deploying a program needs the replica's keys";
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }
         if new.run.trim().is_empty() {

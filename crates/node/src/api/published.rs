@@ -180,7 +180,7 @@ impl Inner {
 
     fn exchange_json(&self, index: Index) -> Result<String, Refusal> {
         if !self.shows_exchanges {
-            let detail = "exchanges are private; the operator shows them to nobody here";
+            let detail = "exchanges are private on this replica";
             return Err(Refusal::new(403, "exchange-restricted", detail));
         }
         let (_, exchange) = self.exchange(index)?;

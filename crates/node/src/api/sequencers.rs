@@ -120,17 +120,17 @@ fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Laye
 /// Writes the metrics of layer 2, which are zero on a chain without it.
 pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: &mut Exposition) {
     let status = sequencers.map(|it| it.status()).unwrap_or_default();
-    metrics.gauge("layer2_members", "Sequencers that this replica asks", status.members.len());
+    metrics.gauge("layer2_members", "Sequencers that this replica polls", status.members.len());
     let led = u8::from(status.leader.is_some());
-    metrics.gauge("layer2_led", "1 while one of them leads", led);
+    metrics.gauge("layer2_led", "1 while a sequencer leads", led);
     let paired = u8::from(status.paired);
-    metrics.gauge("layer2_paired", "1 while a standby has every answer, too", paired);
-    metrics.gauge("layer2_soft_height", "Places that are filled", status.soft);
-    metrics.gauge("layer2_final_height", "Places that a quorum executed", status.settled);
+    metrics.gauge("layer2_paired", "1 while a standby also has every response", paired);
+    metrics.gauge("layer2_soft_height", "Positions that are filled", status.soft);
+    metrics.gauge("layer2_final_height", "Positions that a quorum executed", status.settled);
     let help = "Bytes of requests that no quorum executed yet";
     metrics.gauge("layer2_unposted_bytes", help, status.unposted_bytes);
     let oldest = Duration::from_millis(status.oldest_pending_ms).as_secs_f64();
-    metrics.gauge("layer2_oldest_pending_seconds", "How long the oldest place waits", oldest);
+    metrics.gauge("layer2_oldest_pending_seconds", "Age of the oldest pending position", oldest);
 }
 
 #[cfg(test)]

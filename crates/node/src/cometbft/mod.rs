@@ -124,11 +124,11 @@ impl CometBftStatus {
     /// Returns the reason why this replica's CometBFT cannot order anything now.
     pub(crate) fn trouble(&self) -> Option<String> {
         let Health { works, trouble, last_exit, .. } = self.get();
-        let trouble = trouble.as_deref().unwrap_or("starts");
+        let trouble = trouble.as_deref().unwrap_or("is starting");
         match last_exit {
             _ if works => None,
             None => Some(format!("its CometBFT {trouble}")),
-            Some(reason) => Some(format!("its CometBFT {trouble}; it had ended: {reason}")),
+            Some(reason) => Some(format!("its CometBFT {trouble}; its last exit: {reason}")),
         }
     }
 
@@ -264,7 +264,7 @@ async fn submit_batches(
         let submitted = rpc.broadcast(&tx).await;
         if let (Err(reason), false) = (&submitted, failed) {
             let code = "cometbft-refuses";
-            warn!(reason, code, "CometBFT did not take a batch; it is handed over again");
+            warn!(reason, code, "CometBFT refused a batch; it will be resubmitted");
         }
         failed = submitted.is_err();
     }

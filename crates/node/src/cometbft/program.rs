@@ -42,7 +42,7 @@ pub enum MissingProgram {
         reason: String,
     },
     /// The program's version is not supported.
-    #[error("{} is version {found}; it takes 0.38.27 or a newer 0.38: {INSTALL}", path.display())]
+    #[error("{} is version {found}; install 0.38.27 or a newer 0.38: {INSTALL}", path.display())]
     Version {
         /// The program.
         path: PathBuf,
@@ -96,7 +96,7 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, MissingProgram> {
 /// Returns the version in Go's build information, which distinguishes 0.38.26 from 0.38.27.
 fn built_version(path: &Path) -> io::Result<String> {
     let built = module_version(File::open(path)?, MODULE)?.filter(|it| patch(it).is_some());
-    let unknown = "0.38.26 by its own word, and is not a Go program that names its release";
+    let unknown = "0.38.26 by its output, and has no Go build information with a release";
     Ok(built.unwrap_or_else(|| unknown.to_owned()))
 }
 

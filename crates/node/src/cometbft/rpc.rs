@@ -92,8 +92,8 @@ impl Rpc {
         if response.is_err() {
             self.connection = None;
         }
-        let mut response: Value =
-            serde_json::from_slice(&response?).map_err(|error| format!("its answer: {error}"))?;
+        let mut response: Value = serde_json::from_slice(&response?)
+            .map_err(|error| format!("invalid response: {error}"))?;
         match response.get("error").filter(|error| !error.is_null()) {
             Some(error) => Err(format!("{} {}", error["message"], error["data"])),
             None => Ok(response["result"].take()),

@@ -140,7 +140,7 @@ impl Server {
             let peer = stream.peer_cred().ok().and_then(|it| it.pid());
             if peer.and_then(parent_of).map(i32::unsigned_abs) != Some(guard) {
                 let code = "cometbft-stranger";
-                warn!(peer, code, "another process than CometBFT was refused");
+                warn!(peer, code, "refused a process that is not CometBFT");
                 continue;
             }
             while connections.try_join_next().is_some() {}

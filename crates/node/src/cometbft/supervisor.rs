@@ -93,7 +93,7 @@ impl Supervisor {
             }
             must_rejoin = matches!(exit, Exit::Behind | Exit::Damaged(_));
             self.parts.exchange.set_runs(false);
-            self.set_trouble(Some("starts again soon".to_owned()));
+            self.set_trouble(Some("restarts soon".to_owned()));
             let Some(pause) = restart.next_pause() else { return };
             self.status.record_exit(log_exit(exit, pause));
             sleep(pause).await;
@@ -136,7 +136,7 @@ impl Supervisor {
         let peers_min = self.parts.committee.quorum().saturating_sub(1);
         let watchdog = Watchdog::new(timeout, peers_min, height.unwrap_or(0));
         let Running { mut guard, _leash, output } = self.start()?;
-        self.set_trouble(Some("starts".to_owned()));
+        self.set_trouble(Some("is starting".to_owned()));
         let id = guard.id().unwrap_or(0);
         let exit = tokio::select! {
             _ = guard.wait() => None,
@@ -239,6 +239,6 @@ fn log_exit(exit: Exit, pause: Duration) -> String {
         Exit::Behind => ("cometbft-behind", "the others have pruned its next block".to_owned()),
     };
     let again_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
-    warn!(reason, again_ms, code, "CometBFT ended; it starts again");
+    warn!(reason, again_ms, code, "CometBFT ended and will restart");
     reason
 }

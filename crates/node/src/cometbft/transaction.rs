@@ -117,7 +117,7 @@ mod tests {
             let mut bytes = transaction.to_bytes();
             assert_eq!(Transaction::read(&bytes).as_ref(), Some(transaction));
             bytes.push(0);
-            assert_eq!(Transaction::read(&bytes), None, "with more behind it");
+            assert_eq!(Transaction::read(&bytes), None, "with trailing bytes");
             bytes.truncate(bytes.len() - 2);
             assert_eq!(Transaction::read(&bytes), None, "cut off");
         }

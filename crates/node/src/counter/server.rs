@@ -75,7 +75,7 @@ pub(super) fn serve_at(Handles { socket, lock }: Handles, origin: &str) -> Resul
 /// Neither a core dump nor another process of this user may show the key.
 fn hide_memory() -> Result<(), RunError> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
-        .map_err(|error| failed(format_args!("its memory is open: {error}")))
+        .map_err(|error| failed(format_args!("its memory cannot be protected: {error}")))
 }
 
 fn failed(reason: impl Display) -> RunError {
@@ -83,7 +83,7 @@ fn failed(reason: impl Display) -> RunError {
 }
 
 fn without_socket(error: impl Display) -> RunError {
-    failed(format_args!("no replica handed it a socket: {error}"))
+    failed(format_args!("no replica passed it a socket: {error}"))
 }
 
 /// Makes the socket and its lock. All users may open them, because the counter checks each peer.

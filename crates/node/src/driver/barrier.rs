@@ -176,7 +176,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
         while self.shared.next(&mut steps) {
             if let Err(failure) = self.process_group(&mut steps) {
                 if let Failure::Wal(error) = failure {
-                    error!(%error, code = error.code(), "the write-ahead log cannot go on");
+                    error!(%error, code = error.code(), "the write-ahead log failed");
                     self.outlet.halt(error.code(), error.to_string());
                 }
                 // No later step may run.

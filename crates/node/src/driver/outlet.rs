@@ -86,7 +86,7 @@ impl Outlet {
         if log.size() != from.0 {
             let size = log.size();
             drop(log);
-            let reason = format!("the log has {size} entries, and is to go on at {from}");
+            let reason = format!("the log has {size} entries, but the replica appends at {from}");
             self.fatal.halt("log-gap", reason);
             return;
         }
@@ -109,7 +109,7 @@ impl Outlet {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 // The peers know it too, unless all replicas lose their data at once.
                 let path = path.display();
-                warn!(%path, %error, code = "keys-not-noted", "cannot note that the keys vote");
+                warn!(%path, %error, code = "keys-not-noted", "cannot record that the keys vote");
             }
             _ => {}
         }

@@ -186,7 +186,7 @@ where
         let unread = commands.iter().filter(|command| command.is_none()).count();
         if unread > 0 {
             let block = block.number;
-            warn!(block, unread, code = "cometbft-junk", "passed over transactions of no use");
+            warn!(block, unread, code = "cometbft-junk", "skipped invalid transactions");
         }
         let block = Block { number: block.number, time: block.time, commands };
         self.feed(Input::FromOrderer(FromOrderer::Decided(block)));

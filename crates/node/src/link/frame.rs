@@ -31,7 +31,7 @@ pub(crate) async fn read_length(link: &mut (impl AsyncRead + Unpin)) -> io::Resu
     };
     let length = usize::try_from(u32::from_be_bytes(head)).unwrap_or(usize::MAX);
     if length > FRAME_BYTES_MAX {
-        let reason = format!("a frame of {length} bytes, where {FRAME_BYTES_MAX} are allowed");
+        let reason = format!("a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(Some(length))

@@ -124,7 +124,7 @@ mod tests {
         let lost: Vec<_> = many.iter_mut().map(is_evicted).collect();
         assert!(lost[..3].iter().all(|lost| *lost) && !lost[3..].contains(&true));
         drop(many);
-        assert!(all.lock().handshakes.is_empty(), "what ended is given back");
+        assert!(all.lock().handshakes.is_empty(), "finished handshakes are removed");
     }
 
     #[test]

@@ -173,7 +173,7 @@ impl Links {
     /// Queues a frame for a peer. Never waits; see [`SendQueue`].
     pub(crate) fn send(&self, to: ReplicaId, bytes: Bytes) {
         if bytes.is_empty() || bytes.len() > FRAME_BYTES_MAX {
-            warn!(to = %to, bytes = bytes.len(), "a message that no link carries is dropped");
+            warn!(to = %to, bytes = bytes.len(), "dropped an empty or oversized message");
             return;
         }
         if let Some(Some(peer)) = self.peers.get(to.position()) {
@@ -319,7 +319,7 @@ async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
     loop {
         match timeout(SILENCE_MAX, read_length(reader)).await {
             Ok(Ok(Some(0))) => {}
-            Ok(Ok(Some(_))) => return io::Error::other("the peer spoke on the wrong link"),
+            Ok(Ok(Some(_))) => return io::Error::other("the peer sent data on the wrong link"),
             Ok(Ok(None)) => return io::Error::other("the peer closed the link"),
             Ok(Err(error)) => return error,
             Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "the peer is silent"),
@@ -368,7 +368,7 @@ async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl 
             let handshake = tokio::select! {
                 handshake = timeout(HANDSHAKE_TIMEOUT, incoming.acceptor.accept(stream)) => handshake,
                 () = permit.evicted() => {
-                    let reason = "its handshake was given up for newer ones";
+                    let reason = "newer handshakes evicted this one";
                     incoming.refuse(address, UNKNOWN_PEER, reason);
                     return;
                 }
@@ -377,7 +377,7 @@ async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl 
             match handshake {
                 Ok(Ok((from, link))) => incoming.begin(from, address, link),
                 Ok(Err(error)) => incoming.refuse(address, code_of(&error, UNKNOWN_PEER), error),
-                Err(_) => incoming.refuse(address, UNKNOWN_PEER, "it shook no hands in time"),
+                Err(_) => incoming.refuse(address, UNKNOWN_PEER, "the handshake timed out"),
             }
         });
     }
@@ -393,7 +393,7 @@ impl<R: Receive> IncomingLinks<R> {
         let receive = Arc::clone(&self.receive);
         let task = tokio::spawn(async move {
             if let Err(error) = receive_all(from, link, &*receive).await {
-                warn!(peer = %from, %error, code = "link-broken", "a link was ended");
+                warn!(peer = %from, %error, code = "link-broken", "a link was closed");
             }
         });
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);

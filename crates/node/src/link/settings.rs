@@ -20,7 +20,7 @@ pub(super) const POLICY_FIELD: &str = "policy";
 
 /// The peer is a member of this chain with the same policy, but one of its settings differs.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}; all members must have it alike")]
+#[error("{0}; it must be equal at all members")]
 pub(super) struct SettingsDiffer(Difference);
 
 /// Exchanges settings with the peer of a new link, and compares them.
@@ -49,7 +49,7 @@ pub(super) async fn compare(
         if !difference.is_pace() {
             return Err(io::Error::other(SettingsDiffer(difference)));
         }
-        warn!(%difference, code = "link-pace-differs", "a setting should be alike at all members");
+        warn!(%difference, code = "link-pace-differs", "a setting should be equal at all members");
     }
     Ok(())
 }
@@ -62,5 +62,5 @@ async fn send(link: &mut (impl AsyncWrite + Unpin), ours: &SharedSettings) -> io
 }
 
 fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the peer shows no settings")
+    io::Error::new(io::ErrorKind::InvalidData, "the peer sent no valid settings")
 }

@@ -296,8 +296,7 @@ async fn strangers_who_hold_handshakes_open_do_not_keep_a_member_out() {
     assert_eq!(b.expect().await.1, &b"member"[..]);
     // Most of them are evicted already, and the rest time out.
     for mut unknown_peer in held {
-        let _ =
-            timeout(TIMEOUT, unknown_peer.read_to_end(&mut Vec::new())).await.expect("given up");
+        let _ = timeout(TIMEOUT, unknown_peer.read_to_end(&mut Vec::new())).await.expect("closed");
     }
 }
 

@@ -61,9 +61,9 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0
 /// The peer is a member of this chain with another policy. Earlier releases send no difference.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the peer was made for another policy: {}",
+    "the peer has another policy: {}",
     .0.as_ref().map_or(
-        "`name`, `members` or the rules about answers of its `[copy]` are not this replica's"
+        "`name`, `members` or the response rules in its `[copy]` differ from this replica's"
             .to_owned(),
         ToString::to_string,
     )
@@ -113,9 +113,7 @@ impl LinkProtocol {
             }
             Some(position) if position + 1 < self.offered.len() => Ok(()),
             Some(_) => Err(io::Error::other(OtherPolicy(None))),
-            None => Err(io::Error::other(
-                "the peer speaks for another chain or another version of the link",
-            )),
+            None => Err(io::Error::other("the peer uses another chain or link version")),
         }
     }
 }
@@ -216,7 +214,7 @@ impl Acceptor {
         let (_, session) = stream.get_ref();
         let presented = session.peer_certificates().and_then(|all| all.first());
         let peer = presented.and_then(|key| member_of(&self.members, key.as_ref()));
-        let peer = peer.ok_or_else(|| io::Error::other("the peer showed no member's key"))?;
+        let peer = peer.ok_or_else(|| io::Error::other("the peer presented no member's key"))?;
         Ok((peer, stream))
     }
 }
@@ -280,7 +278,7 @@ impl PinnedKeys {
         if member_of(&self.members, presented.as_ref()).is_some() {
             return Ok(());
         }
-        let reason = OtherError(Arc::new(io::Error::other("the peer's key is no member's")));
+        let reason = OtherError(Arc::new(io::Error::other("the peer's key belongs to no member")));
         Err(Error::InvalidCertificate(CertificateError::Other(reason)))
     }
 

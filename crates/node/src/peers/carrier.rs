@@ -274,7 +274,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
 
     fn count_malformed(&self, peer: ReplicaId) {
         self.parts.malformed.inc();
-        debug!(%peer, "a large body, or the message around it, is not what was announced");
+        debug!(%peer, "a large body or its message differs from the announcement");
     }
 
     /// Puts a complete message into the inbox. Returns `None` if the message is dropped instead.

@@ -236,7 +236,7 @@ impl CheckpointSync {
         let received =
             previous.filter(|fetch| fetch.state == state).map_or(0, |fetch| fetch.received);
         if received == 0 {
-            info!(next = state.next.0, bytes = state.bytes, "the instance's state is fetched");
+            info!(next = state.next.0, bytes = state.bytes, "fetching the instance's state");
         }
         (self.fetch, self.last_source) =
             (Some(Fetch { state, source, received, silent_periods: 0 }), Some(source));
@@ -277,11 +277,11 @@ impl CheckpointSync {
                 let adopt =
                     move |versions: &Versions| versions.adopt(&state).map_err(io::Error::other);
                 match self.in_background(adopt).await {
-                    Some(true) => info!(next = state.next.0, "the instance's state is here"),
+                    Some(true) => info!(next = state.next.0, "fetched the instance's state"),
                     Some(false) => warn!(
                         %from,
                         code = "state-forged",
-                        "a replica sent another state than it named"
+                        "a replica sent a different state than it announced"
                     ),
                     None => {}
                 }
@@ -300,7 +300,7 @@ impl CheckpointSync {
             Ok(Ok(done)) => Some(done),
             // Another state may have replaced this one meanwhile.
             Ok(Err(error)) => {
-                info!(%error, "a state of the instance is not there");
+                info!(%error, "an instance's state is unavailable");
                 None
             }
             Err(_) => None,
@@ -362,7 +362,7 @@ mod tests {
         assert_eq!(cluster.vouched(), [0; 4]);
         cluster.run_round(&[0; 4], |_, _| {}).await;
         cluster.run_round(&[0; 4], |_, _| {}).await;
-        assert_eq!(cluster.vouched(), [9, 0, 9, 0], "one stands alone, and one has none");
+        assert_eq!(cluster.vouched(), [9, 0, 9, 0], "one state is unique, and one is missing");
     }
 
     #[tokio::test]

@@ -45,8 +45,8 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
         })?;
         match timeout(INBOX_TIMEOUT, self.inbox.reserve(from, bytes.len())).await {
             Ok(Some(permit)) => self.inbox.put(from, message, permit),
-            Ok(None) => return Err(io::Error::other("the sender has no share of the inbox")),
-            Err(_) => debug!(%from, "a message was dropped: the sender's share is full"),
+            Ok(None) => return Err(io::Error::other("the sender has no budget in the inbox")),
+            Err(_) => debug!(%from, "a message was dropped: the sender's budget is used up"),
         }
         Ok(())
     }
@@ -99,7 +99,7 @@ mod tests {
         }
         assert_eq!(status.metrics.messages_malformed.get(), malformed.len() as u64);
         peers.receive(ReplicaId(1), wire.clone().into()).await.unwrap();
-        assert!(peers.receive(ReplicaId(2), wire.into()).await.is_err(), "a stranger has no room");
+        assert!(peers.receive(ReplicaId(2), wire.into()).await.is_err(), "an unknown peer");
         let mut round = Round::default();
         inbox.take(None, &mut round);
         let received: Vec<_> = round.messages.iter().map(|arrived| arrived.message).collect();

@@ -50,7 +50,7 @@ impl PageSender {
     /// Queues a request for a page, unless too many wait.
     pub(crate) fn send(&self, to: ReplicaId, question: Question) {
         if self.0.try_send(PageRequest { to, question }).is_err() {
-            debug!(%to, "a question for a page is passed over: others wait");
+            debug!(%to, "dropped a request for a page: too many wait");
         }
     }
 }
@@ -66,7 +66,7 @@ impl PageReader {
             };
             match answer(question, item, path, seal) {
                 Some(answer) => self.faults.send(&self.links, to, (self.encode)(answer)),
-                None => debug!(%to, ?question, "a page was asked for that is not in the log"),
+                None => debug!(%to, ?question, "a requested page is not in the log"),
             }
         }
     }

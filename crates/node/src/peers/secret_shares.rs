@@ -89,7 +89,7 @@ impl SecretShares {
         let hash = self.hashes.get(from.position());
         let Some(share) = hash.and_then(|hash| Share::received(bytes, hash)) else {
             let code = "share-differs";
-            warn!(%from, code, "a replica's share is not the one that its hash names");
+            warn!(%from, code, "a replica's share does not match its hash");
             return true;
         };
         if *kind == REQUEST
@@ -123,13 +123,13 @@ impl SecretShares {
         }
         match save_common_secret(&CommonSecret::of(shares.iter().flatten()), &self.keys) {
             Ok(()) => {
-                info!("the secret of all replicas is there");
+                info!("saved the common secret");
                 *collected = None;
             }
             Err(error) => {
                 // Requesting this share again triggers the next attempt.
                 shares[from.position()] = None;
-                warn!(%error, code = error.code(), "the secret of all replicas cannot be written");
+                warn!(%error, code = error.code(), "the common secret cannot be written");
             }
         }
     }

@@ -243,7 +243,7 @@ mod tests {
         let (unacknowledged, acknowledged) = evidence.all();
         assert_eq!((unacknowledged.len(), acknowledged.len()), (0, 1));
         evidence.keep(&accusation(2, "wrong-result", &[b"first"]));
-        assert_eq!(evidence.all().0.len(), 0, "the same again is no news");
+        assert_eq!(evidence.all().0.len(), 0, "the same evidence is not new");
         evidence.keep(&accusation(2, "wrong-result", &[b"second"]));
         evidence.keep(&accusation(2, "wrong-result", &[b"third"]));
         let (unacknowledged, acknowledged) = Evidence::open(folder.path()).all();

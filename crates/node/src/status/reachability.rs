@@ -119,8 +119,8 @@ impl Reachability {
             ));
         }
         codes::NO_QUORUM.refusal(format!(
-            "r{} does not reach {}, so there is no quorum: it takes {quorum} of {n} replicas, and \
-             {reached} {} here",
+            "r{} does not reach {}, so there is no quorum: {quorum} of {n} replicas are needed, \
+             and {reached} {} reachable",
             self.me.0,
             names(&missing),
             if reached == 1 { "is" } else { "are" },

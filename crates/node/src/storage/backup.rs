@@ -63,7 +63,7 @@ pub enum BackupError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// No head of the log is certified.
-    #[error("the log holds no certified head, so there is nothing to vouch for a backup")]
+    #[error("the log has no certified head, so there is nothing to back up")]
     Uncertified,
     /// A certificate lacks a quorum of this cluster, or does not match this log.
     #[error("the log is not the one that was certified: {0}")]
@@ -72,7 +72,7 @@ pub enum BackupError {
     #[error("the snapshot is damaged: {0}")]
     SnapshotMalformed(String),
     /// The destination is not empty.
-    #[error("{0} is there already; restore never overwrites")]
+    #[error("{0} already exists; restore never overwrites")]
     Exists(String),
     /// The replica's keys or its `data` setting cannot be used, or the replica runs.
     #[error("{message}")]
@@ -397,7 +397,7 @@ mod tests {
     fn a_folder_with_only_lost_and_found_counts_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("data");
-        assert!(check_empty(&folder).is_ok(), "it need not be there");
+        assert!(check_empty(&folder).is_ok(), "it need not exist");
         fs::create_dir_all(folder.join(LOST_AND_FOUND)).unwrap();
         assert!(check_empty(&folder).is_ok());
         fs::create_dir(folder.join("wal")).unwrap();

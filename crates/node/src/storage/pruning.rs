@@ -127,8 +127,8 @@ impl Pruner {
         let mut keep = RetentionLimits { age: age_kept, bytes: table.keep_bytes };
         if table.has_limit() && config.instance().is_some() && checkpoints.is_none() {
             keep = RetentionLimits { age: None, bytes: None };
-            let reason = "a fresh instance of the service executes the log from its beginning; \
-                          `checkpoint_entries` spares programs that";
+            let reason = "a fresh instance of the service replays the log from its beginning; \
+                          a program can avoid that with `checkpoint_entries`";
             status.set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
         }
         Self {

@@ -39,11 +39,11 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let mut log = opened.log;
     let mut snapshots = Snapshots::new(folder.snapshots, owner);
     if wal.cut > 0 || opened.cut > 0 {
-        info!(wal = wal.cut, log = opened.cut, "cut bytes that a crash had left unfinished");
+        info!(wal = wal.cut, log = opened.cut, "truncated writes that a crash left unfinished");
     }
     let has_voted = config.voted_note().is_some_and(|note| note.exists());
     if !wal.existed && config.file().bootstrap && !has_voted {
-        info!("no vote log: the others know whether this is the first start, or a lost disk");
+        info!("no vote log: asking the peers whether this is a first start or a lost disk");
     } else if !wal.existed {
         warn!(code = "disk-lost", "no vote log: the disk was lost; this replica must rejoin");
     }
@@ -54,7 +54,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let snapshot = newest_snapshot(&mut snapshots)?.filter(|snapshot| {
         let reached = snapshot.frontier.size() <= reader.size();
         if !reached {
-            warn!(slot = %snapshot.slot(), "the log does not reach the snapshot: left out");
+            warn!(slot = %snapshot.slot(), "ignoring a snapshot beyond the log's end");
         }
         reached
     });
@@ -64,7 +64,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let end = first + items.len() as u64;
     if end < reader.size() {
         // These entries were fetched without exchanges, and the snapshot after them never arrived.
-        warn!(entry = end, "requests and answers are missing from there on: fetched again");
+        warn!(entry = end, "exchanges are missing from this entry on; fetching them again");
         log.truncate_to(end).map_err(|e| RunError::new(e.code(), e))?;
     }
     let certificate = reader.certificate_within().map_err(|e| RunError::new(e.code(), e))?;

@@ -50,7 +50,7 @@ impl SnapshotSaver {
         match self.0.try_send(snapshot) {
             Ok(()) => {}
             Err(TrySendError::Full(snapshot)) => {
-                info!(slot = %snapshot.slot(), "a snapshot is passed over: others still wait");
+                info!(slot = %snapshot.slot(), "skipped a snapshot: another one still waits");
             }
             Err(TrySendError::Disconnected(_)) => {}
         }

@@ -311,7 +311,7 @@ async fn a_block_is_passed_on_at_once_and_committed_when_the_replica_has_it() {
 
     let mut mock = connect();
     mock.send(&[RequestKind::Info(Empty {}), RequestKind::Flush(Empty {})]).await;
-    assert_eq!(mock.receive().await, None, "the replica does not know yet how far it is");
+    assert_eq!(mock.receive().await, None, "the replica does not know its last block yet");
     passed.send_replace(Some(0));
     assert_eq!(height(mock.receive().await), 0);
     assert_eq!(mock.receive().await, Some(ResponseKind::Flush(Empty {})));

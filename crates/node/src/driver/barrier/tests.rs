@@ -146,7 +146,7 @@ impl Fixture {
 fn nothing_leaves_before_the_record_it_follows_is_durable() {
     let fixture = fixture();
     fixture.pass([Step::Release(1), persist(1), Step::Release(2)]);
-    assert_eq!(fixture.next(), 1, "what stands before the record needs no sync");
+    assert_eq!(fixture.next(), 1, "a step before the record needs no sync");
     fixture.assert_nothing_released();
     // The driver continues. Later steps keep their order, with or without records.
     fixture.pass([Step::Release(3)]);
@@ -244,5 +244,5 @@ fn nothing_is_forgotten_and_nothing_leaves_when_the_log_cannot_be_synced() {
     drop(fixture.barrier);
     let opened = Wal::open(disk, owner()).unwrap();
     let slots: Vec<_> = opened.records.iter().map(|record| record.slot).collect();
-    assert_eq!(slots, [Some(Slot(1))], "the votes can repeat what the log lost");
+    assert_eq!(slots, [Some(Slot(1))], "the records can restore lost entries");
 }
