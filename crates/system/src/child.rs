@@ -1,13 +1,13 @@
 //! Child processes, and the policy by which they restart.
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::{
     io,
     process::{ExitStatus, Stdio},
     time::Duration,
 };
 use tokio::{
-    process::Command,
+    process::{ChildStdin, Command},
     time::{Instant, timeout_at},
 };
 
@@ -46,7 +46,7 @@ impl Restart {
     }
 }
 
-/// A process that this one owns, and that is killed when the value is dropped.
+/// A process that this one owns. Dropping the value kills it, unless it is a guard.
 ///
 /// Its standard input is a pipe that closes when this process ends, however that happens. It has a
 /// process group of its own, so Ctrl-C reaches it only through [`Self::terminate`].
@@ -58,28 +58,41 @@ pub struct Child {
 
 #[derive(Debug)]
 enum State {
-    Running(tokio::process::Child),
-    Exited { restart_at: Option<Instant> },
+    Running {
+        process: Box<tokio::process::Child>,
+        /// Stays known after the exit, because other processes of its group may remain.
+        pid: u32,
+        /// Kept outside `process`, whose `wait` would close it.
+        stdin: Option<ChildStdin>,
+    },
+    Exited {
+        restart_at: Option<Instant>,
+    },
 }
 
 impl Child {
     /// Starts the process.
     pub fn start(command: &mut Command, restart: Restart) -> io::Result<Self> {
-        Ok(Self { state: spawn(command)?, restart })
+        Ok(Self { state: spawn(command.kill_on_drop(true))?, restart })
+    }
+
+    /// Starts a guard: a process that stops its own children when its standard input closes.
+    /// Dropping the value only closes that input, because a killed guard could stop nothing.
+    pub fn start_guard(command: &mut Command) -> io::Result<Self> {
+        Ok(Self { state: spawn(command.kill_on_drop(false))?, restart: Restart::NEVER })
     }
 
     /// Returns the process id, until [`Self::reap`] has reported an exit.
     pub fn pid(&self) -> Option<u32> {
         match &self.state {
-            State::Running(process) => process.id(),
+            State::Running { process, .. } => process.id(),
             State::Exited { .. } => None,
         }
     }
 
     /// Reports an exit once, with the process id, and schedules the restart. Never waits.
     pub fn reap(&mut self) -> io::Result<Option<(u32, ExitStatus)>> {
-        let State::Running(process) = &mut self.state else { return Ok(None) };
-        let pid = process.id().unwrap_or(0);
+        let State::Running { ref mut process, pid, .. } = self.state else { return Ok(None) };
         let Some(status) = process.try_wait()? else { return Ok(None) };
         let restart_at = self.restart.next_pause().map(|pause| Instant::now() + pause);
         self.state = State::Exited { restart_at };
@@ -93,8 +106,25 @@ impl Child {
 
     /// Starts the process again, and returns its new id.
     pub fn restart(&mut self, command: &mut Command) -> io::Result<u32> {
-        self.state = spawn(command)?;
+        self.state = spawn(command.kill_on_drop(true))?;
         Ok(self.pid().unwrap_or(0))
+    }
+
+    /// Waits until the process exits. Safe to cancel, and leaves its standard input open.
+    pub async fn wait(&mut self) {
+        if let State::Running { process, .. } = &mut self.state {
+            let _ = process.wait().await;
+        }
+    }
+
+    /// Sends SIGKILL to the process's group, even after [`Self::wait`], and waits for the exit.
+    pub async fn kill_group(&mut self) {
+        if let State::Running { pid, .. } = self.state
+            && let Some(group) = pid.try_into().ok().and_then(Pid::from_raw)
+        {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+        self.wait().await;
     }
 
     /// Sends SIGTERM to all processes, and kills those that still run after `grace`.
@@ -105,9 +135,9 @@ impl Child {
         }
         let deadline = Instant::now() + grace;
         for child in children {
-            if let State::Running(process) = &mut child.state
-                && timeout_at(deadline, process.wait()).await.is_err()
-            {
+            let State::Running { process, stdin, .. } = &mut child.state else { continue };
+            drop(stdin.take());
+            if timeout_at(deadline, process.wait()).await.is_err() {
                 let _ = process.kill().await;
             }
         }
@@ -115,7 +145,8 @@ impl Child {
 }
 
 fn spawn(command: &mut Command) -> io::Result<State> {
-    command.stdin(Stdio::piped()).process_group(0).kill_on_drop(true).spawn().map(State::Running)
+    let mut process = Box::new(command.stdin(Stdio::piped()).process_group(0).spawn()?);
+    Ok(State::Running { pid: process.id().unwrap_or(0), stdin: process.stdin.take(), process })
 }
 
 #[cfg(test)]
@@ -147,5 +178,30 @@ mod tests {
             Child::terminate(&mut children, Duration::from_secs(60)).await;
             assert_eq!(children[0].pid(), None);
         }
+    }
+
+    /// Starts a guard that runs `script`. Returns it with the output of its whole group.
+    fn guard(script: &str) -> (Child, io::PipeReader) {
+        let (output, writer) = io::pipe().unwrap();
+        (
+            Child::start_guard(Command::new("sh").args(["-c", script]).stdout(writer)).unwrap(),
+            output,
+        )
+    }
+
+    #[tokio::test]
+    async fn a_guard_keeps_its_input_during_a_wait_and_cleans_up_after_a_drop() {
+        let (mut guard, output) = guard("cat; echo clean");
+        assert!(tokio::time::timeout(Duration::from_millis(50), guard.wait()).await.is_err());
+        drop(guard);
+        assert_eq!(io::read_to_string(output).unwrap(), "clean\n");
+    }
+
+    #[tokio::test]
+    async fn killing_the_group_reaches_processes_that_outlived_the_guard() {
+        let (mut guard, output) = guard("(sleep 20; echo survived) &");
+        guard.wait().await;
+        guard.kill_group().await;
+        assert_eq!(io::read_to_string(output).unwrap(), "");
     }
 }

@@ -18,12 +18,10 @@ use super::{
 };
 use crate::inbox::CometBftNotice;
 use quorate_host::program::{Output, guarded};
-use quorate_system::Restart;
-use rustix::process::{Pid, Signal, kill_process_group};
-use std::{io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
+use quorate_system::{Child, Restart};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     net::UnixListener,
-    process::{Child, ChildStdin},
     task::{JoinSet, block_in_place},
     time::{Instant, sleep},
 };
@@ -51,13 +49,6 @@ pub(super) struct Supervisor {
     pub(super) status: Arc<CometBftStatus>,
     /// The socket of the ABCI server.
     pub(super) listener: UnixListener,
-}
-
-struct Running {
-    guard: Child,
-    /// The guard ends CometBFT when this is closed.
-    _leash: Option<ChildStdin>,
-    output: Output,
 }
 
 /// Why a run ended.
@@ -135,19 +126,16 @@ impl Supervisor {
         let server = Arc::new(Server::new(Arc::clone(&self.parts), height));
         let peers_min = self.parts.committee.quorum().saturating_sub(1);
         let watchdog = Watchdog::new(timeout, peers_min, height.unwrap_or(0));
-        let Running { mut guard, _leash, output } = self.start()?;
+        let (mut guard, output) = self.start()?;
         self.set_trouble(Some("is starting".to_owned()));
-        let id = guard.id().unwrap_or(0);
+        let id = guard.pid().unwrap_or(0);
         let exit = tokio::select! {
-            _ = guard.wait() => None,
+            () = guard.wait() => None,
             exit = self.watch(&server, watchdog, &output) => Some(exit),
             never = server.serve(&self.listener, id, &mut tasks) => match never {},
         };
         // A frozen process ignores gentler signals, and one whose guard was killed would stay.
-        if let Some(group) = i32::try_from(id).ok().and_then(Pid::from_raw) {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-        let _ = guard.wait().await;
+        guard.kill_group().await;
         tasks.shutdown().await;
         Ok(exit.unwrap_or_else(|| {
             let output = block_in_place(|| output.all_last_words());
@@ -156,7 +144,7 @@ impl Supervisor {
         }))
     }
 
-    fn start(&self) -> io::Result<Running> {
+    fn start(&self) -> io::Result<(Child, Output)> {
         let folder = &self.parts.home.path;
         // A killed CometBFT leaves its socket behind, and the next one would fail to bind it.
         self.parts.home.remove(RPC_SOCKET)?;
@@ -168,11 +156,9 @@ impl Supervisor {
         let line = format!("{settings} exec '{program}' start --home .");
         let (reader, writer) = io::pipe()?;
         let output = Output::follow(reader, folder.join("cometbft.log"))?;
-        let mut guard = guarded(line, folder.join(RUNNING_LOCK))?;
-        guard.current_dir(folder).stdout(Stdio::from(writer.try_clone()?)).stderr(writer);
-        let mut guard = guard.spawn()?;
-        let leash = guard.stdin.take();
-        Ok(Running { guard, _leash: leash, output })
+        let mut command = guarded(line, folder.join(RUNNING_LOCK))?;
+        command.current_dir(folder).stdout(writer.try_clone()?).stderr(writer);
+        Ok((Child::start_guard(&mut command)?, output))
     }
 
     /// Publishes CometBFT's health until it must be replaced.
