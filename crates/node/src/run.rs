@@ -36,7 +36,9 @@ use crate::{
     },
 };
 use quorate_config::{Config, data::DataFolder, is_development_name, settings::SharedSettings};
-use quorate_crypto::{CounterKeys, Domain, KeyLock, ReplicaKeys, counter::Backend as _};
+use quorate_crypto::{
+    CounterKeys, Domain, KeyLock, Membership, ReplicaKeys, counter::Backend as _,
+};
 use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
 use quorate_host::{Host, Past, Reset, Saves, ServiceInstance, Unbatcher};
 use quorate_ledger::{FileDisk, LogReader};
@@ -244,19 +246,19 @@ impl Assembled {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
         let (request, response) = service.coverage();
         let coverage = Coverage { request, response };
-        let (me, n) = (config.me(), config.committee().n());
-        let trust = VoteTrust::of(config)?;
-        let replica = replica(config, keys, service, coverage.clone(), &trust)?;
-        let inbox = Arc::new(Inbox::new(n, config.file().ordering.waiting_max));
+        let (me, membership) = (config.me(), membership(config));
+        let (committee, trust) = (membership.committee, VoteTrust::of(config)?);
+        let replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;
+        let inbox = Arc::new(Inbox::new(committee.n(), config.file().ordering.waiting_max));
         let metrics = Arc::new(BarrierMetrics::default());
         let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
         let host = start_host(config, &coverage, &reader, &recovered, &inbox)?;
         let instance = host.as_ref().map(|host| Arc::clone(host.sight()));
-        let reachable = Reachability::new(me, config.committee());
+        let reachable = Reachability::new(me, committee);
         let status = Arc::new(NodeStatus::new(Arc::clone(&metrics), evidence, instance, reachable));
         status.recovered(recovered.certificate.as_deref());
         let PeerServices { links, faults, carrier, pages, checkpoints } =
-            start_links(config, keys, listener, &inbox, &status, &reader)?;
+            start_links(config, &membership, keys, listener, &inbox, &status, &reader)?;
         let log = Arc::new(LogWriter::new(log));
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, &log)?.unzip();
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
@@ -265,7 +267,7 @@ impl Assembled {
         let replies = Arc::new(Replies::default());
         let outlet = Outlet {
             me,
-            n: u16::try_from(n).unwrap_or(u16::MAX),
+            committee,
             log: Arc::clone(&log),
             links: links.clone(),
             faults: Arc::clone(&faults),
@@ -289,7 +291,7 @@ impl Assembled {
             inbox: Arc::clone(&inbox),
             carrier: Arc::clone(&carrier),
             barrier,
-            verifier: verifier(config)?,
+            verifier: verifier(&membership)?,
             domain: trust.domain,
             status: Arc::clone(&status),
             filter: fault_filter(config, keys, Arc::clone(&faults)),
@@ -316,6 +318,7 @@ impl Assembled {
 
 fn replica(
     config: &Config,
+    membership: &Membership,
     keys: &ReplicaKeys,
     service: Box<dyn Service>,
     coverage: Coverage,
@@ -328,8 +331,8 @@ fn replica(
         counter: trust.key,
         endorsement: trust.endorsement,
     };
-    let (membership, own) = (membership(config), replica_config(config, coverage));
-    let replica = assemble(&membership, own, options, service, keys.vote_signer(), keys.cosigner());
+    let own = replica_config(config, coverage);
+    let replica = assemble(membership, own, options, service, keys.vote_signer(), keys.cosigner());
     replica.map_err(|error| match error {
         AssembleError::Keys(_) => RunError::new("config-policy", error),
         AssembleError::NoCounter => RunError::new("counter-start", error),
@@ -571,8 +574,11 @@ struct PeerServices {
     checkpoints: Option<Arc<Checkpoints>>,
 }
 
+/// Links this replica with the other replicas of `membership`, under its policy. The configuration
+/// adds each one's address and TLS key.
 fn start_links(
     config: &Config,
+    membership: &Membership,
     keys: &ReplicaKeys,
     listener: TcpListener,
     inbox: &Arc<Inbox<PeerMessage>>,
@@ -580,18 +586,19 @@ fn start_links(
     log: &LogReader<FileDisk>,
 ) -> Result<PeerServices, RunError> {
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
-    let policy = config.policy().digest();
+    let (committee, policy) = (membership.committee, membership.policy.digest());
     let settings = SharedSettings::of(config.file());
     let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
-    let others = config.members().iter().filter(|member| member.id != config.me());
+    let others = committee.replicas().filter(|id| *id != config.me());
     let peers: Vec<_> = others
+        .map(|id| &config.members()[id.position()])
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
     let (shares, checkpoints) =
         (crate::peers::secret_shares::SecretShares::open(config), Checkpoints::open(config));
     let carrier = BodyCarrier::new(carrier::CarrierParts {
         me: config.me(),
-        committee: config.committee(),
+        committee,
         outlines: config.rules() >= ChainRules::V2,
         inbox: Arc::clone(inbox),
         malformed: status.metrics.messages_malformed.clone(),

@@ -55,7 +55,10 @@ use crate::{
     error::RunError,
     inbox::{CometBftNotice, PeerMessage},
     peers::carrier::{BodyCarrier, locked},
-    storage::{keys::verifier, log_writer::LogWriter},
+    storage::{
+        keys::{membership, verifier},
+        log_writer::LogWriter,
+    },
 };
 use application::Application;
 use bodies::BlockBodies;
@@ -223,7 +226,7 @@ fn server_parts(
     let home = Arc::new(Home::create(config, keys)?);
     let app_hash = Bytes::copy_from_slice(&config.policy().digest().0);
     let ordering = &config.file().ordering;
-    let verifier = verifier(config).map_err(io::Error::other)?;
+    let verifier = verifier(&membership(config)).map_err(io::Error::other)?;
     let (window, calls_max) = (ordering.window, ordering.batch_requests_max);
     let outcomes = OutcomeLimits { window, backlog, verifier, calls_max };
     Ok(ServerParts {

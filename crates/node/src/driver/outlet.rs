@@ -17,7 +17,7 @@ use quorate_ledger::Seal;
 use quorate_protocol::{To, orderer::ToOrderer};
 use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::Question};
 use quorate_system::files;
-use quorate_types::{Batch, Call, Index, LogItem, ReplicaId, Slot, StableCertificate};
+use quorate_types::{Batch, Call, Committee, Index, LogItem, ReplicaId, Slot, StableCertificate};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
 use tracing::{debug, warn};
 
@@ -63,7 +63,7 @@ pub(crate) type AttestationSink =
 /// The destinations of the replica's effects.
 pub(crate) struct Outlet {
     pub(crate) me: ReplicaId,
-    pub(crate) n: u16,
+    pub(crate) committee: Committee,
     pub(crate) log: Arc<LogWriter>,
     pub(crate) links: Links,
     pub(crate) faults: Arc<Faults>,
@@ -134,7 +134,7 @@ impl Outlet {
             }
         };
         match to {
-            To::All => (0..self.n).map(ReplicaId).for_each(one),
+            To::All => self.committee.replicas().for_each(one),
             To::Group(replicas) => replicas.iter().copied().for_each(one),
             To::One(replica) => one(*replica),
         }

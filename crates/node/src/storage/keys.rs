@@ -33,6 +33,6 @@ pub(crate) fn membership(config: &Config) -> Membership {
 }
 
 /// Builds the verifier for the members' signatures.
-pub(crate) fn verifier(config: &Config) -> Result<Verifier, RunError> {
-    membership(config).verifier().map_err(|error| RunError::new("config-policy", error))
+pub(crate) fn verifier(membership: &Membership) -> Result<Verifier, RunError> {
+    membership.verifier().map_err(|error| RunError::new("config-policy", error))
 }
