@@ -50,7 +50,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 const LINK_VERSION: u32 = 4;
 
 /// The suffix of the ALPN names with which both sides compare settings first.
-const SETTINGS: &[u8] = b"/settings";
+const SETTINGS: &str = "/settings";
 
 /// The suffix with which a replica announces that it accepts keys without quotes.
 const BARE_KEYS: &str = "/bare-keys/settings";
@@ -88,13 +88,9 @@ struct LinkProtocol {
 
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
-        let any_policy = format!("quorate-replica/{LINK_VERSION}/{chain}");
-        let with_policy = format!("{any_policy}/{policy}");
-        let mut with_settings = any_policy.clone().into_bytes();
-        with_settings.extend_from_slice(SETTINGS);
-        let bare_keys = format!("{any_policy}{BARE_KEYS}").into_bytes();
-        let offered =
-            vec![bare_keys, with_settings, with_policy.into_bytes(), any_policy.into_bytes()];
+        let prefix = format!("quorate-replica/{LINK_VERSION}/{chain}");
+        let suffixes = [BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
+        let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings) }
     }
@@ -108,7 +104,7 @@ impl LinkProtocol {
         dials: bool,
     ) -> io::Result<()> {
         match self.offered.iter().position(|name| agreed.as_ref() == Some(name)) {
-            Some(position) if self.offered[position].ends_with(SETTINGS) => {
+            Some(position) if self.offered[position].ends_with(SETTINGS.as_bytes()) => {
                 settings::compare(link, &self.settings, dials).await
             }
             Some(position) if position + 1 < self.offered.len() => Ok(()),
@@ -231,22 +227,18 @@ impl Connector {
         &self,
         stream: TcpStream,
     ) -> io::Result<client::TlsStream<TcpStream>> {
-        // The name is neither sent nor checked. Only the key is.
-        let name = ServerName::try_from("replica.invalid").map_err(io::Error::other)?;
-        let mut stream = self.tls.connect(name, stream).await?;
+        let mut stream = self.connect_unchecked(stream).await?;
         let agreed = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
         self.protocol.check(agreed, &mut stream, true).await?;
         Ok(stream)
     }
-}
 
-#[cfg(test)]
-impl Connector {
-    /// Runs the handshake without checking the peer's protocol.
-    pub(crate) async fn connect_unchecked(
+    /// Runs only the TLS handshake, without checking the peer's protocol.
+    pub(super) async fn connect_unchecked(
         &self,
         stream: TcpStream,
     ) -> io::Result<client::TlsStream<TcpStream>> {
+        // The name is neither sent nor checked. Only the key is.
         let name = ServerName::try_from("replica.invalid").map_err(io::Error::other)?;
         self.tls.connect(name, stream).await
     }
@@ -281,24 +273,39 @@ impl PinnedKeys {
         let reason = OtherError(Arc::new(io::Error::other("the peer's key belongs to no member")));
         Err(Error::InvalidCertificate(CertificateError::Other(reason)))
     }
-
-    fn check_signature(
-        &self,
-        message: &[u8],
-        presented: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(
-            message,
-            &SubjectPublicKeyInfoDer::from(presented.as_ref()),
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
 }
 
-fn only_tls13() -> Error {
-    Error::General("links speak TLS 1.3 only".to_owned())
+/// Defines the methods that rustls's traits for clients and for servers have in common.
+macro_rules! signature_methods {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _message: &[u8],
+            _presented: &CertificateDer<'_>,
+            _signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(Error::General("links use only TLS 1.3".to_owned()))
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            presented: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let key = SubjectPublicKeyInfoDer::from(presented.as_ref());
+            let algorithms = &self.provider.signature_verification_algorithms;
+            verify_tls13_signature_with_raw_key(message, &key, signature, algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            vec![SignatureScheme::ED25519]
+        }
+
+        fn requires_raw_public_keys(&self) -> bool {
+            true
+        }
+    };
 }
 
 impl ServerCertVerifier for PinnedKeys {
@@ -313,31 +320,7 @@ impl ServerCertVerifier for PinnedKeys {
         self.check(presented).map(|()| ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _shown: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        presented: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, presented, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
-
-    fn requires_raw_public_keys(&self) -> bool {
-        true
-    }
+    signature_methods!();
 }
 
 impl ClientCertVerifier for PinnedKeys {
@@ -354,29 +337,5 @@ impl ClientCertVerifier for PinnedKeys {
         self.check(presented).map(|()| ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _shown: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        presented: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, presented, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
-    }
-
-    fn requires_raw_public_keys(&self) -> bool {
-        true
-    }
+    signature_methods!();
 }
