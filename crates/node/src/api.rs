@@ -13,5 +13,5 @@ pub(crate) mod acceptance;
 pub(crate) mod backend;
 pub(crate) mod deploy;
 pub(crate) mod published;
-mod sequencers;
+pub(crate) mod sequencers;
 pub(crate) mod ticks;

@@ -11,7 +11,7 @@
 //! The process generates its key and never writes it. So a restarted counter has a new key,
 //! whatever files were copied; `quorate_protocol::hybster` describes how replicas handle that. Only
 //! the machine can keep its operator from reading the process's memory. The same program can run in
-//! an environment that does.
+//! an environment that even the operator cannot inspect.
 //!
 //! An identity is a key in a file of the counter's user. It signs only the key that the process
 //! generated, so that peers can distinguish that key from one that a replica forged.
@@ -26,6 +26,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use launch::Handles;
 use quorate_config::{Config, counter_lock_beside};
 use quorate_crypto::counter::{Backend, Certified, CounterError, Request};
+use quorate_system::locked;
 use quorate_types::{Digest, PublicKey, Signature, Wire};
 use std::{
     fs::File,
@@ -35,7 +36,7 @@ use std::{
         unix::{ffi::OsStrExt as _, net::UnixStream},
     },
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
 };
@@ -237,16 +238,9 @@ impl CounterProcess {
 
     fn call(&self, command: &CounterCommand) -> Result<CounterReply, CounterError> {
         let gone = |error: io::Error| CounterError::Gone(error.to_string());
-        let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stream = locked(&self.stream);
         write(&mut stream, command).map_err(gone)?;
         read(&mut stream).map_err(gone)
-    }
-
-    fn key(&self, command: &CounterCommand) -> Result<PublicKey, CounterError> {
-        match self.call(command)? {
-            CounterReply::Key(key) => Ok(key),
-            _ => Err(CounterError::Gone("it sent an unexpected reply".to_owned())),
-        }
     }
 
     /// Does the same as [`Backend::certify`], through a shared reference.
@@ -263,7 +257,10 @@ impl CounterProcess {
 
 impl Backend for CounterProcess {
     fn public(&mut self) -> Result<PublicKey, CounterError> {
-        self.key(&CounterCommand::Key)
+        match self.call(&CounterCommand::Key)? {
+            CounterReply::Key(key) => Ok(key),
+            _ => Err(CounterError::Gone("it sent an unexpected reply".to_owned())),
+        }
     }
 
     fn certify(&mut self, request: &Request) -> Result<Certified, CounterError> {

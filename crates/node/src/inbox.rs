@@ -9,6 +9,7 @@
 use quorate_crypto::counter::{Certified, CounterError, Request as AttestRequest};
 use quorate_protocol::{Engine, Protocol};
 use quorate_replica::{Message, Ticket};
+use quorate_system::locked;
 use quorate_types::{Batch, Refusal, ReplicaId, Request, Response, Slot, UnixMillis};
 use std::{
     collections::VecDeque,
@@ -101,7 +102,7 @@ impl<M> Default for Round<M> {
 }
 
 /// The inputs that wait for the driver.
-pub(crate) struct Inbox<M> {
+pub(crate) struct Inbox<M = PeerMessage> {
     waiting: Mutex<Queues<M>>,
     wake: Condvar,
     budgets: Vec<Arc<Semaphore>>,
@@ -146,7 +147,7 @@ impl<M> Inbox<M> {
 
     /// Adds a message whose bytes are reserved.
     pub(crate) fn put(&self, from: ReplicaId, message: M, permit: OwnedSemaphorePermit) {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         if let Some(queue) = waiting.peers.get_mut(from.position()) {
             queue.push_back(PeerInput { from, message, permit });
             self.wake_driver(waiting);
@@ -155,7 +156,7 @@ impl<M> Inbox<M> {
 
     /// Adds a request, or returns it if too many wait.
     pub(crate) fn submit(&self, submit: Submit) -> Result<(), Submit> {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         if waiting.submits.len() >= self.submits_max {
             return Err(submit);
         }
@@ -165,7 +166,7 @@ impl<M> Inbox<M> {
     }
 
     pub(crate) fn notify(&self, notice: Notice) {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         waiting.notices.push_back(notice);
         self.wake_driver(waiting);
     }
@@ -173,7 +174,7 @@ impl<M> Inbox<M> {
     /// Moves waiting inputs into `round`, up to the limit for each kind. Sleeps until an input
     /// arrives or the deadline passes.
     pub(crate) fn take(&self, deadline: Option<Instant>, round: &mut Round<M>) {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         while waiting.is_empty() {
             waiting.asleep = true;
             waiting = match deadline {
@@ -206,11 +207,6 @@ impl<M> Inbox<M> {
         if asleep {
             self.wake.notify_one();
         }
-    }
-
-    // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Queues<M>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -247,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_share_stops_its_own_peer_only() {
+    async fn a_used_up_budget_stops_only_its_own_peer() {
         let inbox: Inbox<u32> = Inbox::new(2, 1);
         let permit = inbox.reserve(ReplicaId(0), PEER_BYTES_MAX).await.unwrap();
         let more = inbox.reserve(ReplicaId(0), 1);

@@ -4,8 +4,9 @@ mod descriptors;
 
 use crate::{
     api::{
-        backend::{self, Node},
+        backend::{Node, NodeParts},
         published::PublishedLog,
+        sequencers::SequencerPoller,
     },
     cometbft::{CometBft, CometBftStatus},
     counter::CounterProcess,
@@ -17,7 +18,7 @@ use crate::{
         thread::{Driver, DriverParts},
     },
     error::{RunError, fatal::Fatal},
-    inbox::{Inbox, Notice, PeerMessage},
+    inbox::{Inbox, Notice},
     link::{Links, Peer, tls::Identity},
     peers::{
         carrier::{self, BodyCarrier},
@@ -25,8 +26,12 @@ use crate::{
         dispatch::Dispatcher,
         faults::Faults,
         pages::{PageReader, PageSender},
+        secret_shares::SecretShares,
     },
-    status::{BarrierMetrics, NodeStatus, evidence::Evidence, reachability::Reachability},
+    status::{
+        BarrierMetrics, NodeStatus, disk_use::DiskUse, evidence::Evidence,
+        reachability::Reachability,
+    },
     storage::{
         keys::{load_keys, membership, verifier},
         log_writer::LogWriter,
@@ -53,16 +58,12 @@ use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
 use std::{
     io::Read as _,
     net::SocketAddr,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     thread::{self, JoinHandle},
     time::Duration,
 };
 use tokio::{
-    net::TcpListener,
-    runtime::{Builder, Handle},
-    sync::watch,
-    task::JoinHandle as Task,
-    time::timeout,
+    net::TcpListener, runtime::Builder, sync::watch, task::JoinHandle as Task, time::timeout,
 };
 use tracing::{info, warn};
 
@@ -110,15 +111,12 @@ pub fn run(
         }
         if let Some(reason) = fatal.reason() {
             Fatal::force_exit_later(1);
-            return Err(reason.into());
+            return Err(reason);
         }
         info!("stopping");
         let _ = stop.send(true);
         running.stop().await;
-        match fatal.reason() {
-            Some(reason) => Err(reason.into()),
-            None => Ok(()),
-        }
+        fatal.reason().map_or(Ok(()), Err)
     });
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended
@@ -126,13 +124,12 @@ pub fn run(
 
 /// A running replica.
 struct Running {
-    inbox: Arc<Inbox<PeerMessage>>,
+    inbox: Arc<Inbox>,
     log: Arc<LogWriter>,
     driver: JoinHandle<()>,
     serving: [Task<()>; 2],
     grace: Duration,
-    /// Set in development clusters, which stop the counter with the replica to leave nothing
-    /// behind.
+    /// Set in development clusters, which stop the counter too and so leave nothing behind.
     counter: Option<CounterProcess>,
     _lock: KeyLock,
 }
@@ -151,11 +148,14 @@ impl Running {
         let gateway_listener = bind(listen.gateway).await?;
         let operations_listener = bind(listen.operations).await?;
         let replica_listener = bind(listen.replica).await?;
-        let parts = Assembled::new(&config, service, &keys, replica_listener, fatal)?;
-        let Assembled { node, inbox, log, driver, coverage, counter } = parts;
+        let (request, response) = service.coverage();
+        let coverage = Coverage { request, response };
+        let Assembled { node, log, driver, counter } =
+            Assembled::new(&config, service, &coverage, &keys, replica_listener, fatal)?;
+        let inbox = Arc::clone(&node.inner().inbox);
         let counter = counter.filter(|_| config.file().development);
         let limits = config.file().limits.clone();
-        let connections =
+        let allowed =
             descriptors::connection_limits(config.committee().n(), limits.connections_max);
         let gateway_config = GatewayConfig {
             aliases: config.file().aliases.clone(),
@@ -167,7 +167,7 @@ impl Running {
                 .instance()
                 .map(|instance| instance.own_paths.clone())
                 .unwrap_or_default(),
-            limits: Limits { connections_max: connections.gateway, ..limits.clone() },
+            limits: Limits { connections_max: allowed.gateway, ..limits.clone() },
             ..GatewayConfig::new(config.file().name.clone())
         };
         let gateway = Gateway::new(&gateway_config, node.clone())
@@ -180,16 +180,14 @@ impl Running {
             tokio::spawn(tls.clone().watch(CERTIFICATE_PERIOD));
         }
         let grace = limits.shutdown_grace();
-        let limits = Limits { connections_max: connections.operations, ..limits };
+        let limits = Limits { connections_max: allowed.operations, ..limits };
         let operations =
-            serve_operations(operations_listener, limits, node, until_stopped(stopped.clone()));
+            serve_operations(operations_listener, limits, node, shutdown(stopped.clone()));
         let serving = [
             tokio::spawn(async move {
                 match tls {
-                    Some(tls) => {
-                        gateway.serve_tls(gateway_listener, tls, until_stopped(stopped)).await
-                    }
-                    None => gateway.serve(gateway_listener, until_stopped(stopped)).await,
+                    Some(tls) => gateway.serve_tls(gateway_listener, tls, shutdown(stopped)).await,
+                    None => gateway.serve(gateway_listener, shutdown(stopped)).await,
                 }
             }),
             tokio::spawn(operations),
@@ -227,11 +225,9 @@ impl Running {
 
 /// All parts of a replica except its HTTP listeners.
 struct Assembled {
-    node: Node<PeerMessage>,
-    inbox: Arc<Inbox<PeerMessage>>,
+    node: Node,
     log: Arc<LogWriter>,
     driver: JoinHandle<()>,
-    coverage: Coverage,
     counter: Option<CounterProcess>,
 }
 
@@ -239,20 +235,19 @@ impl Assembled {
     fn new(
         config: &Config,
         service: Box<dyn Service>,
+        coverage: &Coverage,
         keys: &ReplicaKeys,
         listener: TcpListener,
         fatal: &Fatal,
     ) -> Result<Self, RunError> {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
-        let (request, response) = service.coverage();
-        let coverage = Coverage { request, response };
         let (me, membership) = (config.me(), membership(config));
         let (committee, trust) = (membership.committee, VoteTrust::of(config)?);
         let replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;
         let inbox = Arc::new(Inbox::new(committee.n(), config.file().ordering.waiting_max));
         let metrics = Arc::new(BarrierMetrics::default());
         let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
-        let host = start_host(config, &coverage, &reader, &recovered, &inbox)?;
+        let host = start_host(config, coverage, &reader, &recovered, &inbox)?;
         let instance = host.as_ref().map(|host| Arc::clone(host.sight()));
         let reachable = Reachability::new(me, committee);
         let status = Arc::new(NodeStatus::new(Arc::clone(&metrics), evidence, instance, reachable));
@@ -295,24 +290,25 @@ impl Assembled {
             domain: trust.domain,
             status: Arc::clone(&status),
             filter: fault_filter(config, keys, Arc::clone(&faults)),
-            lanes: Engine::lanes,
-            restarted_counters: Engine::restarted_counters,
         });
         let driver = spawn_driver(driver, recovered, fatal)?;
-        let node = Node::new(backend::NodeParts {
+        let node = Node::new(NodeParts {
             config: config.clone(),
-            inbox: Arc::clone(&inbox),
+            inbox,
             carrier,
             replies,
-            published: published(config, keys, reader),
+            published: PublishedLog::new(config, keys.cosigner(), reader),
             pruning,
             status,
             vote_signer: keys.vote_signer(),
             links,
             faults,
             cometbft: health,
+            sequencers: SequencerPoller::start(config),
+            counters: OnceLock::new(),
+            disk_use: DiskUse::of(config.data()),
         });
-        Ok(Self { node, inbox, log, driver, coverage, counter: trust.counter })
+        Ok(Self { node, log, driver, counter: trust.counter })
     }
 }
 
@@ -351,7 +347,7 @@ fn fault_filter(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> Fau
 }
 
 fn spawn_driver(
-    driver: Driver<Engine, Outlet, FaultFilter>,
+    driver: Driver,
     recovered: Recovered<<Engine as Protocol>::Record>,
     fatal: &Fatal,
 ) -> Result<JoinHandle<()>, RunError> {
@@ -388,23 +384,12 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
     })
 }
 
-fn published(config: &Config, keys: &ReplicaKeys, reader: LogReader<FileDisk>) -> PublishedLog {
-    let shows_exchanges = config.file().development;
-    PublishedLog::new(
-        config.me(),
-        config.policy().clone(),
-        keys.cosigner(),
-        reader,
-        shows_exchanges,
-    )
-}
-
 /// Starts CometBFT, if it is the ordering engine.
 fn start_cometbft(
     config: &Config,
     keys: &ReplicaKeys,
-    inbox: &Arc<Inbox<PeerMessage>>,
-    carrier: &Arc<BodyCarrier<PeerMessage>>,
+    inbox: &Arc<Inbox>,
+    carrier: &Arc<BodyCarrier>,
     log: &Arc<LogWriter>,
 ) -> Result<Option<(CometBft, Arc<CometBftStatus>)>, RunError> {
     if config.engine() != EngineKind::CometBft {
@@ -421,7 +406,7 @@ fn start_host(
     coverage: &Coverage,
     reader: &LogReader<FileDisk>,
     recovered: &Recovered<<Engine as Protocol>::Record>,
-    inbox: &Arc<Inbox<PeerMessage>>,
+    inbox: &Arc<Inbox>,
 ) -> Result<Option<Host>, RunError> {
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
@@ -470,8 +455,7 @@ fn check_confinement(config: &Config) -> Result<(), RunError> {
 }
 
 /// How long requests wait for others, before and while a batch is ordered. CometBFT puts all
-/// waiting batches into one block, so an earlier batch costs nothing and is in time for the next
-/// block.
+/// waiting batches into one block, so an earlier batch costs nothing and reaches the next block.
 const COMETBFT_GATHER: Duration = Duration::from_millis(4);
 
 fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Config {
@@ -554,10 +538,7 @@ impl VoteTrust {
     }
 
     /// Returns the counter, with a sink that passes its results to the driver.
-    fn attestation_sink(
-        &self,
-        inbox: &Arc<Inbox<PeerMessage>>,
-    ) -> Option<(CounterProcess, AttestationSink)> {
+    fn attestation_sink(&self, inbox: &Arc<Inbox>) -> Option<(CounterProcess, AttestationSink)> {
         let inbox = Arc::clone(inbox);
         let attested: AttestationSink =
             Box::new(move |request, answer| inbox.notify(Notice::Attested { request, answer }));
@@ -569,7 +550,7 @@ impl VoteTrust {
 struct PeerServices {
     links: Links,
     faults: Arc<Faults>,
-    carrier: Arc<BodyCarrier<PeerMessage>>,
+    carrier: Arc<BodyCarrier>,
     pages: PageSender,
     checkpoints: Option<Arc<Checkpoints>>,
 }
@@ -581,7 +562,7 @@ fn start_links(
     membership: &Membership,
     keys: &ReplicaKeys,
     listener: TcpListener,
-    inbox: &Arc<Inbox<PeerMessage>>,
+    inbox: &Arc<Inbox>,
     status: &Arc<NodeStatus>,
     log: &LogReader<FileDisk>,
 ) -> Result<PeerServices, RunError> {
@@ -594,8 +575,7 @@ fn start_links(
         .map(|id| &config.members()[id.position()])
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
-    let (shares, checkpoints) =
-        (crate::peers::secret_shares::SecretShares::open(config), Checkpoints::open(config));
+    let (shares, checkpoints) = (SecretShares::open(config), Checkpoints::open(config));
     let carrier = BodyCarrier::new(carrier::CarrierParts {
         me: config.me(),
         committee,
@@ -612,15 +592,14 @@ fn start_links(
         shares: shares.clone(),
         checkpoints: checkpoints.clone(),
     });
-    let links =
-        Links::start(&Handle::current(), listener, &identity, &peers, receive).map_err(failed)?;
+    let links = Links::start(listener, &identity, &peers, receive).map_err(failed)?;
     if let Some(shares) = shares {
         tokio::spawn(shares.gather(links.clone()));
     }
     if let Some(checkpoints) = checkpoints.clone() {
         tokio::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status)));
     }
-    let faults = Arc::new(Faults::new(&Handle::current(), links.clone()));
+    let faults = Arc::new(Faults::new(links.clone()));
     let (sender, filter, encoder) = (links.clone(), Arc::clone(&faults), Arc::clone(&carrier));
     carrier.start(Box::new(move |to, frame| filter.send(&sender, to, frame)));
     let pages = PageSender::start(PageReader {
@@ -633,7 +612,7 @@ fn start_links(
 }
 
 /// Completes when the replica is to stop.
-async fn until_stopped(mut stopped: watch::Receiver<bool>) {
+async fn shutdown(mut stopped: watch::Receiver<bool>) {
     // An error means that the sender is gone, so the process is ending.
     let _ = stopped.wait_for(|stop| *stop).await;
 }
@@ -642,7 +621,7 @@ async fn wait_for_stop(stop: &watch::Sender<bool>) -> Result<(), RunError> {
     let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
     tokio::select! {
         () = signal => {}
-        () = until_stopped(stop.subscribe()) => {}
+        () = shutdown(stop.subscribe()) => {}
     }
     Ok(())
 }

@@ -16,24 +16,19 @@ use crate::{
     link::Links,
     status::{evidence::Evidence, reachability::Reachability, readiness::Readiness},
 };
-use prometheus_client::{
-    encoding::text::encode,
-    metrics::{counter::Counter, gauge::Gauge},
-    registry::Registry,
-};
+use prometheus_client::metrics::counter::Counter;
 use quorate_gateway::{Divergent, Timing};
 use quorate_host::{InstanceFigures, InstanceState};
-use quorate_protocol::Accusation;
-use quorate_protocol::dqbft::LaneStatus;
+use quorate_protocol::{Accusation, dqbft::LaneStatus};
 use quorate_replica::{Heard, ReplicaStatus};
-use quorate_system::metrics::Exposition;
+use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -47,8 +42,6 @@ pub(crate) struct NodeStatus {
     pub(crate) metrics: NodeMetrics,
     pub(crate) reachability: Reachability,
     barrier: Arc<BarrierMetrics>,
-    registry: Registry,
-    gauges: Gauges,
     executed: Mutex<VecDeque<ExecutedAt>>,
     /// The status of this replica's service instance, if it has one.
     instance: Option<Arc<InstanceFigures>>,
@@ -112,26 +105,6 @@ pub(crate) struct NodeMetrics {
     pub(crate) certificates: Counter,
 }
 
-/// The gauges, which are updated when the metrics are read.
-#[derive(Default)]
-struct Gauges {
-    view: Gauge,
-    height: Gauge,
-    stable: Gauge,
-    lag: Gauge,
-    waiting: Gauge,
-    ready: Gauge,
-    links_up: Gauge,
-    links_waiting_bytes: Gauge,
-    links_dropped: Gauge,
-    wal_syncs: Gauge,
-    wal_records: Gauge,
-    wal_sync_us: Gauge,
-    wal_stuck: Gauge,
-    instance_in_step: Gauge,
-    copies_divergent: Gauge,
-}
-
 impl NodeStatus {
     pub(crate) fn new(
         barrier: Arc<BarrierMetrics>,
@@ -139,17 +112,12 @@ impl NodeStatus {
         instance: Option<Arc<InstanceFigures>>,
         reachability: Reachability,
     ) -> Self {
-        let (metrics, gauges) = (NodeMetrics::default(), Gauges::default());
-        let mut registry = registry(&metrics, &gauges);
-        register_instance(&mut registry, &instance.clone().unwrap_or_default(), &gauges);
         Self {
             latest: Mutex::default(),
             evidence,
-            metrics,
+            metrics: NodeMetrics::default(),
             reachability,
             barrier,
-            registry,
-            gauges,
             executed: Mutex::default(),
             instance,
             divergent_instances: Mutex::default(),
@@ -167,22 +135,20 @@ impl NodeStatus {
         self.evidence.keep(accusation);
     }
 
-    /// Records how a replica's instance responded in a slot. Agreement clears an earlier
-    /// divergence.
-    pub(crate) fn heard(&self, slot: Slot, replica: ReplicaId, heard: Heard) {
-        let mut divergent_instances =
-            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Records how a replica's instance responded in a slot. Agreement clears a divergence.
+    pub(crate) fn record_response(&self, slot: Slot, replica: ReplicaId, heard: Heard) {
+        let mut instances = locked(&self.divergent_instances);
         // An instance that is fenced for a wrong response is silent afterwards. The cause is kept.
         if heard == Heard::Silent
-            && let Some((_, Heard::Differs, at)) = divergent_instances.get_mut(&replica)
+            && let Some((_, Heard::Differs, at)) = instances.get_mut(&replica)
         {
             *at = Instant::now();
             return;
         }
         let previous = match heard {
-            Heard::Agrees => divergent_instances.remove(&replica),
+            Heard::Agrees => instances.remove(&replica),
             Heard::Silent | Heard::Differs => {
-                divergent_instances.insert(replica, (slot, heard, Instant::now()))
+                instances.insert(replica, (slot, heard, Instant::now()))
             }
         };
         if previous.map(|(_, previous, _)| previous) != Some(heard) {
@@ -204,9 +170,8 @@ impl NodeStatus {
     /// The second has the acknowledged evidence.
     pub(crate) fn divergent(&self) -> (Vec<Divergent>, Vec<Divergent>) {
         let (mut divergent, acknowledged) = self.evidence.all();
-        let divergent_instances =
-            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
-        divergent.extend(divergent_instances.iter().map(|(replica, (slot, heard, _))| {
+        let instances = locked(&self.divergent_instances);
+        divergent.extend(instances.iter().map(|(replica, (slot, heard, _))| {
             let how = if *heard == Heard::Silent { "silent" } else { "differs" };
             Divergent { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
         }));
@@ -215,10 +180,9 @@ impl NodeStatus {
 
     /// Returns the replicas whose instances recently gave no response, or a different one.
     pub(crate) fn recently_divergent(&self) -> Vec<ReplicaId> {
-        let divergent_instances =
-            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner);
+        let instances = locked(&self.divergent_instances);
         let late = self.instance().and_then(InstanceFigures::late);
-        let recent = divergent_instances.iter().filter(|(_, (slot, heard, at))| {
+        let recent = instances.iter().filter(|(_, (slot, heard, at))| {
             let is_harmless = *heard == Heard::Silent && Some(*slot) == late;
             at.elapsed() < DIVERGENCE_TIMEOUT && !is_harmless
         });
@@ -226,12 +190,12 @@ impl NodeStatus {
     }
 
     /// Publishes the status that the replica reports.
-    pub(crate) fn update(&self, replica_status: ReplicaStatus, lanes: Vec<LaneStatus>) {
-        let mut latest = self.lock();
+    pub(crate) fn update(&self, replica: ReplicaStatus, lanes: Vec<LaneStatus>) {
+        let mut latest = locked(&self.latest);
         let (was_ready, works) = (latest.readiness.is_ready(), latest.works);
-        latest.readiness.update(&replica_status, works, Instant::now());
+        latest.readiness.update(&replica, works, Instant::now());
         let ready = latest.readiness.is_ready();
-        (latest.replica, latest.lanes) = (Some(replica_status), lanes);
+        (latest.replica, latest.lanes) = (Some(replica), lanes);
         drop(latest);
         if ready != was_ready {
             info!(ready, "readiness changed");
@@ -240,7 +204,7 @@ impl NodeStatus {
 
     /// Records whether the replica reports that it works.
     pub(crate) fn set_works(&self, works: bool) {
-        self.lock().works = works;
+        locked(&self.latest).works = works;
     }
 
     /// Records that the replica entered a view under a primary, or left it.
@@ -254,13 +218,13 @@ impl NodeStatus {
 
     /// Publishes the certificate from the disk, until a newer one arrives.
     pub(crate) fn recovered(&self, certificate: Option<&StableCertificate>) {
-        self.lock().certificate = certificate.cloned();
+        locked(&self.latest).certificate = certificate.cloned();
     }
 
     /// Publishes a certificate.
     pub(crate) fn certified(&self, certificate: &StableCertificate) {
         self.metrics.certificates.inc();
-        self.lock().certificate = Some(certificate.clone());
+        locked(&self.latest).certificate = Some(certificate.clone());
     }
 
     /// Records that entries were executed between `started` and now.
@@ -269,7 +233,7 @@ impl NodeStatus {
         let at = Instant::now();
         let duration = at.saturating_duration_since(started);
         let entries = from.0..from.0.saturating_add(entries);
-        let mut executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut executed = locked(&self.executed);
         executed.push_back(ExecutedAt { entries, at, duration });
         if executed.len() > EXECUTED_KEPT {
             executed.pop_front();
@@ -278,7 +242,7 @@ impl NodeStatus {
 
     /// Splits the latency of a request into ordering, execution and signing.
     pub(crate) fn timing(&self, index: Index, submitted: Instant, answered: Instant) -> Timing {
-        let executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
+        let executed = locked(&self.executed);
         let slot = executed.iter().rev().find(|slot| slot.entries.contains(&index.0));
         let Some(slot) = slot else { return Timing::default() };
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
@@ -291,7 +255,7 @@ impl NodeStatus {
     }
 
     pub(crate) fn latest(&self) -> LatestStatus {
-        self.lock().clone()
+        locked(&self.latest).clone()
     }
 
     pub(crate) fn disk_takes_writes(&self) -> bool {
@@ -300,113 +264,91 @@ impl NodeStatus {
 
     /// Collects all metrics.
     pub(crate) fn exposition(&self, links: &Links, ready: bool) -> Exposition {
-        let latest = self.latest();
-        let set = |gauge: &Gauge, value: u64| gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-        let gauges = &self.gauges;
-        if let Some(replica_status) = latest.replica {
-            set(&gauges.view, replica_status.view.0);
-            set(&gauges.height, replica_status.executed.0);
-            set(&gauges.stable, replica_status.stable.0);
-            set(&gauges.lag, replica_status.highest.0.saturating_sub(replica_status.executed.0));
-            set(&gauges.waiting, replica_status.waiting as u64);
-        }
-        set(&gauges.ready, u64::from(ready));
-        let (mut up, mut waiting, mut dropped) = (0, 0, 0);
-        for link in links.states() {
-            up += u64::from(link.up);
-            waiting += link.waiting_bytes as u64;
-            dropped += link.dropped;
-        }
-        set(&gauges.links_up, up);
-        set(&gauges.links_waiting_bytes, waiting);
-        set(&gauges.links_dropped, dropped);
-        set(&gauges.wal_syncs, self.barrier.syncs.load(Relaxed));
-        set(&gauges.wal_records, self.barrier.records.load(Relaxed));
-        set(&gauges.wal_sync_us, self.barrier.sync_us.load(Relaxed));
-        set(&gauges.wal_stuck, self.barrier.stuck.load(Relaxed));
-        if let Some(instance) = self.instance() {
-            let in_step = matches!(instance.standing(), InstanceState::InStep { .. });
-            set(&gauges.instance_in_step, u64::from(in_step));
-        }
-        let divergent_instances =
-            self.divergent_instances.lock().unwrap_or_else(PoisonError::into_inner).len();
-        set(&gauges.copies_divergent, divergent_instances as u64);
-        let mut text = String::new();
-        // Writing to a String cannot fail.
-        let _ = encode(&mut text, &self.registry);
-        let mut metrics = Exposition::from_openmetrics(&text);
-        self.write_counters(&mut metrics, dropped);
+        let mut out = Exposition::default();
+        self.metrics.write(&mut out);
+        self.write_replica(&mut out, ready);
+        write_links(&mut out, links);
+        self.barrier.write(&mut out);
+        self.write_instances(&mut out);
         let found = self.evidence.counts();
-        let help = "Replicas against which there is evidence";
-        metrics.gauge("replicas_convicted", help, found.convicted);
+        out.gauge(
+            "replicas_convicted",
+            "Replicas against which there is evidence",
+            found.convicted,
+        );
         let help = "Pieces of evidence that nobody acknowledged";
-        metrics.gauge("evidence_unacknowledged", help, found.unacknowledged);
+        out.gauge("evidence_unacknowledged", help, found.unacknowledged);
         let help = "Pieces of evidence that could not be written to the disk";
-        metrics.gauge("evidence_unsaved", help, found.unsaved);
-        metrics
+        out.gauge("evidence_unsaved", help, found.unsaved);
+        out
     }
 
-    /// Writes as counters the values that older names export as gauges.
-    fn write_counters(&self, metrics: &mut Exposition, dropped: u64) {
-        let help = "Frames dropped from the send queues";
-        metrics.counter("links_dropped_total", help, dropped);
-        let syncs = self.barrier.syncs.load(Relaxed);
-        metrics.counter("wal_syncs_total", "Groups of records made durable", syncs);
-        let records = self.barrier.records.load(Relaxed);
-        metrics.counter("wal_records_total", "Records made durable", records);
-        let seconds = Duration::from_micros(self.barrier.sync_us.load(Relaxed)).as_secs_f64();
-        metrics.counter("wal_sync_seconds_total", "Time spent writing and syncing", seconds);
+    fn write_replica(&self, out: &mut Exposition, ready: bool) {
+        let replica = self.latest().replica;
+        let read = |value: fn(&ReplicaStatus) -> u64| replica.as_ref().map_or(0, value);
+        out.gauge("view", "The view", read(|it| it.view.0));
+        out.gauge("height", "The last slot executed", read(|it| it.executed.0));
+        out.gauge("stable", "The newest stable slot", read(|it| it.stable.0));
+        let lag = read(|it| it.highest.0.saturating_sub(it.executed.0));
+        out.gauge("lag", "Slots certified elsewhere above the height", lag);
+        out.gauge("waiting", "Requests that wait to be ordered", read(|it| it.waiting as u64));
+        out.gauge("ready", "1 if a request would be ordered", u8::from(ready));
     }
 
-    fn lock(&self) -> MutexGuard<'_, LatestStatus> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn write_instances(&self, out: &mut Exposition) {
+        let instance = self.instance();
+        let (calls, failures) = instance.map_or((0, 0), |it| (it.calls.get(), it.failures.get()));
+        out.counter("copy_calls_total", "Requests passed to this replica's instance", calls);
+        out.counter("copy_failures_total", "Requests that this instance did not answer", failures);
+        let in_step =
+            instance.is_some_and(|it| matches!(it.standing(), InstanceState::InStep { .. }));
+        out.gauge("copy_in_step", "1 if this instance executed everything", u8::from(in_step));
+        let help = "Replicas whose instances did not give the agreed response";
+        out.gauge("copies_divergent", help, locked(&self.divergent_instances).len());
     }
 }
 
-fn register_instance(registry: &mut Registry, instance: &InstanceFigures, gauges: &Gauges) {
-    let calls = "Requests passed to this replica's instance";
-    registry.register("copy_calls", calls, instance.calls.clone());
-    let failures = "Requests that this replica's instance did not answer";
-    registry.register("copy_failures", failures, instance.failures.clone());
-    let in_step = "1 if this replica's instance executed everything";
-    registry.register("copy_in_step", in_step, gauges.instance_in_step.clone());
-    let divergent = "Replicas whose instances did not give the agreed response";
-    registry.register("copies_divergent", divergent, gauges.copies_divergent.clone());
+impl NodeMetrics {
+    fn write(&self, out: &mut Exposition) {
+        let counters = [
+            ("requests", "Requests handed to the replica", &self.requests),
+            ("requests_refused", "Requests that the replica refused", &self.refused),
+            ("entries", "Entries appended to the log", &self.entries),
+            ("messages", "Messages from peers that were verified", &self.messages),
+            ("messages_unwanted", "Messages dropped as unneeded", &self.messages_unwanted),
+            ("messages_forged", "Messages with a wrong signature", &self.messages_forged),
+            ("messages_malformed", "Frames that could not be decoded", &self.messages_malformed),
+            ("view_changes", "Views entered or left", &self.view_changes),
+            ("certificates", "Heads certified", &self.certificates),
+        ];
+        for (name, help, counter) in counters {
+            out.counter(&format!("{name}_total"), help, counter.get());
+        }
+    }
 }
 
-fn registry(metrics: &NodeMetrics, gauges: &Gauges) -> Registry {
-    let mut registry = Registry::with_prefix("quorate");
-    let counters = [
-        ("requests", "Requests handed to the replica", &metrics.requests),
-        ("requests_refused", "Requests that the replica refused", &metrics.refused),
-        ("entries", "Entries appended to the log", &metrics.entries),
-        ("messages", "Messages from peers that were verified", &metrics.messages),
-        ("messages_unwanted", "Messages dropped as unneeded", &metrics.messages_unwanted),
-        ("messages_forged", "Messages with a wrong signature", &metrics.messages_forged),
-        ("messages_malformed", "Frames that could not be decoded", &metrics.messages_malformed),
-        ("view_changes", "Views entered or left", &metrics.view_changes),
-        ("certificates", "Heads certified", &metrics.certificates),
-    ];
-    for (name, help, counter) in counters {
-        registry.register(name, help, counter.clone());
+impl BarrierMetrics {
+    fn write(&self, out: &mut Exposition) {
+        write_total(out, "wal_syncs", "Groups of records made durable", self.syncs.load(Relaxed));
+        write_total(out, "wal_records", "Records made durable", self.records.load(Relaxed));
+        let (help, micros) = ("Time spent writing and syncing", self.sync_us.load(Relaxed));
+        out.gauge("wal_sync_microseconds", help, micros);
+        out.counter("wal_sync_seconds_total", help, Duration::from_micros(micros).as_secs_f64());
+        out.gauge("wal_stuck", "1 while the disk refuses writes", self.stuck.load(Relaxed));
     }
-    let readings = [
-        ("view", "The view", &gauges.view),
-        ("height", "The last slot executed", &gauges.height),
-        ("stable", "The newest stable slot", &gauges.stable),
-        ("lag", "Slots certified elsewhere above the height", &gauges.lag),
-        ("waiting", "Requests that wait to be ordered", &gauges.waiting),
-        ("ready", "1 if a request would be ordered", &gauges.ready),
-        ("links_up", "Peers that can be reached", &gauges.links_up),
-        ("links_waiting_bytes", "Bytes that wait for peers", &gauges.links_waiting_bytes),
-        ("links_dropped", "Frames dropped from the send queues", &gauges.links_dropped),
-        ("wal_syncs", "Groups of records made durable", &gauges.wal_syncs),
-        ("wal_records", "Records made durable", &gauges.wal_records),
-        ("wal_sync_microseconds", "Time spent writing and syncing", &gauges.wal_sync_us),
-        ("wal_stuck", "1 while the disk refuses writes", &gauges.wal_stuck),
-    ];
-    for (name, help, gauge) in readings {
-        registry.register(name, help, gauge.clone());
-    }
-    registry
+}
+
+fn write_links(out: &mut Exposition, links: &Links) {
+    let links: Vec<_> = links.states().collect();
+    out.gauge("links_up", "Peers that can be reached", links.iter().filter(|it| it.up).count());
+    let waiting: usize = links.iter().map(|link| link.waiting_bytes).sum();
+    out.gauge("links_waiting_bytes", "Bytes that wait for peers", waiting);
+    let dropped = links.iter().map(|link| link.dropped).sum();
+    write_total(out, "links_dropped", "Frames dropped from the send queues", dropped);
+}
+
+/// Writes a counter, and the gauge under which earlier releases exported it.
+fn write_total(out: &mut Exposition, name: &str, help: &str, value: u64) {
+    out.gauge(name, help, value);
+    out.counter(&format!("{name}_total"), help, value);
 }

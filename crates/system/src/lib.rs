@@ -9,11 +9,14 @@
 //! | [`files`] | writes files that are complete or absent, also after a power loss |
 //! | [`clock`] | reads the wall clock |
 //! | [`metrics`] | writes metrics in Prometheus's text format |
+//! | `sync` | locks a mutex without regard to poisoning ([`locked`]) |
 
 pub mod child;
 pub mod clock;
 pub mod files;
 pub mod metrics;
 pub mod signals;
+mod sync;
 
 pub use child::{Child, Restart};
+pub use sync::locked;

@@ -3,10 +3,7 @@
 //! The functions append to any text. [`Exposition`] collects a replica's metrics, whose names all
 //! begin with `quorate_`.
 
-use std::{
-    collections::BTreeSet,
-    fmt::{Display, Write as _},
-};
+use std::fmt::{Display, Write as _};
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug)]
@@ -50,26 +47,6 @@ pub fn single(out: &mut String, name: &str, kind: Kind, help: &str, value: impl 
 pub struct Exposition(String);
 
 impl Exposition {
-    /// Converts the OpenMetrics text that `prometheus_client` writes. That format declares a
-    /// counter without the `_total` of its samples, and ends with `# EOF`.
-    pub fn from_openmetrics(text: &str) -> Self {
-        let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-        let counters: BTreeSet<&str> =
-            kinds.filter_map(|line| line.strip_suffix(" counter")).collect();
-        let mut out = Self::default();
-        for line in text.lines().filter(|line| *line != "# EOF" && !line.starts_with("# UNIT ")) {
-            let counter = ["# HELP ", "# TYPE "].into_iter().find_map(|mark| {
-                let (name, rest) = line.strip_prefix(mark)?.split_once(' ')?;
-                counters.contains(name).then_some((mark, name, rest))
-            });
-            let _ = match counter {
-                Some((mark, name, rest)) => writeln!(out.0, "{mark}{name}_total {rest}"),
-                None => writeln!(out.0, "{line}"),
-            };
-        }
-        out
-    }
-
     /// Adds a gauge.
     pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         single(&mut self.0, &format!("quorate_{name}"), Kind::Gauge, help, value);
@@ -105,13 +82,11 @@ mod tests {
 
     #[test]
     fn a_counter_is_declared_by_the_name_of_its_samples() {
-        let library = "# HELP quorate_a A.\n# TYPE quorate_a counter\nquorate_a_total 1\n\
-                       # HELP quorate_b B.\n# TYPE quorate_b gauge\nquorate_b 2\n# EOF\n";
-        let mut exposition = Exposition::from_openmetrics(library);
+        let mut exposition = Exposition::default();
+        exposition.gauge("b", "B.", 2);
         exposition.counter("c_total", "C.", 0.5);
-        let expected = "# HELP quorate_a_total A.\n# TYPE quorate_a_total counter\n\
-                        quorate_a_total 1\n# HELP quorate_b B.\n# TYPE quorate_b gauge\n\
-                        quorate_b 2\n# HELP quorate_c_total C.\n# TYPE quorate_c_total counter\n\
+        let expected = "# HELP quorate_b B.\n# TYPE quorate_b gauge\nquorate_b 2\n\
+                        # HELP quorate_c_total C.\n# TYPE quorate_c_total counter\n\
                         quorate_c_total 0.5\n";
         assert_eq!(exposition.into_text(), expected);
     }

@@ -3,11 +3,10 @@
 use crate::api::backend::Node;
 use quorate_config::Config;
 use quorate_crypto::{KeyError, Role, SecretKey};
-use quorate_gateway::{Backend as _, NewAcceptance, RecordedAcceptance};
+use quorate_gateway::{NewAcceptance, RecordedAcceptance};
 use quorate_replica::acceptance::{Scope, SignedScope};
-use quorate_types::{Index, Refusal, Salt, Wire};
+use quorate_types::{Index, Refusal};
 use std::path::Path;
-use tokio::time::timeout;
 
 /// Signs an operator's request to its own replica, with the keys in the folder `keys`.
 ///
@@ -39,7 +38,7 @@ fn sign_scope(scope: Scope, config: &Config) -> Result<SignedScope, KeyError> {
     Ok(SignedScope { replica: config.me(), scope, signature })
 }
 
-impl<M: Wire + Send + 'static> Node<M> {
+impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::accept`].
     pub(crate) async fn order_acceptance(
         &self,
@@ -56,8 +55,7 @@ impl<M: Wire + Send + 'static> Node<M> {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
         }
-        // The cluster outvotes up to f replicas, so one replica's claim cannot block the
-        // acceptance.
+        // The cluster outvotes up to f replicas, so one replica's claim cannot block this.
         let earlier = inner.links.earlier_releases();
         if earlier > config.committee().f() {
             let detail = format!("{earlier} replicas run an earlier release; upgrade them first");
@@ -71,15 +69,11 @@ impl<M: Wire + Send + 'static> Node<M> {
         }
         let signed = sign_scope(scope, config)
             .map_err(|error| Refusal::new(500, error.code(), error.to_string()))?;
-        let mut salt = [0; 16];
-        getrandom::fill(&mut salt)
-            .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
-        let limit = config.file().limits.certify_timeout();
-        let ordered = timeout(limit, self.submit(signed.into_request(Salt(salt)))).await;
-        let submitted = ordered.map_err(|_| {
-            let detail = "the acceptance was not ordered in time; it is safe to try again";
-            Refusal::new(504, "difference-unanswered", detail)
-        })??;
+        let submitted =
+            self.submit_own(|salt| signed.into_request(salt)).await?.ok_or_else(|| {
+                let detail = "the acceptance was not ordered in time; it is safe to try again";
+                Refusal::new(504, "difference-unanswered", detail)
+            })?;
         Ok(RecordedAcceptance { entry: submitted.proven.facts.index.0 })
     }
 }

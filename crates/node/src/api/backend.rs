@@ -29,42 +29,29 @@ use quorate_host::InstanceState;
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
 use quorate_system::clock::wall_clock;
-use quorate_types::{Refusal, ReplicaId, Request, Wire};
+use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt};
 use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use tracing::{info, warn};
 
 /// How often the replica checks which members are still missing at the first start.
 const FIRST_START_PERIOD: Duration = Duration::from_secs(1);
 
-/// A cloneable handle to the running replica. `M` is the type of the messages between replicas.
-pub(crate) struct Node<M>(Arc<Inner<M>>);
-
-pub(crate) struct Inner<M> {
-    pub(crate) config: Config,
-    inbox: Arc<Inbox<M>>,
-    carrier: Arc<BodyCarrier<M>>,
-    replies: Arc<Replies>,
-    pub(crate) published: PublishedLog,
-    pruning: Arc<PruningStatus>,
-    pub(crate) status: Arc<NodeStatus>,
-    pub(crate) vote_signer: VoteSigner,
-    pub(crate) links: Links,
-    faults: Arc<Faults>,
-    cometbft: Option<Arc<cometbft::CometBftStatus>>,
-    sequencers: Option<Arc<SequencerPoller>>,
-    counters: OnceLock<Counters>,
-    disk_use: DiskUse,
-}
+/// A cloneable handle to the running replica.
+#[derive(Clone)]
+pub(crate) struct Node(Arc<NodeParts>);
 
 /// The components that a [`Node`] reads from and submits to.
-pub(crate) struct NodeParts<M> {
+pub(crate) struct NodeParts {
     pub(crate) config: Config,
-    pub(crate) inbox: Arc<Inbox<M>>,
-    pub(crate) carrier: Arc<BodyCarrier<M>>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) carrier: Arc<BodyCarrier>,
     pub(crate) replies: Arc<Replies>,
     pub(crate) published: PublishedLog,
     pub(crate) pruning: Arc<PruningStatus>,
@@ -74,50 +61,18 @@ pub(crate) struct NodeParts<M> {
     pub(crate) faults: Arc<Faults>,
     /// The status of CometBFT, if that is the ordering engine.
     pub(crate) cometbft: Option<Arc<cometbft::CometBftStatus>>,
+    pub(crate) sequencers: Option<Arc<SequencerPoller>>,
+    /// The gateway's own counters, once it exists.
+    pub(crate) counters: OnceLock<Counters>,
+    pub(crate) disk_use: DiskUse,
 }
 
-impl<M> Clone for Node<M> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl<M> Node<M> {
-    pub(crate) fn new(parts: NodeParts<M>) -> Self {
-        let NodeParts {
-            config,
-            inbox,
-            carrier,
-            replies,
-            published,
-            pruning,
-            status,
-            vote_signer,
-            links,
-            faults,
-            cometbft,
-        } = parts;
-        let disk_use = DiskUse::of(config.data());
-        let sequencers = SequencerPoller::start(&config);
-        Self(Arc::new(Inner {
-            config,
-            inbox,
-            carrier,
-            replies,
-            published,
-            pruning,
-            status,
-            vote_signer,
-            links,
-            faults,
-            cometbft,
-            sequencers,
-            counters: OnceLock::new(),
-            disk_use,
-        }))
+impl Node {
+    pub(crate) fn new(parts: NodeParts) -> Self {
+        Self(Arc::new(parts))
     }
 
-    pub(crate) fn inner(&self) -> &Inner<M> {
+    pub(crate) fn inner(&self) -> &NodeParts {
         &self.0
     }
 
@@ -133,15 +88,14 @@ impl<M> Node<M> {
         if !status.disk_takes_writes() {
             return not_ready("the disk is full, or read-only");
         }
-        let Some(replica_status) = &latest.replica else {
+        let Some(replica) = &latest.replica else {
             return not_ready("the replica is recovering");
         };
-        if let Some(missing) = &replica_status.first_start {
+        if let Some(missing) = &replica.first_start {
             return not_ready(&self.first_start_reason(missing));
         }
         let ready = latest.readiness.is_ready();
-        // A missing quorum is reported first, because every other problem needs a quorum to
-        // resolve.
+        // A missing quorum comes first, because no other problem can resolve without one.
         if let Some(outage) = status.reachability.outage() {
             return Some(self.with_cause(outage));
         }
@@ -151,7 +105,7 @@ impl<M> Node<M> {
         if let Some(reason) = self.0.cometbft.as_ref().and_then(|cometbft| cometbft.trouble()) {
             return not_ready(&reason);
         }
-        match replica_status {
+        match replica {
             _ if ready => self.instance_shortage(),
             ReplicaStatus { votes: false, .. } => {
                 not_ready("the replica lost its disk and has not rejoined yet")
@@ -174,8 +128,8 @@ impl<M> Node<M> {
         let needed = committee.one_correct();
         (usable < needed).then(|| {
             codes::TOO_FEW_INSTANCES.refusal(format!(
-                "too few instances of the service answer: {needed} are needed, and those of {} last \
-                 gave no answer or a different one; run `quorate status` for each of them",
+                "too few instances of the service answer: {needed} are needed, and those of {} \
+                 last gave no answer or a different one; run `quorate status` for each of them",
                 names(&divergent)
             ))
         })
@@ -220,8 +174,8 @@ impl<M> Node<M> {
         let mut logged = String::new();
         loop {
             sleep(FIRST_START_PERIOD).await;
-            let Some(replica_status) = self.0.status.latest().replica else { continue };
-            let Some(missing) = replica_status.first_start else { return };
+            let Some(replica) = self.0.status.latest().replica else { continue };
+            let Some(missing) = replica.first_start else { return };
             let reason = self.first_start_reason(&missing);
             if reason != logged {
                 warn!(code = "first-start", "{reason}");
@@ -247,18 +201,42 @@ impl<M> Node<M> {
         }
     }
 
+    async fn earlier_response(&self, index: Index) -> Result<Proven, Refusal> {
+        let published = self.0.published.clone();
+        // A client would mistake a 404 for the service's response.
+        blocking(move || published.earlier_response(index)).await?.map_err(|refusal| match refusal
+            .status
+        {
+            404 => Refusal::new(503, "not-ready", "the earlier response is not ready; try again")
+                .retry_after(1),
+            410 => codes::ANSWER_PRUNED.refusal(refusal.detail),
+            _ => refusal,
+        })
+    }
+
+    /// Submits a request that the replica itself builds from a fresh salt. Returns `None` if it is
+    /// not certified in time.
+    pub(crate) async fn submit_own(
+        &self,
+        build: impl FnOnce(Salt) -> Request,
+    ) -> Result<Option<Submitted>, Refusal> {
+        let mut salt = [0; 16];
+        getrandom::fill(&mut salt)
+            .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
+        let limit = self.0.config.file().limits.certify_timeout();
+        timeout(limit, self.submit(build(Salt(salt)))).await.ok().transpose()
+    }
+
     fn current_status(&self) -> Status {
         let inner = &*self.0;
         let (config, latest) = (&inner.config, inner.status.latest());
         let reason = self.not_ready_reason(&latest);
         let (view, primary, height, lag) = match &latest.replica {
             None => (0, 0, 0, 0),
-            Some(replica_status) => {
-                let primary = replica_status
-                    .primary
-                    .unwrap_or(config.committee().primary(replica_status.view));
-                let lag = replica_status.highest.0.saturating_sub(replica_status.executed.0);
-                (replica_status.view.0, primary.0, replica_status.executed.0, lag)
+            Some(replica) => {
+                let primary = replica.primary.unwrap_or(config.committee().primary(replica.view));
+                let lag = replica.highest.0.saturating_sub(replica.executed.0);
+                (replica.view.0, primary.0, replica.executed.0, lag)
             }
         };
         let last_head = latest.certificate.as_ref().map(|certificate| LastHead {
@@ -366,12 +344,12 @@ fn ahead_ms(latest: &LatestStatus) -> Option<u64> {
 }
 
 /// Cancels a ticket when the gateway stops waiting for its response.
-struct TicketGuard<'a, M> {
-    inner: &'a Inner<M>,
+struct TicketGuard<'a> {
+    inner: &'a NodeParts,
     ticket: Ticket,
 }
 
-impl<M> Drop for TicketGuard<'_, M> {
+impl Drop for TicketGuard<'_> {
     fn drop(&mut self) {
         if self.inner.replies.cancel(self.ticket) {
             self.inner.inbox.notify(Notice::Abandon(self.ticket));
@@ -379,7 +357,7 @@ impl<M> Drop for TicketGuard<'_, M> {
     }
 }
 
-impl<M: Wire + Send + 'static> Backend for Node<M> {
+impl Backend for Node {
     async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
         let inner = &*self.0;
         inner.status.metrics.requests.inc();
@@ -436,24 +414,6 @@ impl<M: Wire + Send + 'static> Backend for Node<M> {
     }
 }
 
-impl<M: Wire + Send + 'static> Node<M> {
-    async fn earlier_response(
-        &self,
-        index: quorate_types::Index,
-    ) -> Result<quorate_types::Proven, Refusal> {
-        let published = self.0.published.clone();
-        // A client would mistake a 404 for the service's response.
-        blocking(move || published.earlier_response(index)).await?.map_err(|refusal| match refusal
-            .status
-        {
-            404 => Refusal::new(503, "not-ready", "the earlier response is not ready; try again")
-                .retry_after(1),
-            410 => codes::ANSWER_PRUNED.refusal(refusal.detail),
-            _ => refusal,
-        })
-    }
-}
-
 /// Runs a disk read outside the threads that serve connections.
 pub(crate) async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
@@ -462,7 +422,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     spawn_blocking(read).await.map_err(failed)
 }
 
-impl<M: Wire + Send + 'static> OperationsBackend for Node<M> {
+impl OperationsBackend for Node {
     async fn ready(&self) -> Result<(), Refusal> {
         self.not_ready_reason(&self.0.status.latest()).map_or(Ok(()), Err)
     }

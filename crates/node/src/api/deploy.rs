@@ -1,17 +1,17 @@
 //! Handles an operator's deployment: the replica stores a copy of the program's new version, and
 //! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
-use crate::api::backend::{Inner, Node, blocking};
+use crate::api::backend::{Node, NodeParts, blocking};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
-use quorate_gateway::{AcceptedVersion, Backend, DeploymentStatus, NewVersion, TakenVersion};
+use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, TakenVersion};
 use quorate_host::{
     DEPLOY_MISSING, Reset,
     program::{ProgramPlan, versions::Versions},
 };
 use quorate_replica::{Deployments, deploy};
 use quorate_system::clock::wall_clock;
-use quorate_types::{Acceptance, Digest, Refusal, Salt, Signature};
+use quorate_types::{Acceptance, Digest, Refusal, Signature};
 use std::{path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -55,7 +55,7 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
     })
 }
 
-impl<M: quorate_types::Wire + Send + 'static> Node<M> {
+impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::deploy`].
     pub(crate) async fn add_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
         let inner = self.inner();
@@ -103,15 +103,11 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
         let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
         acceptance.signature =
             inner.vote_signer.sign(&acceptance_statement(&inner.domain(), &acceptance));
-        let mut salt = [0; 16];
-        getrandom::fill(&mut salt)
-            .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
-        let limit = inner.config.file().limits.certify_timeout();
-        let ordered = timeout(limit, self.submit(acceptance.into_request(Salt(salt)))).await;
-        let response = ordered.map_err(|_| {
-            let detail = "the acceptance was not ordered in time, but may still be ordered";
-            Refusal::new(504, "deploy-unanswered", detail)
-        })??;
+        let response =
+            self.submit_own(|salt| acceptance.into_request(salt)).await?.ok_or_else(|| {
+                let detail = "the acceptance was not ordered in time, but may still be ordered";
+                Refusal::new(504, "deploy-unanswered", detail)
+            })?;
         match response.proven.response.status {
             200..=299 => Ok(()),
             // The acceptance came too late to count, but the others decided on the same version.
@@ -124,10 +120,10 @@ impl<M: quorate_types::Wire + Send + 'static> Node<M> {
     }
 }
 
-impl<M> Inner<M> {
+impl NodeParts {
     /// Returns the deployments in the replicated state.
     pub(crate) fn deployments(&self) -> Deployments {
-        self.status.latest().replica.map(|sight| sight.deployments).unwrap_or_default()
+        self.status.latest().replica.map(|replica| replica.deployments).unwrap_or_default()
     }
 
     /// Waits until this deployment is decided, and returns the newest version; `None` on timeout.

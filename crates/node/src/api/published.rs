@@ -2,6 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use quorate_config::Config;
 use quorate_crypto::Cosigner;
 use quorate_gateway::{Fetch, Fetched, codes};
 use quorate_ledger::{FileDisk, LogError, LogReader};
@@ -32,13 +33,9 @@ struct Inner {
 }
 
 impl PublishedLog {
-    pub(crate) fn new(
-        me: ReplicaId,
-        policy: Policy,
-        cosigner: Cosigner,
-        reader: LogReader<FileDisk>,
-        shows_exchanges: bool,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, cosigner: Cosigner, reader: LogReader<FileDisk>) -> Self {
+        let (me, policy) = (config.me(), config.policy().clone());
+        let shows_exchanges = config.file().development;
         Self(Arc::new(Inner { me, policy, cosigner, reader, shows_exchanges }))
     }
 
@@ -166,8 +163,7 @@ impl Inner {
         Ok((entry, exchange.ok_or_else(|| not_found("the entry answers no request"))?))
     }
 
-    /// Returns the hash of the engine's state, which an auditor needs to recompute the state
-    /// digest.
+    /// Returns the hash of the engine's state, from which auditors recompute the state digest.
     fn engine_json(&self, index: Index) -> Result<String, Refusal> {
         let item = self.reader.item(index).map_err(unreadable)?;
         let opening = item.and_then(|item| item.opening);

@@ -4,10 +4,10 @@
 use quorate_client::{Authorities, Client, Endpoint, Options, Url};
 use quorate_config::Config;
 use quorate_gateway::{Layer2Status, SequencerStatus};
-use quorate_system::metrics::Exposition;
+use quorate_system::{locked, metrics::Exposition};
 use serde::Deserialize;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
@@ -60,7 +60,7 @@ impl SequencerPoller {
     }
 
     pub(crate) fn status(&self) -> Layer2Status {
-        self.lock().clone()
+        locked(&self.0).clone()
     }
 
     async fn poll(self: Arc<Self>, client: Client) {
@@ -74,13 +74,9 @@ impl SequencerPoller {
                     None => None,
                 });
             }
-            *self.lock() = merge_pages(&self.status(), &pages);
+            *locked(&self.0) = merge_pages(&self.status(), &pages);
             sleep(if self.status().paired { POLL_INTERVAL } else { UNPAIRED_POLL_INTERVAL }).await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Layer2Status> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::api::backend::{Node, blocking};
 use quorate_gateway::Backend as _;
 use quorate_rollup::ticker::{Ticker, tick};
-use quorate_types::{Salt, Wire};
+use quorate_types::Salt;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Orders ticks until the process ends. Returns at once on a chain without a layer 2.
-pub(crate) async fn order_ticks<M: Wire + Send + 'static>(node: Node<M>) {
+pub(crate) async fn order_ticks(node: Node) {
     let (config, log) = (&node.inner().config, &node.inner().published);
     if config.layer2().is_empty() {
         return;

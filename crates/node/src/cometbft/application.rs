@@ -98,16 +98,13 @@ impl Application {
         }
     }
 
-    /// Builds the response to a decided block. Its results are equal at all validators and
-    /// releases.
+    /// Builds the response to a decided block. Its results are equal at all validators.
+    /// No release may change them.
     pub(super) fn finalized(&self, block: &FinalizeBlock, ends_evidence: bool) -> ResponseKind {
         let tx_results = vec![ResultCode::default(); block.txs.len()];
         let parameters = ends_evidence.then_some(Parameters::NO_EVIDENCE);
-        ResponseKind::FinalizeBlock(FinalizeResponse {
-            tx_results,
-            parameters,
-            app_hash: self.app_hash.clone(),
-        })
+        let app_hash = self.app_hash.clone();
+        ResponseKind::FinalizeBlock(FinalizeResponse { tx_results, parameters, app_hash })
     }
 }
 

@@ -19,7 +19,7 @@ use super::{
     body_store::BodyStore,
     transaction::{Transaction, weight},
 };
-use crate::{inbox::PeerMessage, peers::carrier::BodyCarrier, storage::log_writer::LogWriter};
+use crate::{peers::carrier::BodyCarrier, storage::log_writer::LogWriter};
 use bytes::Bytes;
 use quorate_replica::bodies::{
     BODY_BYTES_MAX, Body, Encoded, MESSAGE_BYTES_MAX, Name, Outline, Whole,
@@ -51,7 +51,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Proposes, fetches and stores the large bodies of blocks.
 pub(super) struct BlockBodies {
-    carrier: Arc<BodyCarrier<PeerMessage>>,
+    carrier: Arc<BodyCarrier>,
     store: BodyStore,
     /// The last block that skipped an outline. CometBFT accepts the same bytes only once, so this
     /// number makes the second attempt differ.
@@ -62,7 +62,7 @@ pub(super) struct BlockBodies {
 
 impl BlockBodies {
     /// Also serves stored bodies to peers that request them.
-    pub(super) fn new(carrier: Arc<BodyCarrier<PeerMessage>>, store: BodyStore) -> Arc<Self> {
+    pub(super) fn new(carrier: Arc<BodyCarrier>, store: BodyStore) -> Arc<Self> {
         let (last_skipped, last_proposed) = Default::default();
         let bodies = Arc::new(Self { carrier, store, last_skipped, last_proposed });
         let (weak, reading) = (Arc::downgrade(&bodies), Arc::new(Semaphore::new(1)));

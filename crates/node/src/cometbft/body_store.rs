@@ -1,8 +1,7 @@
 //! Stores each large body in a file, named `BLOCK-NAME` after the last block that needs it.
 
-use crate::peers::carrier::locked;
 use quorate_replica::bodies::{Body, Name};
-use quorate_system::files;
+use quorate_system::{files, locked};
 use quorate_types::Wire as _;
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Mutex};
 
@@ -78,8 +77,7 @@ impl BodyStore {
         None
     }
 
-    /// Removes the bodies that only earlier blocks need. The next start finds any file that
-    /// remains.
+    /// Removes the bodies that only earlier blocks need. The next start finds any leftovers.
     pub(super) fn drop_before(&self, block: u64) {
         let _writing = locked(&self.writing);
         let mut old = locked(&self.files).clone();

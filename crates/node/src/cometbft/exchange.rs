@@ -6,11 +6,9 @@ use super::{
     peers::{Message, PeerTable, Progress, Rejoin},
     rpc::Rpc,
 };
-use crate::{
-    inbox::PeerMessage,
-    peers::carrier::{BodyCarrier, locked},
-};
+use crate::peers::carrier::BodyCarrier;
 use quorate_config::Config;
+use quorate_system::locked;
 use quorate_types::{ReplicaId, Time, Wire as _};
 use std::{
     collections::BTreeMap,
@@ -34,7 +32,7 @@ const CHECKS_MAX: u32 = 50;
 
 /// Exchanges progress and anchors with the other replicas.
 pub(super) struct ProgressExchange {
-    carrier: Arc<BodyCarrier<PeerMessage>>,
+    carrier: Arc<BodyCarrier>,
     home: Arc<Home>,
     others: Vec<ReplicaId>,
     started: Instant,
@@ -45,11 +43,7 @@ pub(super) struct ProgressExchange {
 
 impl ProgressExchange {
     /// Starts receiving the peers' messages.
-    pub(super) fn new(
-        config: &Config,
-        carrier: Arc<BodyCarrier<PeerMessage>>,
-        home: Arc<Home>,
-    ) -> Arc<Self> {
+    pub(super) fn new(config: &Config, carrier: Arc<BodyCarrier>, home: Arc<Home>) -> Arc<Self> {
         let others = config.committee().replicas().filter(|peer| *peer != config.me()).collect();
         let (peers, own) = (Mutex::new(PeerTable::new(config.committee())), Mutex::default());
         let exchange =

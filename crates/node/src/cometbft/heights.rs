@@ -3,7 +3,7 @@
 //! At its start CometBFT asks for the application's height (`Info`). It refuses to start if that
 //! height is above the last block that reached `Commit`, or below the blocks that it still keeps.
 
-use crate::peers::carrier::locked;
+use quorate_system::locked;
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read as _},

@@ -360,8 +360,8 @@ fn private_key_json(key: &SecretKey) -> Value {
 }
 
 fn validator_json(key: &SecretKey) -> Value {
-    let public_key = key.public();
-    json!({ "address": address(&public_key), "pub_key": public_key_json(&public_key), "priv_key": private_key_json(key) })
+    let (address, public) = (address(&key.public()), public_key_json(&key.public()));
+    json!({ "address": address, "pub_key": public, "priv_key": private_key_json(key) })
 }
 
 #[cfg(test)]
@@ -372,8 +372,8 @@ mod tests {
     /// The keys are loaded once: another test's child process may hold their lock for a moment.
     fn home(folder: &Path) -> (Home, Config, ReplicaKeys) {
         let plan = quorate_config::Plan::example(folder);
-        let made = quorate_config::init(&plan).unwrap();
-        let config = Config::load(&made.configs[1]).unwrap();
+        let created = quorate_config::init(&plan).unwrap();
+        let config = Config::load(&created.configs[1]).unwrap();
         let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();
         (Home::create(&config, &keys).unwrap(), config, keys)
     }

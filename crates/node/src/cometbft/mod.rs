@@ -49,12 +49,12 @@ mod transaction;
 mod wal;
 mod watchdog;
 
-pub use program::{INSTALL, MissingProgram, VARIABLE, find};
+pub use program::{MissingProgram, VARIABLE, find};
 
 use crate::{
     error::RunError,
-    inbox::{CometBftNotice, PeerMessage},
-    peers::carrier::{BodyCarrier, locked},
+    inbox::CometBftNotice,
+    peers::carrier::BodyCarrier,
     storage::{
         keys::{membership, verifier},
         log_writer::LogWriter,
@@ -75,6 +75,7 @@ use quorate_protocol::{
     orderer::{Backlog, ToOrderer},
 };
 use quorate_replica::bodies::LARGE_BYTES;
+use quorate_system::locked;
 use quorate_types::{Batch, StableCertificate};
 use rpc::Rpc;
 use server::{OutcomeLimits, ServerParts};
@@ -153,7 +154,7 @@ impl CometBft {
     pub(crate) fn start(
         config: &Config,
         keys: &ReplicaKeys,
-        carrier: Arc<BodyCarrier<PeerMessage>>,
+        carrier: Arc<BodyCarrier>,
         log: Arc<LogWriter>,
         notices: impl Fn(CometBftNotice) + Send + Sync + 'static,
     ) -> Result<(Self, Arc<CometBftStatus>), RunError> {
@@ -209,7 +210,7 @@ impl CometBft {
 
 /// The handles that the rest of the replica provides. [`ServerParts`] explains each.
 struct ReplicaHandles {
-    carrier: Arc<BodyCarrier<PeerMessage>>,
+    carrier: Arc<BodyCarrier>,
     notices: NoticeSink,
     passed: watch::Receiver<Option<u64>>,
     certified: watch::Receiver<u64>,

@@ -14,7 +14,7 @@ use thiserror::Error;
 pub const VARIABLE: &str = "QUORATE_COMETBFT";
 
 /// The command that installs the program.
-pub const INSTALL: &str = "go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27";
+const INSTALL: &str = "go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27";
 
 const NAME: &str = "cometbft";
 

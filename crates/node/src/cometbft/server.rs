@@ -17,7 +17,7 @@ use super::{
     pool::{Check, Pool},
     timeliness::Timeliness,
 };
-use crate::{inbox::CometBftNotice, peers::carrier::locked};
+use crate::inbox::CometBftNotice;
 use bytes::BytesMut;
 use prost::Message as _;
 use quorate_crypto::{Domain, Inbound, Verifier, verify_one};
@@ -25,7 +25,7 @@ use quorate_host::program::parent_of;
 use quorate_proof::SoundKey;
 use quorate_protocol::orderer::Backlog;
 use quorate_replica::outcome;
-use quorate_system::clock::wall_clock;
+use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Batch, Committee, Item, ReplicaId};
 use std::{
     convert::Infallible,
@@ -207,11 +207,8 @@ impl Server {
             Some(RequestKind::PrepareProposal(prepare)) => self.propose(prepare),
             Some(RequestKind::ProcessProposal(proposal)) => {
                 let accepts = self.accepts(&proposal).await;
-                ResponseKind::ProcessProposal(if accepts {
-                    Decision::ACCEPT
-                } else {
-                    Decision::REJECT
-                })
+                let decision = if accepts { Decision::ACCEPT } else { Decision::REJECT };
+                ResponseKind::ProcessProposal(decision)
             }
             Some(RequestKind::FinalizeBlock(block)) => {
                 *last_block = block.height.unsigned_abs();
@@ -314,9 +311,8 @@ impl Server {
             warn!(%error, code = "cometbft-folder", "no block is pruned");
             0
         });
-        Ok(ResponseKind::Commit(CommitResponse {
-            retain_height: retain_height.try_into().unwrap_or(0),
-        }))
+        let retain_height = retain_height.try_into().unwrap_or(0);
+        Ok(ResponseKind::Commit(CommitResponse { retain_height }))
     }
 
     /// Returns the height below which CometBFT may prune now, or 0.

@@ -150,8 +150,7 @@ impl Supervisor {
         self.parts.home.remove(RPC_SOCKET)?;
         let program = self.program.to_string_lossy().replace('\'', r"'\''");
         // Its heap is small compared with the blocks that pass through it, so `GOGC` makes it
-        // collect garbage less often. A stack trace would push a panic's message out of its last
-        // lines.
+        // collect garbage less often. A stack trace would hide a panic's message.
         let settings = "GOGC=${GOGC:-400} GOTRACEBACK=${GOTRACEBACK:-none} TMPDIR=tmp";
         let line = format!("{settings} exec '{program}' start --home .");
         let (reader, writer) = io::pipe()?;

@@ -38,13 +38,7 @@ pub(super) enum Transaction {
 impl Transaction {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         match self {
-            Self::Batch(batch) => {
-                let payload = batch.to_wire();
-                let mut bytes = Vec::with_capacity(payload.len() + 1);
-                bytes.push(BATCH);
-                bytes.extend(payload);
-                bytes
-            }
+            Self::Batch(batch) => [&[BATCH][..], &batch.to_wire()].concat(),
             Self::Time(time) => [&[TIME][..], &time.0.to_be_bytes()].concat(),
             Self::Offered(attempt, outline) => (OFFERED, *attempt, outline.clone()).to_wire(),
             Self::Vouched(outline) => (VOUCHED, outline.clone()).to_wire(),

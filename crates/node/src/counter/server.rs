@@ -8,6 +8,7 @@ use super::{
 use crate::error::RunError;
 use quorate_config::counter_lock_beside;
 use quorate_crypto::{Counter, Domain, Role, SecretKey, counter::Backend as _};
+use quorate_system::locked;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
     ffi::OsStr,
@@ -24,7 +25,7 @@ use std::{
     },
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     thread,
@@ -184,7 +185,7 @@ impl CounterServer {
     /// Executes a command. Returns `None` if the command is not allowed, or not yet.
     fn answer(&self, command: &CounterCommand) -> Option<CounterReply> {
         // Nothing that holds the lock can panic half-way through a change.
-        let mut chain = self.chain.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chain = locked(&self.chain);
         if let (CounterCommand::Open(origin), None) = (command, &*chain) {
             *chain = Chain::new(origin).ok();
         }

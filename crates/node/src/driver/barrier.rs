@@ -9,10 +9,11 @@
 
 use crate::{status::BarrierMetrics, storage::full_disk::retry_while_full};
 use quorate_ledger::{Disk, Wal, WalError};
+use quorate_system::locked;
 use quorate_types::Slot;
 use std::{
     mem,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Condvar, Mutex, PoisonError, atomic::Ordering::Relaxed},
     thread,
     time::Instant,
 };
@@ -95,12 +96,11 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
         if steps.is_empty() {
             return;
         }
-        let mut waiting = self.shared.lock();
+        let mut waiting = locked(&self.shared.waiting);
         while waiting.steps.len() >= WAITING_MAX && !waiting.closed {
             waiting = self.shared.has_room.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
-        // A busy worker checks the queue before it sleeps, and a nonempty queue has woken it
-        // already.
+        // A busy worker checks the queue before it sleeps, and earlier steps have woken it.
         let asleep = !waiting.busy && waiting.steps.is_empty();
         waiting.steps.append(steps);
         drop(waiting);
@@ -113,7 +113,7 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
 impl<A, O> Drop for Barrier<A, O> {
     /// Waits until all passed steps have run.
     fn drop(&mut self) {
-        self.shared.lock().closed = true;
+        locked(&self.shared.waiting).closed = true;
         self.shared.wake.notify_one();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -123,18 +123,13 @@ impl<A, O> Drop for Barrier<A, O> {
 
 impl<A> Shared<A> {
     fn is_idle(&self) -> bool {
-        let waiting = self.lock();
+        let waiting = locked(&self.waiting);
         waiting.steps.is_empty() && !waiting.busy
-    }
-
-    // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Queue<A>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for steps. Returns `false` once the queue is closed and empty.
     fn next(&self, steps: &mut Vec<Step<A>>) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         waiting.busy = false;
         while waiting.steps.is_empty() {
             if waiting.closed {
@@ -180,7 +175,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                     self.outlet.halt(error.code(), error.to_string());
                 }
                 // No later step may run.
-                let mut waiting = self.shared.lock();
+                let mut waiting = locked(&self.shared.waiting);
                 waiting.closed = true;
                 drop(waiting);
                 self.shared.has_room.notify_one();
@@ -221,8 +216,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                 match steps.remove(0) {
                     Step::Forget { below } => self.forget(below)?,
                     Step::Rejoined => {
-                        // The state with which the replica rejoined must be durable before it
-                        // votes.
+                        // The rejoined state must be durable before the replica votes again.
                         self.sync_log()?;
                         retry_while_full(&self.shared.metrics.stuck, || self.wal.rejoined())?;
                     }
@@ -255,8 +249,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     }
 }
 
-/// Releases the actions among the first `end` steps that no record holds back. Returns their
-/// number.
+/// Releases and counts the actions among the first `end` steps that no record holds back.
 fn release_unheld<A>(steps: &mut Vec<Step<A>>, end: usize, outlet: &impl Outlet<A>) -> usize {
     let holds = |step: &Step<A>| !matches!(step, Step::Release(_) | Step::Note { .. });
     let first = steps[..end].iter().position(holds).unwrap_or(end);

@@ -1,6 +1,6 @@
 //! Applies injected faults to the messages that a replica sends.
 
-use crate::{driver::thread::OutgoingFilter, peers::faults::Faults};
+use crate::{inbox::PeerMessage, peers::faults::Faults};
 use quorate_crypto::{Cosigner, Domain, VoteSigner};
 use quorate_gateway::Fault;
 use quorate_protocol::{
@@ -21,13 +21,9 @@ pub(crate) struct FaultFilter {
     pub(crate) faults: Arc<Faults>,
 }
 
-impl OutgoingFilter<Pbft<Batch>> for FaultFilter {
-    fn outgoing(
-        &self,
-        to: To,
-        message: Message<Pbft<Batch>>,
-        out: &mut Vec<(To, Message<Pbft<Batch>>)>,
-    ) {
+impl FaultFilter {
+    /// Appends the messages that are really sent instead of `message`.
+    pub(crate) fn outgoing(&self, to: To, message: PeerMessage, out: &mut Vec<(To, PeerMessage)>) {
         match (self.faults.fault(), message) {
             (Some(Fault::CorruptResponses), Message::Cosign(cosign)) => {
                 let wrong = Faults::cosign_wrongly(cosign, self.domain.origin(), &self.cosigner);
@@ -39,11 +35,9 @@ impl OutgoingFilter<Pbft<Batch>> for FaultFilter {
             (_, message) => out.push((to, message)),
         }
     }
-}
 
-impl FaultFilter {
     /// Sends the message to one half of the peers, and a conflicting one to the other half.
-    fn equivocate(&self, to: To, message: Pbft<Batch>, out: &mut Vec<(To, Message<Pbft<Batch>>)>) {
+    fn equivocate(&self, to: To, message: Pbft<Batch>, out: &mut Vec<(To, PeerMessage)>) {
         let Some(other) = self.conflicting(&message).filter(|_| to == To::All) else {
             out.push((to, Message::Engine(message)));
             return;

@@ -1,11 +1,12 @@
 //! Returns each reply to the request that waits for it.
 
 use quorate_replica::{Reply, Ticket};
+use quorate_system::locked;
 use quorate_types::Refusal;
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
@@ -31,34 +32,30 @@ impl Replies {
     pub(crate) fn register(&self) -> (Ticket, oneshot::Receiver<TimedReply>) {
         let ticket = Ticket(self.next.fetch_add(1, Relaxed));
         let (sender, receiver) = oneshot::channel();
-        self.lock().insert(ticket, sender);
+        locked(&self.waiting).insert(ticket, sender);
         (ticket, receiver)
     }
 
     /// Sends a reply to the holder of the ticket, if it still waits.
     pub(crate) fn answer(&self, ticket: Ticket, reply: Reply) {
-        if let Some(sender) = self.lock().remove(&ticket) {
+        if let Some(sender) = locked(&self.waiting).remove(&ticket) {
             let _ = sender.send(TimedReply { reply, at: Instant::now() });
         }
     }
 
     /// Cancels a ticket. Returns whether it was still waiting.
     pub(crate) fn cancel(&self, ticket: Ticket) -> bool {
-        self.lock().remove(&ticket).is_some()
+        locked(&self.waiting).remove(&ticket).is_some()
     }
 
     /// Refuses all waiting requests, and returns their tickets.
     pub(crate) fn refuse_all(&self, refusal: &Refusal) -> Vec<Ticket> {
-        let waiting = std::mem::take(&mut *self.lock());
+        let waiting = std::mem::take(&mut *locked(&self.waiting));
         let refused = waiting.into_iter().map(|(ticket, sender)| {
             let reply = Reply::Refused(refusal.clone());
             let _ = sender.send(TimedReply { reply, at: Instant::now() });
             ticket
         });
         refused.collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ticket, oneshot::Sender<TimedReply>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,22 +7,22 @@
 
 use crate::{
     driver::{
-        barrier::{Barrier, Outlet, Step},
-        outlet::Action,
+        barrier::{Barrier, Step},
+        fault_filter::FaultFilter,
+        outlet::{Action, Outlet},
     },
-    inbox::{CometBftNotice, Inbox, Notice, PeerInput, Round, Submit},
+    inbox::{CometBftNotice, Inbox, Notice, PeerInput, PeerMessage, Round, Submit},
     peers::carrier::BodyCarrier,
     status::NodeStatus,
 };
 use quorate_crypto::{Domain, Inbound, Verifier, verify_batch};
 use quorate_protocol::{
-    Protocol, To,
-    dqbft::LaneStatus,
+    Engine, Protocol, To,
     orderer::{Block, FromOrderer},
 };
-use quorate_replica::{Effect, Input, Message, Recovered, Replica, Reply, Submission, Timer};
+use quorate_replica::{Effect, Input, Recovered, Replica, Reply, Submission, Timer};
 use quorate_system::clock::wall_clock;
-use quorate_types::{Batch, Refusal, ReplicaId, Request, Time, Wire};
+use quorate_types::{Refusal, ReplicaId, Request, Time, Wire};
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -34,49 +34,33 @@ use tracing::warn;
 pub(crate) const MAY_TAKE_EFFECT: &str =
     "; the request waits and may still take effect: its Idempotency-Key gets the answer later";
 
-/// Filters the messages from the replica to its links, so that faults can be injected.
-pub(crate) trait OutgoingFilter<M>: Send {
-    /// Appends the messages that are really sent instead of `message`.
-    fn outgoing(&self, to: To, message: Message<M>, out: &mut Vec<(To, Message<M>)>);
-}
-
 /// The components that a [`Driver`] connects.
-pub(crate) struct DriverParts<P: Protocol<Command = Batch>, O, E> {
+pub(crate) struct DriverParts {
     pub(crate) me: ReplicaId,
-    pub(crate) replica: Replica<P>,
-    pub(crate) inbox: Arc<Inbox<Message<P::Message>>>,
-    pub(crate) carrier: Arc<BodyCarrier<Message<P::Message>>>,
-    pub(crate) barrier: Barrier<Action, O>,
+    pub(crate) replica: Replica<Engine>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) carrier: Arc<BodyCarrier>,
+    pub(crate) barrier: Barrier<Action, Outlet>,
     pub(crate) verifier: Verifier,
     pub(crate) domain: Domain,
     pub(crate) status: Arc<NodeStatus>,
-    pub(crate) filter: E,
-    /// Returns the status of the engine's lanes.
-    pub(crate) lanes: fn(&P) -> Vec<LaneStatus>,
-    /// Returns the replicas whose trusted counters have new keys that do not count yet.
-    pub(crate) restarted_counters: fn(&P) -> Vec<ReplicaId>,
+    pub(crate) filter: FaultFilter,
 }
 
 /// Feeds inputs to the replica, and turns its effects into steps for the barrier.
-pub(crate) struct Driver<P: Protocol<Command = Batch>, O, E> {
-    parts: DriverParts<P, O, E>,
+pub(crate) struct Driver {
+    parts: DriverParts,
     started: Instant,
-    timers: BTreeMap<Timer<P::Timer>, Time>,
-    effects: Vec<Effect<P>>,
+    timers: BTreeMap<Timer<<Engine as Protocol>::Timer>, Time>,
+    effects: Vec<Effect<Engine>>,
     steps: Vec<Step<Action>>,
     /// Actions that must follow all other effects of an input.
     deferred: Vec<Action>,
-    outgoing: Vec<(To, Message<P::Message>)>,
+    outgoing: Vec<(To, PeerMessage)>,
 }
 
-impl<P, O, E> Driver<P, O, E>
-where
-    P: Protocol<Command = Batch>,
-    P::Message: Send + 'static,
-    O: Outlet<Action>,
-    E: OutgoingFilter<P::Message>,
-{
-    pub(crate) fn new(parts: DriverParts<P, O, E>) -> Self {
+impl Driver {
+    pub(crate) fn new(parts: DriverParts) -> Self {
         Self {
             parts,
             started: Instant::now(),
@@ -89,13 +73,13 @@ where
     }
 
     /// Starts the replica from its recovered state, and runs it until [`Notice::Stop`].
-    pub(crate) fn run(mut self, recovered: Recovered<P::Record>) {
+    pub(crate) fn run(mut self, recovered: Recovered<<Engine as Protocol>::Record>) {
         self.feed(Input::Start(Box::new(recovered)));
         let mut round = Round::default();
         loop {
-            let DriverParts { replica, status, lanes, restarted_counters, .. } = &self.parts;
-            status.update(replica.status(), lanes(replica.engine()));
-            status.reachability.counters_restarted(restarted_counters(replica.engine()));
+            let DriverParts { replica, status, .. } = &self.parts;
+            status.update(replica.status(), replica.engine().lanes());
+            status.reachability.counters_restarted(replica.engine().restarted_counters());
             let deadline = self.timers.values().min().map(|due| self.instant(*due));
             self.parts.inbox.take(deadline, &mut round);
             self.fire_timers();
@@ -139,7 +123,7 @@ where
         }
     }
 
-    fn deliver(&mut self, arrived: impl Iterator<Item = PeerInput<Message<P::Message>>>) {
+    fn deliver(&mut self, arrived: impl Iterator<Item = PeerInput<PeerMessage>>) {
         let mut shares = Vec::new();
         let mut inbound = Vec::new();
         for PeerInput { from, message, permit: share } in arrived {
@@ -238,7 +222,7 @@ where
     }
 
     /// Gives the replica one input, and passes its effects to the barrier.
-    fn feed(&mut self, input: Input<P>) {
+    fn feed(&mut self, input: Input<Engine>) {
         let (now, clock) = (self.now(), wall_clock());
         self.parts.replica.handle(now, clock, input, &mut self.effects);
         let mut effects = std::mem::take(&mut self.effects);
@@ -250,7 +234,7 @@ where
         self.parts.barrier.pass(&mut self.steps);
     }
 
-    fn carry_out(&mut self, now: Time, effect: Effect<P>) {
+    fn carry_out(&mut self, now: Time, effect: Effect<Engine>) {
         let status = &self.parts.status;
         let action = match effect {
             Effect::Persist { slot, record } => {
@@ -290,7 +274,9 @@ where
             Effect::View { view, primary } => return status.record_view(view, primary),
             Effect::Accuse(accusation) => return status.record_accusation(&accusation),
             Effect::Ready(ready) => return status.set_works(ready),
-            Effect::Heard { slot, replica, heard } => return status.heard(slot, replica, heard),
+            Effect::Heard { slot, replica, heard } => {
+                return status.record_response(slot, replica, heard);
+            }
             Effect::Append { from, items } => {
                 status.executed(from, items.len() as u64, self.instant(now));
                 Action::Append { from, items }

@@ -1,7 +1,9 @@
 //! Ends the process after a fault that cannot be masked (rule `stop-and-explain`).
 
+use super::RunError;
+use quorate_system::locked;
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::sync::Notify;
@@ -10,20 +12,13 @@ use tracing::error;
 /// How long an orderly shutdown may take before the process is forced to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the process has to end.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Reason {
-    pub(crate) code: &'static str,
-    pub(crate) message: String,
-}
-
 /// Lets any thread end the process. The first reason is kept.
 #[derive(Clone, Default)]
 pub(crate) struct Fatal(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    reason: Mutex<Option<Reason>>,
+    reason: Mutex<Option<RunError>>,
     halted: Notify,
 }
 
@@ -34,22 +29,17 @@ impl Fatal {
     /// continue until the process has ended.
     pub(crate) fn halt(&self, code: &'static str, message: String) {
         error!(code, message, "the replica halts");
-        let mut reason = self.0.reason.lock().unwrap_or_else(PoisonError::into_inner);
-        if reason.is_some() {
-            return;
-        }
-        *reason = Some(Reason { code, message });
-        drop(reason);
+        locked(&self.0.reason).get_or_insert(RunError { code, message });
         self.0.halted.notify_one();
     }
 
     /// Returns the reason for the halt, if there was one.
-    pub(crate) fn reason(&self) -> Option<Reason> {
-        self.0.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn reason(&self) -> Option<RunError> {
+        locked(&self.0.reason).clone()
     }
 
     /// Waits for a halt, and returns its reason.
-    pub(crate) async fn halted(&self) -> Reason {
+    pub(crate) async fn halted(&self) -> RunError {
         loop {
             if let Some(reason) = self.reason() {
                 return reason;

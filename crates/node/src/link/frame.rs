@@ -1,5 +1,4 @@
-//! Link framing: a four-byte big-endian length, then that many bytes. An empty frame is a
-//! heartbeat.
+//! A frame is a four-byte big-endian length and that many bytes. An empty one is a heartbeat.
 
 use bytes::Bytes;
 use quorate_config::FRAME_BYTES_MAX;

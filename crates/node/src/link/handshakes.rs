@@ -4,10 +4,11 @@
 //! unknown peer can occupy. Above them the oldest handshake is evicted, preferably one of the same
 //! address. A member needs only milliseconds, so it gets through while others hold theirs open.
 
+use quorate_system::locked;
 use std::{
     collections::VecDeque,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tokio::sync::oneshot;
 
@@ -47,7 +48,7 @@ impl Handshakes {
     pub(super) fn begin(self: &Arc<Self>, from: IpAddr) -> Permit {
         let address = network_of(from);
         let (held, evicted) = oneshot::channel();
-        let mut pending = self.lock();
+        let mut pending = locked(&self.0);
         let number = pending.next;
         pending.next += 1;
         let same = |handshakes: &Handshake| handshakes.address == address;
@@ -65,11 +66,6 @@ impl Handshakes {
         drop(pending);
         Permit { all: Arc::clone(self), number, evicted }
     }
-
-    // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Permit {
@@ -81,7 +77,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.all.lock().handshakes.retain(|handshakes| handshakes.number != self.number);
+        locked(&self.all.0).handshakes.retain(|handshakes| handshakes.number != self.number);
     }
 }
 
@@ -124,7 +120,7 @@ mod tests {
         let lost: Vec<_> = many.iter_mut().map(is_evicted).collect();
         assert!(lost[..3].iter().all(|lost| *lost) && !lost[3..].contains(&true));
         drop(many);
-        assert!(all.lock().handshakes.is_empty(), "finished handshakes are removed");
+        assert!(locked(&all.0).handshakes.is_empty(), "finished handshakes are removed");
     }
 
     #[test]

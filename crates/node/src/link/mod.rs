@@ -29,12 +29,13 @@ use queue::SendQueue;
 use quorate_config::FRAME_BYTES_MAX;
 use quorate_gateway::codes::KEY_FORM;
 use quorate_proof::idempotency::has_bare_key;
+use quorate_system::locked;
 use quorate_types::{PublicKey, Refusal, ReplicaId, Request};
 use std::{
     io,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -44,7 +45,6 @@ use tls::{Acceptor, Connector, Identity, code_of};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, split},
     net::{TcpListener, TcpStream},
-    runtime::Handle,
     task::AbortHandle,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
@@ -113,7 +113,7 @@ struct DialState {
 
 impl DialState {
     fn set_mismatch(&self, reason: Option<String>) {
-        *self.mismatch.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *locked(&self.mismatch) = reason;
     }
 }
 
@@ -137,7 +137,6 @@ impl Links {
     /// # Errors
     /// If no TLS configuration can be built from the identity.
     pub(crate) fn start(
-        runtime: &Handle,
         listener: TcpListener,
         identity: &Identity,
         peers: &[Peer],
@@ -156,7 +155,7 @@ impl Links {
                 state.clone(),
                 receive.clone(),
             );
-            runtime.spawn(dialling);
+            tokio::spawn(dialling);
             outgoing[peer.id.position()] = Some(Outgoing { queue, state });
         }
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
@@ -166,7 +165,7 @@ impl Links {
             current: Mutex::new((0..size).map(|_| None).collect()),
             refusals: Mutex::default(),
         };
-        runtime.spawn(keep_accepting(listener, Arc::new(incoming)));
+        tokio::spawn(keep_accepting(listener, Arc::new(incoming)));
         Ok(Self { peers: outgoing.into() })
     }
 
@@ -366,7 +365,7 @@ async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl 
         tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
             let handshake = tokio::select! {
-                handshake = timeout(HANDSHAKE_TIMEOUT, incoming.acceptor.accept(stream)) => handshake,
+                result = timeout(HANDSHAKE_TIMEOUT, incoming.acceptor.accept(stream)) => result,
                 () = permit.evicted() => {
                     let reason = "newer handshakes evicted this one";
                     incoming.refuse(address, UNKNOWN_PEER, reason);
@@ -396,7 +395,7 @@ impl<R: Receive> IncomingLinks<R> {
                 warn!(peer = %from, %error, code = "link-broken", "a link was closed");
             }
         });
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = locked(&self.current);
         let Some(newest) = current.get_mut(from.position()) else { return };
         let mut takeovers = Takeovers::default();
         if let Some(previous) = newest.take() {
@@ -413,7 +412,7 @@ impl<R: Receive> IncomingLinks<R> {
 
     /// Logs a refused link. The rate is limited, so that unknown peers cannot fill the log.
     fn refuse(&self, address: SocketAddr, code: &str, reason: impl std::fmt::Display) {
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = locked(&self.refusals);
         if refusals.logged_at.is_some_and(|logged_at| logged_at.elapsed() < REFUSAL_LOG_INTERVAL) {
             refusals.untold += 1;
             debug!(%address, %reason, code, "a link was refused");

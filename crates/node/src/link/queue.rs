@@ -1,10 +1,8 @@
 //! The bounded queue of frames for one peer.
 
 use bytes::Bytes;
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use quorate_system::locked;
+use std::{collections::VecDeque, sync::Mutex};
 use tokio::sync::Notify;
 
 /// The most bytes that wait for one peer: a pipeline of the longest batches. The queues share the
@@ -40,7 +38,7 @@ impl SendQueue {
 
     /// Adds a frame, and drops the oldest ones that no longer fit.
     pub(crate) fn push(&self, frame: Bytes) {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         if !waiting.up {
             waiting.dropped += 1;
             return;
@@ -58,7 +56,7 @@ impl SendQueue {
 
     /// Records whether the peer is reachable. It counts as reachable until the first call.
     pub(crate) fn set_up(&self, up: bool) {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         waiting.up = up;
         if !up {
             waiting.dropped += waiting.frames.len() as u64;
@@ -69,7 +67,7 @@ impl SendQueue {
 
     /// Takes frames, oldest first, until they total at least `bytes_max` or none is left.
     pub(crate) fn take(&self, bytes_max: usize, out: &mut Vec<Bytes>) {
-        let mut waiting = self.lock();
+        let mut waiting = locked(&self.waiting);
         let mut bytes = 0_usize;
         while let Some(frame) = waiting.frames.pop_front() {
             bytes += frame.len();
@@ -88,17 +86,12 @@ impl SendQueue {
 
     /// Returns how many frames were dropped so far.
     pub(crate) fn dropped(&self) -> u64 {
-        self.lock().dropped
+        locked(&self.waiting).dropped
     }
 
     /// Returns how many bytes wait.
     pub(crate) fn bytes(&self) -> usize {
-        self.lock().bytes
-    }
-
-    // Nothing that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.waiting).bytes
     }
 }
 

@@ -56,7 +56,7 @@ fn node(listener: TcpListener, chain: Chain, key: &SecretKey, peers: &[Peer]) ->
     let (sender, received) = channel(1024);
     let identity = Identity::new(chain, &POLICY, SharedSettings::default(), key).unwrap();
     let receive = Arc::new(Collect(sender));
-    let links = Links::start(&Handle::current(), listener, &identity, peers, receive).unwrap();
+    let links = Links::start(listener, &identity, peers, receive).unwrap();
     Node { links, received }
 }
 
@@ -121,7 +121,7 @@ async fn carries(dialler: (Chain, &SecretKey), pinned: &SecretKey, listening: Ch
 }
 
 #[tokio::test]
-async fn only_members_of_the_same_chain_are_heard() {
+async fn only_members_of_the_same_chain_can_link() {
     assert!(carries((ours(), &key(0)), &key(1), ours()).await, "the control");
     assert!(!carries((ours(), &key(9)), &key(1), ours()).await, "a key of no member dialled");
     assert!(!carries((ours(), &key(0)), &key(9), ours()).await, "another key was pinned");
@@ -191,7 +191,7 @@ async fn members_with_another_setting_are_refused_by_its_name_and_released_ones_
 }
 
 #[tokio::test]
-async fn a_member_is_heard_under_its_own_number_only() {
+async fn a_members_key_determines_its_id() {
     // Replica 2 dials. Only its key determines its id.
     let (b, at_b) = listener().await;
     let nowhere = "127.0.0.1:9";
@@ -278,7 +278,7 @@ async fn a_second_link_of_a_member_replaces_the_first() {
 }
 
 #[tokio::test]
-async fn strangers_who_hold_handshakes_open_do_not_keep_a_member_out() {
+async fn unknown_peers_that_hold_handshakes_open_do_not_keep_a_member_out() {
     let (b, at_b) = listener().await;
     let mut b = node(b, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
     let mut held = Vec::new();
@@ -319,7 +319,7 @@ async fn a_key_without_quotes_is_refused_while_a_peer_runs_an_earlier_release() 
         let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
         let (sender, mut received) = channel(1);
         let (peers, receive) = ([peer(0, &at_a, &key(0))], Arc::new(Collect(sender)));
-        Links::start(&Handle::current(), b, &identity, &peers, receive).unwrap();
+        Links::start(b, &identity, &peers, receive).unwrap();
         a.links.send(ReplicaId(1), Bytes::from_static(b"x"));
         received.recv().await.unwrap();
         assert_eq!(a.links.check_understood(&request("a")).err().map(|it| it.code), code);

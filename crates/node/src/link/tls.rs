@@ -9,8 +9,7 @@
 //!    requests whose `Idempotency-Key` has no quotes.
 //!
 //! 2. With `/settings`, both sides first compare their settings (`settings`), including the
-//!    policy's digest. A refusal names the setting that differs. Releases up to `febc878` lack this
-//!    name.
+//!    policy's digest. A refusal names the setting that differs. Releases up to `febc878` lack it.
 //!
 //! 3. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
 //!    Members with different policies share no log, and would sign different states.

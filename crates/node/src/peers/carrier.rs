@@ -1,16 +1,17 @@
 //! Drives [`quorate_replica::bodies`], which sends large bodies separately from their messages.
 
-use crate::inbox::Inbox;
+use crate::inbox::{Inbox, PeerMessage};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use quorate_replica::bodies::{
     self, BODY_BYTES_MAX, Bodies, Body, Effect, Encoded, Input, LARGE_BYTES, MESSAGE_BYTES_MAX,
     Message, Name, Whole,
 };
+use quorate_system::locked;
 use quorate_types::{Committee, ReplicaId, Tally, Time, Wire};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::{
@@ -69,7 +70,7 @@ pub(crate) struct CarrierParts<M> {
 }
 
 /// Encodes messages without their large bodies, and transfers those bodies separately.
-pub(crate) struct BodyCarrier<M> {
+pub(crate) struct BodyCarrier<M = PeerMessage> {
     parts: CarrierParts<M>,
     runtime: Handle,
     started: Instant,
@@ -289,8 +290,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
             return None;
         };
         if (self.parts.is_forward)(&message) {
-            // A Byzantine gateway may have offered the body to no other peer, to stall the
-            // ordering.
+            // A Byzantine gateway may have offered the body to no other peer, to stall ordering.
             for body in bodies.iter().filter(|body| is_offered(body.bytes())) {
                 timeout(FORWARD_TIMEOUT, self.spread(body, from)).await.ok()?;
             }
@@ -310,11 +310,6 @@ fn frame(message: &Message) -> Bytes {
     // Appending to a Vec cannot fail; see `Wire::to_wire`.
     let _ = borsh::to_writer(&mut frame, message);
     frame.into()
-}
-
-// Nothing that holds a lock can panic half-way through a change.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

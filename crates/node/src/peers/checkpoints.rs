@@ -18,12 +18,13 @@ use quorate_host::{
     program::{states::State, versions::Versions},
 };
 use quorate_ledger::{FileDisk, LogReader};
+use quorate_system::locked;
 use quorate_types::{Index, ReplicaId, Wire};
 use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -54,7 +55,7 @@ const WAITING_MAX: usize = 16;
 const TIMEOUT_PERIODS: u32 = 3;
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-enum CheckpointMessage {
+enum StateMessage {
     /// The states that the sender holds.
     Holds(Vec<State>),
     /// A request for a part of a state.
@@ -69,10 +70,10 @@ pub(crate) struct Checkpoints {
     /// How many replicas include a correct one.
     one_correct: usize,
     /// The number of entries between two checkpoints.
-    interval_entries: u64,
+    spacing: u64,
     vouched: AtomicU64,
-    messages: Sender<(ReplicaId, CheckpointMessage)>,
-    waiting: Mutex<Option<Receiver<(ReplicaId, CheckpointMessage)>>>,
+    messages: Sender<(ReplicaId, StateMessage)>,
+    waiting: Mutex<Option<Receiver<(ReplicaId, StateMessage)>>>,
 }
 
 /// A state that is being fetched.
@@ -90,21 +91,17 @@ impl Checkpoints {
     /// Returns `None` unless the replica runs a program with checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(Reset::Program(plan)) = &config.instance()?.reset else { return None };
-        let interval_entries = plan.checkpoint_entries?;
-        Some(Self::new(
-            Versions::beside(&plan.home),
-            config.committee().one_correct(),
-            interval_entries,
-        ))
+        let spacing = plan.checkpoint_entries?;
+        Some(Self::new(Versions::beside(&plan.home), config.committee().one_correct(), spacing))
     }
 
-    fn new(versions: Versions, one_correct: usize, interval_entries: u64) -> Arc<Self> {
+    fn new(versions: Versions, one_correct: usize, spacing: u64) -> Arc<Self> {
         let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
         Arc::new(Self {
             versions,
             one_correct,
-            interval_entries,
+            spacing,
             vouched: AtomicU64::new(0),
             messages,
             waiting,
@@ -118,13 +115,13 @@ impl Checkpoints {
 
     /// Whether replicas should have agreed on a checkpoint within this many entries.
     pub(crate) fn is_overdue(&self, entries: u64) -> bool {
-        entries > self.interval_entries.saturating_mul(3)
+        entries > self.spacing.saturating_mul(3)
     }
 
     /// Handles a frame about checkpoints. Returns `false` for any other frame.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
         let Some(bytes) = frame.strip_prefix(PREFIX) else { return false };
-        match CheckpointMessage::from_wire(bytes, frame.len()) {
+        match StateMessage::from_wire(bytes, frame.len()) {
             // The sender repeats a message that is dropped.
             Ok(message) => _ = self.messages.try_send((from, message)),
             Err(error) => warn!(%from, %error, code = "state-malformed", "a frame is malformed"),
@@ -139,7 +136,7 @@ impl Checkpoints {
         log: LogReader<FileDisk>,
         status: Arc<NodeStatus>,
     ) {
-        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let waiting = locked(&self.waiting).take();
         let Some(mut waiting) = waiting else { return };
         let mut sync = CheckpointSync::new(self);
         let mut period = interval(PERIOD);
@@ -161,7 +158,7 @@ impl Checkpoints {
     }
 }
 
-fn frame(message: &CheckpointMessage) -> Bytes {
+fn frame(message: &StateMessage) -> Bytes {
     [PREFIX, &message.to_wire()].concat().into()
 }
 
@@ -174,7 +171,7 @@ struct CheckpointSync {
     last_source: Option<ReplicaId>,
 }
 
-type Outgoing = Vec<(ReplicaId, CheckpointMessage)>;
+type Outgoing = Vec<(ReplicaId, StateMessage)>;
 
 impl CheckpointSync {
     fn new(checkpoints: Arc<Checkpoints>) -> Self {
@@ -202,7 +199,7 @@ impl CheckpointSync {
             outgoing.extend(self.request_part(&up, Index(pruned)));
         }
         let named: Vec<_> = own.into_iter().rev().take(ANNOUNCED_MAX).collect();
-        outgoing.extend(up.into_iter().map(|peer| (peer, CheckpointMessage::Holds(named.clone()))));
+        outgoing.extend(up.into_iter().map(|peer| (peer, StateMessage::Holds(named.clone()))));
         outgoing
     }
 
@@ -217,7 +214,7 @@ impl CheckpointSync {
         &mut self,
         up: &[ReplicaId],
         pruned: Index,
-    ) -> Option<(ReplicaId, CheckpointMessage)> {
+    ) -> Option<(ReplicaId, StateMessage)> {
         if let Some(fetch) = &mut self.fetch {
             fetch.silent_periods += 1;
             if fetch.silent_periods < TIMEOUT_PERIODS && up.contains(&fetch.source) {
@@ -240,24 +237,23 @@ impl CheckpointSync {
         }
         (self.fetch, self.last_source) =
             (Some(Fetch { state, source, received, silent_periods: 0 }), Some(source));
-        Some((source, CheckpointMessage::Ask { state, from: received }))
+        Some((source, StateMessage::Ask { state, from: received }))
     }
 
-    async fn handle(&mut self, from: ReplicaId, message: CheckpointMessage) -> Outgoing {
+    async fn handle(&mut self, from: ReplicaId, message: StateMessage) -> Outgoing {
         match message {
-            CheckpointMessage::Holds(mut states) => {
+            StateMessage::Holds(mut states) => {
                 states.truncate(ANNOUNCED_MAX);
                 self.announced.insert(from, states);
                 Vec::new()
             }
-            CheckpointMessage::Ask { state, from: at } => {
+            StateMessage::Ask { state, from: at } => {
                 let part = move |versions: &Versions| versions.part(&state, at, PART_BYTES);
                 let part = self.in_background(part).await;
-                let part =
-                    part.map(|bytes| (from, CheckpointMessage::Part { state, from: at, bytes }));
+                let part = part.map(|bytes| (from, StateMessage::Part { state, from: at, bytes }));
                 part.into_iter().collect()
             }
-            CheckpointMessage::Part { state, from: at, bytes } => {
+            StateMessage::Part { state, from: at, bytes } => {
                 let is_next = |it: &&mut Fetch| {
                     it.source == from && it.state == state && it.received == at && !bytes.is_empty()
                 };
@@ -271,7 +267,7 @@ impl CheckpointSync {
                     return Vec::new();
                 }
                 if received < state.bytes {
-                    return vec![(from, CheckpointMessage::Ask { state, from: received })];
+                    return vec![(from, StateMessage::Ask { state, from: received })];
                 }
                 self.fetch = None;
                 let adopt =
@@ -335,7 +331,7 @@ mod tests {
         }
 
         /// Ticks every replica and delivers all messages. `forge` may change each message.
-        async fn run_round(&mut self, pruned: &[u64], forge: impl Fn(u16, &mut CheckpointMessage)) {
+        async fn run_round(&mut self, pruned: &[u64], forge: impl Fn(u16, &mut StateMessage)) {
             let all: Vec<_> = (0..).map(ReplicaId).take(self.replicas.len()).collect();
             let mut outgoing = Vec::new();
             for (i, sync) in self.replicas.iter_mut().enumerate() {
@@ -369,8 +365,8 @@ mod tests {
     async fn a_replica_without_its_disk_fetches_a_checkpoint_despite_a_byzantine_peer() {
         let mut cluster = Cluster::new(&["tea", "tea", "tea"], 4);
         let pruned = [9, 9, 9, 9];
-        let forge = |from: u16, message: &mut CheckpointMessage| match message {
-            CheckpointMessage::Part { bytes, .. } if from == 0 => bytes[30] ^= 1,
+        let forge = |from: u16, message: &mut StateMessage| match message {
+            StateMessage::Part { bytes, .. } if from == 0 => bytes[30] ^= 1,
             _ => {}
         };
         for _ in 0..3 {
@@ -390,9 +386,7 @@ mod tests {
         assert!(!checkpoints.receive(ReplicaId(1), b"quorate-share/1 ?"));
         assert!(checkpoints.receive(ReplicaId(1), b"quorate-state/1 ?"));
         let state = State { next: Index(9), digest: sha256(b""), bytes: 7 };
-        for message in
-            [CheckpointMessage::Holds(vec![state]), CheckpointMessage::Ask { state, from: 3 }]
-        {
+        for message in [StateMessage::Holds(vec![state]), StateMessage::Ask { state, from: 3 }] {
             assert!(checkpoints.receive(ReplicaId(1), &frame(&message)));
         }
     }

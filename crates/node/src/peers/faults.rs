@@ -9,11 +9,12 @@ use quorate_crypto::Cosigner;
 use quorate_gateway::Fault;
 use quorate_proof::{cosignature_message, head_text};
 use quorate_replica::message::Cosign;
+use quorate_system::locked;
 use quorate_types::{Proven, ReplicaId};
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{
             AtomicBool,
             Ordering::{Acquire, Release},
@@ -51,10 +52,10 @@ struct Delayed {
 }
 
 impl Faults {
-    /// Starts without a fault. A task on `runtime` sends the delayed frames.
-    pub(crate) fn new(runtime: &tokio::runtime::Handle, links: Links) -> Self {
+    /// Starts without a fault. A task sends the delayed frames.
+    pub(crate) fn new(links: Links) -> Self {
         let (delayed, mut receiver) = mpsc::channel::<Delayed>(DELAYED_MAX);
-        runtime.spawn(async move {
+        tokio::spawn(async move {
             while let Some(Delayed { due, to, bytes }) = receiver.recv().await {
                 tokio::time::sleep_until(due.into()).await;
                 links.send(to, bytes);
@@ -63,15 +64,14 @@ impl Faults {
         Self { active: AtomicBool::new(false), state: Mutex::default(), delayed }
     }
 
-    /// Sets or clears the fault. A replica that replays serves the response `old`, or else its next
-    /// response.
+    /// Sets or clears the fault. `Replay` serves the response `old`, or else the next response.
     pub(crate) fn set(&self, fault: Option<Fault>, old: Option<Proven>) {
-        *self.lock() = State { fault, served: old, ..State::default() };
+        *locked(&self.state) = State { fault, served: old, ..State::default() };
         self.active.store(fault.is_some(), Release);
     }
 
     pub(crate) fn fault(&self) -> Option<Fault> {
-        self.active.load(Acquire).then(|| self.lock().fault).flatten()
+        self.active.load(Acquire).then(|| locked(&self.state).fault).flatten()
     }
 
     /// Sends a frame, or drops, delays or adds an old one as the fault requires.
@@ -80,7 +80,7 @@ impl Faults {
             links.send(to, bytes);
             return;
         }
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         match state.fault {
             Some(Fault::Mute) => {}
             Some(Fault::Delay { ms }) => {
@@ -118,16 +118,12 @@ impl Faults {
 
     /// Corrupts a response, or replaces it with an old one, as the fault requires.
     pub(crate) fn serve(&self, proven: Proven) -> Proven {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         match state.fault {
             Some(Fault::CorruptResponses) => corrupt(proven),
             Some(Fault::Replay) => state.served.get_or_insert(proven).clone(),
             _ => proven,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

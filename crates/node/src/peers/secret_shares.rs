@@ -5,14 +5,15 @@
 //! checks them against their hashes, and stores the resulting secret with its keys. If `quorate
 //! init` creates all replicas in one folder, it writes the secret itself.
 
-use crate::link::Links;
+use crate::{link::Links, peers::carrier::Sender};
 use bytes::Bytes;
 use quorate_config::{Config, secrets::save_common_secret};
 use quorate_crypto::{CommonSecret, KeyError, Share};
+use quorate_system::locked;
 use quorate_types::{Digest, ReplicaId};
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -27,8 +28,6 @@ const REPLY: u8 = b'!';
 
 /// How often missing shares are requested.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-type Sender = Box<dyn Fn(ReplicaId, Bytes) + Send + Sync>;
 
 /// A replica's own share, and the shares that it has received.
 pub(crate) struct SecretShares {
@@ -107,13 +106,13 @@ impl SecretShares {
 
     /// Returns the replicas whose shares are missing.
     fn missing(&self) -> Vec<ReplicaId> {
-        let collected = self.collected.lock().unwrap_or_else(PoisonError::into_inner);
+        let collected = locked(&self.collected);
         let all = (0..).map(ReplicaId).zip(collected.iter().flatten());
         all.filter(|(_, share)| share.is_none()).map(|(replica, _)| replica).collect()
     }
 
     fn add(&self, from: ReplicaId, share: Share) {
-        let mut collected = self.collected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut collected = locked(&self.collected);
         let Some(shares) = &mut *collected else { return };
         if let Some(entry) = shares.get_mut(from.position()) {
             *entry = Some(share);

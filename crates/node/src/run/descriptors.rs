@@ -1,8 +1,7 @@
 //! Raises the limit on file descriptors, and divides them between the replica and its clients.
 //!
 //! Clients that hold connections open must not use up the descriptors that a replica needs for its
-//! peers and its disk. So it reserves some, and its listeners refuse connections (503) above the
-//! rest.
+//! peers and its disk. So it reserves some, and refuses connections (503) beyond the rest.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;

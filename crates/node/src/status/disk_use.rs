@@ -1,10 +1,11 @@
 //! Measures the size of a replica's data folder, and the free space on its disk.
 
+use quorate_system::locked;
 use std::{
     fs,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -37,7 +38,7 @@ impl DiskUse {
 
     /// Returns a recent measurement. Unreadable files count as empty.
     pub(crate) fn bytes(&self) -> DiskBytes {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = locked(&self.cached);
         if let Some((at, bytes)) = *cached
             && at.elapsed() < CACHE_TIME
         {

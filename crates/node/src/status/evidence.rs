@@ -10,14 +10,17 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::Divergent;
 use quorate_protocol::Accusation;
-use quorate_system::files::{make_folder, write};
+use quorate_system::{
+    files::{make_folder, write},
+    locked,
+};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 use tracing::warn;
 
@@ -122,7 +125,7 @@ impl Evidence {
             1 => format!("{stem}.json"),
             nth => format!("{stem}.{nth}.json"),
         };
-        let mut items = self.lock();
+        let mut items = locked(&self.items);
         let before = (1..).take_while(|nth| items.contains_key(&file_name(*nth))).count();
         let is_unacknowledged = |nth: usize| !self.is_acknowledged(&file_name(nth));
         if items.len() >= FILES_MAX || (before > 0 && is_unacknowledged(before)) {
@@ -147,7 +150,7 @@ impl Evidence {
 
     /// Returns the unacknowledged evidence and the acknowledged evidence.
     pub(crate) fn all(&self) -> (Vec<Divergent>, Vec<Divergent>) {
-        let items = self.lock();
+        let items = locked(&self.items);
         let (acknowledged, unacknowledged): (Vec<_>, Vec<_>) =
             items.iter().partition(|(name, _)| self.is_acknowledged(name));
         let divergent = |items: Vec<(&String, &Item)>| {
@@ -157,7 +160,7 @@ impl Evidence {
     }
 
     pub(crate) fn counts(&self) -> EvidenceCounts {
-        let items = self.lock();
+        let items = locked(&self.items);
         let convicted: BTreeSet<u16> = items.values().map(|items| items.divergent.id).collect();
         EvidenceCounts {
             convicted: convicted.len(),
@@ -174,10 +177,6 @@ impl Evidence {
     fn write(&self, name: &str, divergent: &Divergent) -> io::Result<()> {
         make_folder(&self.folder)?;
         write(&self.folder.join(name), serde_json::to_vec_pretty(divergent)?)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Item>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

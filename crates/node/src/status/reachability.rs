@@ -68,8 +68,7 @@ impl Reachability {
         });
     }
 
-    /// Schedules an outage if the reachable replicas cannot order anything, and clears it
-    /// otherwise.
+    /// Schedules an outage if the reachable replicas cannot order anything, or clears it.
     fn update_outage(&self, links: &mut LinksUp) {
         let reached = links.up.len() + 1;
         let voters = reached - self.without_vote(links).len();

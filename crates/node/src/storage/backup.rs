@@ -304,9 +304,8 @@ pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Ba
 pub fn check_empty(folder: &Path) -> Result<(), BackupError> {
     let unreadable = |error| DiskError::from_io("read", &folder.display().to_string(), error);
     let entries = match fs::read_dir(folder) {
-        Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(unreadable(error).into()),
+        entries => entries.map_err(unreadable)?,
     };
     for entry in entries {
         let entry = entry.map_err(unreadable)?;

@@ -18,11 +18,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) trait DiskFailure {
     /// Returns the disk's error, if that is the only cause.
     fn disk_error(&self) -> Option<&DiskError>;
-
-    /// Returns the disk's error, if the operation may be retried.
-    fn transient(&self) -> Option<&DiskError> {
-        self.disk_error().filter(|error| error.is_passing())
-    }
 }
 
 impl DiskFailure for WalError {
@@ -44,7 +39,8 @@ pub(crate) fn retry_while_full<E: DiskFailure>(
 ) -> Result<(), E> {
     loop {
         let result = write();
-        let Some(full) = result.as_ref().err().and_then(DiskFailure::transient) else {
+        let error = result.as_ref().err().and_then(DiskFailure::disk_error);
+        let Some(full) = error.filter(|error| error.is_passing()) else {
             if stuck.swap(0, Relaxed) == 1 && result.is_ok() {
                 info!("the disk takes writes again");
             }

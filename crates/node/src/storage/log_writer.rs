@@ -1,7 +1,8 @@
 //! Shares the log of entries between the threads that append to it, sync it and prune it.
 
 use quorate_ledger::{FileDisk, Log, LogError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use quorate_system::locked;
+use std::sync::{Mutex, MutexGuard};
 
 /// The log of entries. Only one thread at a time syncs, prunes or truncates it.
 pub(crate) struct LogWriter {
@@ -16,7 +17,7 @@ impl LogWriter {
 
     /// Makes everything appended before the call durable, while other threads keep appending.
     pub(crate) fn sync(&self) -> Result<(), LogError> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = locked(&self.syncing);
         let point = self.lock().sync_point();
         point.sync()
     }
@@ -29,25 +30,25 @@ impl LogWriter {
 
     /// Drops the exchanges before the newest seal within `size`, and returns that position.
     pub(crate) fn prune(&self, size: u64) -> Result<u64, LogError> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = locked(&self.syncing);
         let pruning = self.lock().pruning();
         pruning.prune(size)
     }
 
     /// Frees some disk space of pruned exchanges. Returns whether more is left to free.
     pub(crate) fn free(&self) -> Result<bool, LogError> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = locked(&self.syncing);
         let room = self.lock().room();
         room.free()
     }
 
     /// Truncates the log while no other thread syncs it.
     pub(crate) fn truncate(&self, size: u64) -> Result<(), LogError> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = locked(&self.syncing);
         self.lock().truncate_to(size)
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Log<FileDisk>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.log)
     }
 }

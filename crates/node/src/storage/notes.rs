@@ -103,10 +103,7 @@ fn noted_location(config: &Config) -> Option<PathBuf> {
 }
 
 fn has_vote_log(data: &Path) -> bool {
-    match fs::read_dir(data.join("wal")) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(_) => false,
-    }
+    fs::read_dir(data.join("wal")).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 fn write(path: &Path, text: &str) {

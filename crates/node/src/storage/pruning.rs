@@ -20,11 +20,11 @@ use quorate_ledger::{
 };
 use quorate_proof::Entry;
 use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
-use quorate_system::clock::since_epoch;
+use quorate_system::{clock::since_epoch, locked};
 use quorate_types::{Index, UnixMillis};
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tracing::{info, warn};
@@ -50,12 +50,12 @@ pub(crate) struct PruningStatus(Mutex<Option<Obstacle>>);
 
 impl PruningStatus {
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.0).clone()
     }
 
     /// Sets or clears the obstacle, and logs a change.
     fn set(&self, obstacle: Option<Obstacle>) {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = locked(&self.0);
         if *current == obstacle {
             return;
         }
@@ -89,8 +89,8 @@ pub(crate) struct Pruner {
     checkpoints: Option<Arc<Checkpoints>>,
     /// The sizes of the log at the two newest snapshots, the older one first.
     saved: [Option<u64>; 2],
-    /// The time of the next step; `None` means at once.
-    next: Option<Instant>,
+    /// The time of the next step.
+    next: Instant,
 }
 
 /// The limits in `[log]`.
@@ -141,7 +141,7 @@ impl Pruner {
             status,
             checkpoints,
             saved: [None, newest.map(|snapshot| snapshot.frontier.size())],
-            next: Some(Instant::now()),
+            next: Instant::now(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Pruner {
     /// Records that a snapshot was saved at this size of the log.
     pub(crate) fn saved(&mut self, size: u64) {
         self.saved = [self.saved[1], Some(size)];
-        self.next = Some(Instant::now());
+        self.next = Instant::now();
     }
 
     /// Does one step of pruning, if one is due.
@@ -161,16 +161,16 @@ impl Pruner {
     /// A [`LogError`] that must end the process.
     pub(crate) fn step(&mut self) -> Result<(), LogError> {
         let now = Instant::now();
-        if self.next.is_some_and(|next| next > now) {
+        if self.next > now {
             return Ok(());
         }
         match self.advance() {
             Ok(true) => {}
-            Ok(false) if self.status.obstacle().is_some() => self.next = Some(now + PAUSE),
-            Ok(false) => self.next = Some(now + PERIOD),
+            Ok(false) if self.status.obstacle().is_some() => self.next = now + PAUSE,
+            Ok(false) => self.next = now + PERIOD,
             Err(ArchiveError::Log(error @ LogError::FsyncFailed { .. })) => return Err(error),
             Err(error) => {
-                self.next = Some(now + PAUSE);
+                self.next = now + PAUSE;
                 self.status.set(Some(self.obstacle(&error)));
             }
         }

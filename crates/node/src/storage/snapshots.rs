@@ -47,12 +47,8 @@ impl SnapshotSaver {
 
     /// Queues a snapshot, unless another one still waits.
     pub(crate) fn save(&self, snapshot: Arc<Snapshot>) {
-        match self.0.try_send(snapshot) {
-            Ok(()) => {}
-            Err(TrySendError::Full(snapshot)) => {
-                info!(slot = %snapshot.slot(), "skipped a snapshot: another one still waits");
-            }
-            Err(TrySendError::Disconnected(_)) => {}
+        if let Err(TrySendError::Full(snapshot)) = self.0.try_send(snapshot) {
+            info!(slot = %snapshot.slot(), "skipped a snapshot: another one still waits");
         }
     }
 }

@@ -10,7 +10,7 @@ use super::{
     *,
 };
 use crate::{
-    inbox::{Inbox, PeerMessage},
+    inbox::Inbox,
     peers::carrier::{self, BodyCarrier},
 };
 use bytes::Bytes;
@@ -61,7 +61,7 @@ fn the_parent_of_a_process_is_known() {
 /// The ABCI server of a replica whose peers are silent.
 struct Fixture {
     server: Arc<Server>,
-    carrier: Arc<BodyCarrier<PeerMessage>>,
+    carrier: Arc<BodyCarrier>,
     notices: Arc<Mutex<Vec<CometBftNotice>>>,
     passed: watch::Sender<Option<u64>>,
     certified: watch::Sender<u64>,
