@@ -9,8 +9,8 @@
 //! member may lose its tail. So a false answer needs a [`Tie`] between the receipt and the batch.
 
 use crate::{
-    message::{Answer, BATCH_BYTES_MAX, Batch, sealers, signers},
-    record::chained,
+    message::{BATCH_BYTES_MAX, BaseAnswer, Batch, sealers, signers},
+    record::chain_digest,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -40,7 +40,7 @@ pub struct Statement {
     /// What was signed.
     pub seal: Seal,
     /// As what.
-    pub word: Word,
+    pub kind: Word,
     /// The member's signature.
     pub signature: Signature,
 }
@@ -96,16 +96,16 @@ pub enum Unfounded {
     Unproven,
     /// Nothing is contradicted.
     #[error("both outcomes are the same")]
-    Same,
+    SameOutcome,
     /// Two statements that do not exclude each other.
     #[error("the receipts are not about the same place in the same epoch")]
-    Apart,
+    Unrelated,
     /// The batch may have other records.
     #[error("the promise is void, and nothing shows that the quorum executed the promised order")]
     Untied,
     /// An honest member's instance may answer otherwise than those of the replicas.
     #[error("the quorum did not confirm the answer, but a program need not be deterministic")]
-    Outside,
+    Nondeterministic,
 }
 
 impl Statement {
@@ -119,27 +119,29 @@ impl Statement {
         received: &ReceivedResponse,
     ) -> Result<Vec<(u8, Self)>, ReceiptError> {
         let receipt = verify_soft(policy, &Strict, sent, received)?.receipt;
-        let (place, seal) = (receipt.place, receipt.seal);
+        let (position, seal) = (receipt.place, receipt.seal);
         let (outcome, _) =
-            outcome_of(policy, (sent, received), (place, receipt.time, receipt.salt))?;
-        let members = layer_members(policy.text())?;
+            outcome_of(policy, (sent, received), (position, receipt.time, receipt.salt))?;
+        let sequencers = layer_members(policy.text())?;
         let signed = [(Word::Promise, Some(receipt.promise)), (Word::Seal, receipt.second)];
-        let statements = signed.into_iter().filter_map(|(word, by)| {
-            let (name, signature) = by?;
-            let (member, _) = (0..).zip(&members).find(|(_, member)| member.name == name)?;
+        let statements = signed.into_iter().filter_map(|(kind, signer)| {
+            let (name, signature) = signer?;
+            let (sequencer, _) =
+                (0..).zip(&sequencers).find(|(_, sequencer)| sequencer.name == name)?;
             let (leaf, path) = (outcome.leaf(), receipt.path.clone());
-            Some((member, Self { place, leaf, path, seal, word, signature }))
+            Some((sequencer, Self { place: position, leaf, path, seal, kind, signature }))
         });
         Ok(statements.collect())
     }
 
-    fn check(&self, member: u8, policy: &Policy) -> Result<(), Unfounded> {
+    fn check(&self, sequencer: u8, policy: &Policy) -> Result<(), Unfounded> {
         let Seal { first, next, outcomes, .. } = self.seal;
-        let within = self.place.checked_sub(first).zip(next.checked_sub(first));
-        let root = within.and_then(|(at, size)| root_from_path(&self.leaf, at, size, &self.path));
-        let members = layer_members(policy.text()).unwrap_or_default();
-        let text = self.seal.text(self.word, policy.origin_text());
-        let is_signed = !signers(&members, &text, &[(member, self.signature)]).is_empty();
+        let offset = self.place.checked_sub(first).zip(next.checked_sub(first));
+        let root =
+            offset.and_then(|(index, size)| root_from_path(&self.leaf, index, size, &self.path));
+        let sequencers = layer_members(policy.text()).unwrap_or_default();
+        let text = self.seal.text(self.kind, policy.origin_text());
+        let is_signed = !signers(&sequencers, &text, &[(sequencer, self.signature)]).is_empty();
         (is_signed && root == Some(outcomes)).then_some(()).ok_or(Unfounded::Unsigned)
     }
 }
@@ -149,11 +151,11 @@ impl Computed {
     ///
     /// # Errors
     /// [`Unfounded::Unproven`].
-    pub fn check(&self, place: u64, policy: &Policy) -> Result<Answer, Unfounded> {
+    pub fn check(&self, position: u64, policy: &Policy) -> Result<BaseAnswer, Unfounded> {
         let (batch, _) = self.batch.verify(policy, &Strict).map_err(|_| Unfounded::Unproven)?;
-        let at = place.checked_sub(batch.first).ok_or(Unfounded::Unproven)?;
-        let root = root_from_path(&self.leaf, at, batch.count, &self.path);
-        let answer = Answer::parse(&self.batch.answer).filter(|_| root == Some(batch.outcomes));
+        let index = position.checked_sub(batch.first).ok_or(Unfounded::Unproven)?;
+        let root = root_from_path(&self.leaf, index, batch.count, &self.path);
+        let answer = BaseAnswer::parse(&self.batch.answer).filter(|_| root == Some(batch.outcomes));
         answer.ok_or(Unfounded::Unproven)
     }
 }
@@ -161,9 +163,10 @@ impl Computed {
 impl Tie {
     /// The best that a batch offers for a member's statement: a seal shows nobody's requests.
     #[must_use]
-    pub fn in_batch(batch: &Batch, member: u8, statement: &Statement, policy: &Policy) -> Self {
+    pub fn in_batch(batch: &Batch, sequencer: u8, statement: &Statement, policy: &Policy) -> Self {
         let mut signatures = batch.signatures.iter().map(|(_, signature)| *signature);
-        let signature = signatures.find(|it| is_sealed(&batch.seal, (member, *it), policy));
+        let signature =
+            signatures.find(|signature| is_sealed(&batch.seal, (sequencer, *signature), policy));
         if let Some(signature) = signature.filter(|_| batch.seal.epoch == statement.seal.epoch) {
             return Self::Seal(Box::new(batch.seal), signature);
         }
@@ -172,9 +175,9 @@ impl Tie {
     }
 }
 
-fn is_sealed(seal: &Seal, by: (u8, Signature), policy: &Policy) -> bool {
-    let members = layer_members(policy.text()).unwrap_or_default();
-    !sealers(&members, policy.origin_text(), seal, &[by]).is_empty()
+fn is_sealed(seal: &Seal, signer: (u8, Signature), policy: &Policy) -> bool {
+    let sequencers = layer_members(policy.text()).unwrap_or_default();
+    !sealers(&sequencers, policy.origin_text(), seal, &[signer]).is_empty()
 }
 
 impl Accusation {
@@ -192,40 +195,41 @@ impl Accusation {
     /// # Errors
     /// [`Unfounded`].
     pub fn check(&self, policy: &Policy) -> Result<(), Unfounded> {
-        let Self { member, statement, contradiction } = self;
-        statement.check(*member, policy)?;
+        let Self { member: sequencer, statement, contradiction } = self;
+        statement.check(*sequencer, policy)?;
         match contradiction {
             Contradiction::Own(other) => {
-                other.check(*member, policy)?;
+                other.check(*sequencer, policy)?;
                 if (other.place, other.seal.epoch) != (statement.place, statement.seal.epoch) {
-                    return Err(Unfounded::Apart);
+                    return Err(Unfounded::Unrelated);
                 }
-                (other.leaf != statement.leaf).then_some(()).ok_or(Unfounded::Same)
+                (other.leaf != statement.leaf).then_some(()).ok_or(Unfounded::SameOutcome)
             }
-            Contradiction::Quorum(computed, tie) => {
-                let answer = computed.check(statement.place, policy)?;
-                if computed.leaf == statement.leaf {
-                    return Err(Unfounded::Same);
+            Contradiction::Quorum(quorum, order) => {
+                let answer = quorum.check(statement.place, policy)?;
+                if quorum.leaf == statement.leaf {
+                    return Err(Unfounded::SameOutcome);
                 }
                 if answer.unconfirmed.is_some() {
-                    return Err(Unfounded::Outside);
+                    return Err(Unfounded::Nondeterministic);
                 }
-                self.is_tied(tie, &answer.layer.chain, policy)
+                self.proves_order(order, &answer.layer.chain, policy)
                     .then_some(())
                     .ok_or(Unfounded::Untied)
             }
         }
     }
 
-    fn is_tied(&self, tie: &Tie, executed: &Digest, policy: &Policy) -> bool {
+    fn proves_order(&self, order: &Tie, executed: &Digest, policy: &Policy) -> bool {
         let promised = &self.statement.seal;
-        match tie {
+        match order {
             Tie::Seal(seal, signature) => {
                 (seal.epoch, &seal.chain) == (promised.epoch, executed)
                     && is_sealed(seal, (self.member, *signature), policy)
             }
             Tie::Records(records) => {
-                records.iter().fold(promised.chain, |chain, it| chained(&chain, it)) == *executed
+                records.iter().fold(promised.chain, |chain, record| chain_digest(&chain, record))
+                    == *executed
             }
         }
     }
@@ -241,9 +245,9 @@ impl Accusation {
 
     /// The accusation of a member by two messages; `None` where they are none.
     #[must_use]
-    pub fn of_messages(member: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
+    pub fn of_messages(sequencer: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
         Some(Self {
-            member: u8::try_from(member).ok()?,
+            member: u8::try_from(sequencer).ok()?,
             statement: Statement::from_wire(first, 4096).ok()?,
             contradiction: Contradiction::from_wire(second, 2 * BATCH_BYTES_MAX).ok()?,
         })

@@ -16,40 +16,40 @@ use std::{
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// The most positions whose final receipts are kept.
-const PLACES_MAX: u64 = 1 << 20;
+const POSITIONS_MAX: u64 = 1 << 20;
 
 /// The most batches and positions whose final receipts a checkpoint holds.
 const SAVED_BATCHES_MAX: usize = 1_024;
-const SAVED_PLACES_MAX: u64 = 65_536;
+const SAVED_POSITIONS_MAX: u64 = 65_536;
 
 /// Records that were sealed together.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Sealed {
+pub struct SealedRecords {
     /// The seal.
     pub seal: Seal,
     /// The outcomes below it.
     pub leaves: Vec<Digest>,
     /// Who signed the seal.
-    pub by: Vec<(u8, Signature)>,
+    pub signatures: Vec<(u8, Signature)>,
 }
 
-impl Sealed {
+impl SealedRecords {
     /// From the outcome of a place to the seal's root.
     #[must_use]
-    pub fn path(&self, place: u64) -> Vec<Digest> {
-        path(&self.leaves, place.saturating_sub(self.seal.first))
+    pub fn path(&self, position: u64) -> Vec<Digest> {
+        path(&self.leaves, position.saturating_sub(self.seal.first))
     }
 }
 
-fn path(leaves: &[Digest], position: u64) -> Vec<Digest> {
+fn path(leaves: &[Digest], index: u64) -> Vec<Digest> {
     let mut paths = Frontier::new().append(leaves);
-    let position = usize::try_from(position).unwrap_or(usize::MAX);
-    if position < paths.len() { paths.swap_remove(position) } else { Vec::new() }
+    let index = usize::try_from(index).unwrap_or(usize::MAX);
+    if index < paths.len() { paths.swap_remove(index) } else { Vec::new() }
 }
 
 /// An answer that was given, or is about to be.
 #[derive(Clone, Debug)]
-pub struct Answered {
+pub struct CachedAnswer {
     /// The request.
     pub id: RequestId,
     /// The time that the service saw.
@@ -59,77 +59,78 @@ pub struct Answered {
     /// The response.
     pub response: Response,
     /// Under which seal it stands, once all signed.
-    pub sealed: Option<Arc<Sealed>>,
+    pub sealed: Option<Arc<SealedRecords>>,
 }
 
 /// A batch that the quorum executed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug)]
-pub struct Settled {
+pub struct FinalBatch {
     first: u64,
     leaves: Vec<Digest>,
-    facts: Vec<(UnixMillis, Salt)>,
+    times_and_salts: Vec<(UnixMillis, Salt)>,
     proof: BatchProof,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Answers {
+pub struct AnswerCache {
     thresholds: Thresholds,
-    answered: BTreeMap<u64, Answered>,
+    answer: BTreeMap<u64, CachedAnswer>,
     bytes: usize,
-    settled: VecDeque<Settled>,
-    places: u64,
+    batches: VecDeque<FinalBatch>,
+    position_count: u64,
     /// Final places at which the instances of the replicas did not agree with the claim.
     unconfirmed: BTreeSet<u64>,
 }
 
-impl Answers {
+impl AnswerCache {
     /// A store within these thresholds that begins with the batches of a checkpoint.
     #[must_use]
-    pub fn new(thresholds: Thresholds, saved: Vec<Settled>) -> Self {
-        let places = saved.iter().map(|batch| batch.leaves.len() as u64).sum();
-        Self { thresholds, settled: saved.into(), places, ..Self::default() }
+    pub fn new(thresholds: Thresholds, saved: Vec<FinalBatch>) -> Self {
+        let position_count = saved.iter().map(|batch| batch.leaves.len() as u64).sum();
+        Self { thresholds, batches: saved.into(), position_count, ..Self::default() }
     }
 
     /// The newest batches that begin before a checkpoint. Their clients may not have asked for
     /// their final receipts yet.
     #[must_use]
-    pub fn to_save(&self, next: u64) -> Vec<Settled> {
-        let end = self.settled.partition_point(|batch| batch.first < next);
-        let recent = self.settled.range(end.saturating_sub(SAVED_BATCHES_MAX)..end);
-        recent.filter(|batch| next - batch.first <= SAVED_PLACES_MAX).cloned().collect()
+    pub fn to_save(&self, next: u64) -> Vec<FinalBatch> {
+        let end = self.batches.partition_point(|batch| batch.first < next);
+        let recent = self.batches.range(end.saturating_sub(SAVED_BATCHES_MAX)..end);
+        recent.filter(|batch| next - batch.first <= SAVED_POSITIONS_MAX).cloned().collect()
     }
 
     /// The answer at a place.
     #[must_use]
-    pub fn at(&self, place: u64) -> Option<&Answered> {
-        self.answered.get(&place)
+    pub fn get(&self, position: u64) -> Option<&CachedAnswer> {
+        self.answer.get(&position)
     }
 
     /// Keeps an answer.
-    pub fn keep(&mut self, place: u64, answered: Answered) {
-        self.bytes += answered.response.body.len() + 1024;
-        self.answered.insert(place, answered);
-        while self.answered.len() as u64 > self.thresholds.answers_kept
+    pub fn insert(&mut self, position: u64, answer: CachedAnswer) {
+        self.bytes += answer.response.body.len() + 1024;
+        self.answer.insert(position, answer);
+        while self.answer.len() as u64 > self.thresholds.answers_kept
             || self.bytes > ANSWER_BYTES_MAX
         {
-            let Some((_, oldest)) = self.answered.pop_first() else { break };
+            let Some((_, oldest)) = self.answer.pop_first() else { break };
             self.bytes -= oldest.response.body.len() + 1024;
         }
     }
 
     /// Records are under a seal that all have signed whose word it needs.
-    pub fn seal(&mut self, sealed: &Arc<Sealed>) {
-        let places = sealed.seal.first..sealed.seal.next;
-        for (_, answered) in self.answered.range_mut(places) {
-            answered.sealed = Some(Arc::clone(sealed));
+    pub fn seal(&mut self, sealed: &Arc<SealedRecords>) {
+        let positions = sealed.seal.first..sealed.seal.next;
+        for (_, answer) in self.answer.range_mut(positions) {
+            answer.sealed = Some(Arc::clone(sealed));
         }
     }
 
     /// Forgets what was taken back.
     pub fn rewind(&mut self, next: u64) {
-        let undone = self.answered.split_off(&next);
-        self.bytes -= undone.values().map(|it| it.response.body.len() + 1024).sum::<usize>();
+        let undone = self.answer.split_off(&next);
+        self.bytes -=
+            undone.values().map(|answer| answer.response.body.len() + 1024).sum::<usize>();
     }
 
     /// Keeps the proof of a batch with its outcomes.
@@ -139,54 +140,56 @@ impl Answers {
         outcomes: impl Iterator<Item = (Digest, UnixMillis, Salt)>,
         proof: BatchProof,
     ) {
-        let (mut leaves, mut facts) = (Vec::new(), Vec::new());
+        let (mut leaves, mut times_and_salts) = (Vec::new(), Vec::new());
         for (leaf, time, salt) in outcomes {
             leaves.push(leaf);
-            facts.push((time, salt));
+            times_and_salts.push((time, salt));
         }
-        self.places += leaves.len() as u64;
-        self.settled.push_back(Settled { first, leaves, facts, proof });
-        while self.settled.len() as u64 > self.thresholds.batches_kept || self.places > PLACES_MAX {
-            let Some(oldest) = self.settled.pop_front() else { break };
-            self.places -= oldest.leaves.len() as u64;
+        self.position_count += leaves.len() as u64;
+        self.batches.push_back(FinalBatch { first, leaves, times_and_salts, proof });
+        while self.batches.len() as u64 > self.thresholds.batches_kept
+            || self.position_count > POSITIONS_MAX
+        {
+            let Some(oldest) = self.batches.pop_front() else { break };
+            self.position_count -= oldest.leaves.len() as u64;
         }
     }
 
     /// Notes final places that have no agreed answer.
-    pub fn unconfirm(&mut self, places: impl IntoIterator<Item = u64>) {
-        self.unconfirmed.extend(places);
-        while self.unconfirmed.len() as u64 > PLACES_MAX {
+    pub fn mark_unconfirmed(&mut self, positions: impl IntoIterator<Item = u64>) {
+        self.unconfirmed.extend(positions);
+        while self.unconfirmed.len() as u64 > POSITIONS_MAX {
             self.unconfirmed.pop_first();
         }
     }
 
     /// Whether a place is final, and has no agreed answer.
     #[must_use]
-    pub fn is_unconfirmed(&self, place: u64) -> bool {
-        self.unconfirmed.contains(&place)
+    pub fn is_unconfirmed(&self, position: u64) -> bool {
+        self.unconfirmed.contains(&position)
     }
 
-    fn batch_of(&self, place: u64) -> Option<&Settled> {
-        let behind = self.settled.partition_point(|batch| batch.first <= place);
-        self.settled.get(behind.checked_sub(1)?)
+    fn batch_of(&self, position: u64) -> Option<&FinalBatch> {
+        let end = self.batches.partition_point(|batch| batch.first <= position);
+        self.batches.get(end.checked_sub(1)?)
     }
 
     /// The quorum's outcome at a place, as long as its final receipt is kept.
     #[must_use]
-    pub fn computed(&self, place: u64) -> Option<Computed> {
-        let batch = self.batch_of(place)?;
-        let position = place - batch.first;
-        let leaf = *batch.leaves.get(usize::try_from(position).ok()?)?;
-        Some(Computed { leaf, path: path(&batch.leaves, position), batch: batch.proof.clone() })
+    pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
+        let batch = self.batch_of(position)?;
+        let index = position - batch.first;
+        let leaf = *batch.leaves.get(usize::try_from(index).ok()?)?;
+        Some(Computed { leaf, path: path(&batch.leaves, index), batch: batch.proof.clone() })
     }
 
     /// The final receipt of a place; none before the quorum's proof is there, or long after.
     #[must_use]
-    pub fn final_receipt(&self, place: u64) -> Option<FinalReceipt> {
-        let batch = self.batch_of(place)?;
-        let position = place - batch.first;
-        let (time, salt) = *batch.facts.get(usize::try_from(position).ok()?)?;
-        let path = path(&batch.leaves, position);
-        Some(FinalReceipt { place, time, salt, path, batch: batch.proof.clone() })
+    pub fn final_receipt(&self, position: u64) -> Option<FinalReceipt> {
+        let batch = self.batch_of(position)?;
+        let index = position - batch.first;
+        let (time, salt) = *batch.times_and_salts.get(usize::try_from(index).ok()?)?;
+        let path = path(&batch.leaves, index);
+        Some(FinalReceipt { place: position, time, salt, path, batch: batch.proof.clone() })
     }
 }

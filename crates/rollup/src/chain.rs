@@ -5,10 +5,10 @@
 //! all records are kept for its instance.
 
 use crate::{
-    execute::{At, Executor},
-    keys::Keys,
+    execute::{Executor, Placement},
+    keys::KeyTable,
     layer::Upgrade,
-    record::{Asked, Claimed, Record, RequestId, chained},
+    record::{Asked, ClaimedRecord, Record, RequestId, chain_digest},
     thresholds::Thresholds,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// How far an order goes.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Point {
+pub struct ChainPoint {
     /// The next place.
     pub next: u64,
     /// The digest over all records before it.
@@ -29,37 +29,37 @@ pub struct Point {
     pub time: UnixMillis,
 }
 
-impl Point {
+impl ChainPoint {
     /// The beginning.
     pub const START: Self = Self { next: 0, chain: Digest::ZERO, time: UnixMillis(0) };
 }
 
 /// A record that the member has, and what came of it.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub struct ExecutedRecord {
     /// The record's bytes.
     pub bytes: Bytes,
     /// The request, where the record only names a forced one.
     pub forced: Option<(Index, Request)>,
     /// The order through it.
-    pub after: Point,
+    pub after: ChainPoint,
     /// When it becomes void.
-    pub end: u64,
+    pub deadline: u64,
     /// The salt of its exchange.
     pub salt: Salt,
     /// What came of it.
     pub leaf: Digest,
     /// Whether it is a record at all, and one whose time counts.
-    pub is_timed: bool,
+    pub has_valid_time: bool,
     /// Whether instances of a service that runs outside are called for it.
-    is_called: bool,
+    needs_call: bool,
     /// How many bytes the records before it have, counted from anywhere.
     offset: u64,
 }
 
 /// What an execution gave.
 #[derive(Clone, Debug)]
-pub struct Executed {
+pub struct Execution {
     /// The outcome.
     pub outcome: Outcome,
     /// The request's name.
@@ -72,27 +72,38 @@ pub struct Executed {
 #[derive(Debug)]
 pub struct Chain {
     executor: Executor,
-    start: (Point, State),
+    start: (ChainPoint, State),
     /// Becomes the start once it is final.
-    later: Option<(Point, State)>,
+    next_start: Option<(ChainPoint, State)>,
     state: State,
-    keys: Keys,
-    links: VecDeque<Link>,
+    keys: KeyTable,
+    records: VecDeque<ExecutedRecord>,
     /// The positions of the forced requests among the links, by their entries.
     forced: BTreeMap<Index, u64>,
     upgrade: Option<Upgrade>,
-    tip: Point,
+    tip: ChainPoint,
     bytes: usize,
 }
 
 impl Chain {
     /// A chain that goes on from a checkpoint.
     #[must_use]
-    pub fn new(executor: Executor, at: Point, state: State, keys: Keys) -> Self {
-        let start = (at, state.clone());
-        let (links, bytes) = (VecDeque::new(), 0);
-        let (later, forced, upgrade) = (None, BTreeMap::new(), None);
-        Self { executor, start, later, state, keys, links, forced, upgrade, tip: at, bytes }
+    pub fn new(executor: Executor, point: ChainPoint, state: State, keys: KeyTable) -> Self {
+        let start = (point, state.clone());
+        let (records, bytes) = (VecDeque::new(), 0);
+        let (next_start, forced, upgrade) = (None, BTreeMap::new(), None);
+        Self {
+            executor,
+            start,
+            next_start,
+            state,
+            keys,
+            records,
+            forced,
+            upgrade,
+            tip: point,
+            bytes,
+        }
     }
 
     /// The upgrade that it knows of.
@@ -108,31 +119,33 @@ impl Chain {
 
     /// The version under which the next record is executed.
     fn version(&self) -> u32 {
-        self.upgrade.filter(|it| it.since <= self.tip.next).map_or(1, |it| it.version)
+        self.upgrade
+            .filter(|upgrade| upgrade.since <= self.tip.next)
+            .map_or(1, |upgrade| upgrade.version)
     }
 
     /// Whether the service would be asked, were this the next record.
     #[must_use]
     pub fn admits(&self, time: UnixMillis, request: &Request) -> bool {
-        let at = At { place: self.tip.next, time };
+        let at = Placement { position: self.tip.next, time };
         self.executor.admits(at, self.version(), request, &self.keys)
     }
 
     /// How far it goes.
     #[must_use]
-    pub fn tip(&self) -> Point {
+    pub fn tip(&self) -> ChainPoint {
         self.tip
     }
 
     /// Where it can be taken back to.
     #[must_use]
-    pub fn start(&self) -> &(Point, State) {
+    pub fn start(&self) -> &(ChainPoint, State) {
         &self.start
     }
 
     /// The table of requests.
     #[must_use]
-    pub fn keys(&self) -> &Keys {
+    pub fn keys(&self) -> &KeyTable {
         &self.keys
     }
 
@@ -144,13 +157,13 @@ impl Chain {
 
     /// What an instance is called for at a place, if anything.
     #[must_use]
-    pub fn call(&self, place: u64) -> Option<Call> {
-        let link = self.link(place).filter(|link| link.is_called)?;
-        let request = match Record::decode_claimed(&link.bytes)?.0.asked {
+    pub fn call(&self, position: u64) -> Option<Call> {
+        let record = self.record(position).filter(|record| record.needs_call)?;
+        let request = match Record::decode_claimed(&record.bytes)?.0.asked {
             Asked::Here(request) => request,
-            Asked::Forced(_) => link.forced.clone()?.1,
+            Asked::Forced(_) => record.forced.clone()?.1,
         };
-        Some(self.executor.call(At { place, time: link.after.time }, request))
+        Some(self.executor.call(Placement { position, time: record.after.time }, request))
     }
 
     /// What a request asks.
@@ -161,29 +174,29 @@ impl Chain {
 
     /// The order before a place, where that is known.
     #[must_use]
-    pub fn point(&self, next: u64) -> Option<Point> {
-        let behind = next.checked_sub(self.start.0.next)?;
-        match usize::try_from(behind).ok()?.checked_sub(1) {
+    pub fn point(&self, next: u64) -> Option<ChainPoint> {
+        let offset = next.checked_sub(self.start.0.next)?;
+        match usize::try_from(offset).ok()?.checked_sub(1) {
             None => Some(self.start.0),
-            Some(last) => self.links.get(last).map(|link| link.after),
+            Some(last) => self.records.get(last).map(|record| record.after),
         }
     }
 
     /// Records from a place on.
-    pub fn links_from(&self, next: u64) -> impl Iterator<Item = &Link> {
-        let behind = next.saturating_sub(self.start.0.next);
-        self.links.range(usize::try_from(behind).unwrap_or(usize::MAX).min(self.links.len())..)
+    pub fn records_from(&self, next: u64) -> impl Iterator<Item = &ExecutedRecord> {
+        let offset = next.saturating_sub(self.start.0.next);
+        self.records.range(usize::try_from(offset).unwrap_or(usize::MAX).min(self.records.len())..)
     }
 
     /// Records from one position to before another.
-    pub fn links_between(&self, first: u64, next: u64) -> impl Iterator<Item = &Link> {
-        self.links_from(first).take_while(move |link| link.after.next <= next)
+    pub fn records_between(&self, first: u64, next: u64) -> impl Iterator<Item = &ExecutedRecord> {
+        self.records_from(first).take_while(move |record| record.after.next <= next)
     }
 
     /// How many bytes the records have from a place on.
     #[must_use]
     pub fn bytes_from(&self, next: u64) -> u64 {
-        self.links_from(next).next().map_or(0, |first| self.offset() - first.offset)
+        self.records_from(next).next().map_or(0, |first| self.offset() - first.offset)
     }
 
     /// How many bytes the records have from one position to before another.
@@ -200,13 +213,13 @@ impl Chain {
     }
 
     fn offset(&self) -> u64 {
-        self.links.back().map_or(0, |last| last.offset + last.bytes.len() as u64)
+        self.records.back().map_or(0, |last| last.offset + last.bytes.len() as u64)
     }
 
     /// The record at a place.
     #[must_use]
-    pub fn link(&self, place: u64) -> Option<&Link> {
-        self.links.get(usize::try_from(place.checked_sub(self.start.0.next)?).ok()?)
+    pub fn record(&self, position: u64) -> Option<&ExecutedRecord> {
+        self.records.get(usize::try_from(position.checked_sub(self.start.0.next)?).ok()?)
     }
 
     /// Whether a record took this forced request already.
@@ -217,17 +230,17 @@ impl Chain {
 
     /// Whether a record before a position took this forced request.
     #[must_use]
-    pub fn has_forced_before(&self, entry: Index, place: u64) -> bool {
-        self.forced.get(&entry).is_some_and(|taken| *taken < place)
+    pub fn has_forced_before(&self, entry: Index, position: u64) -> bool {
+        self.forced.get(&entry).is_some_and(|taken| *taken < position)
     }
 
     /// Fills the next place with a record that the replicas did not execute, for its time.
-    pub fn pass(&mut self, bytes: Bytes) {
+    pub fn push_skipped(&mut self, bytes: Bytes) {
         self.push_decoded(bytes, None, None);
     }
 
     /// Executes the next record. `forced` is the request that it only names.
-    pub fn push(&mut self, bytes: Bytes, forced: Option<(Index, Request)>) -> Executed {
+    pub fn push(&mut self, bytes: Bytes, forced: Option<(Index, Request)>) -> Execution {
         let record = self.executor.decode(&bytes);
         self.push_decoded(bytes, record.as_ref(), forced)
     }
@@ -236,14 +249,15 @@ impl Chain {
     pub fn push_decoded(
         &mut self,
         bytes: Bytes,
-        record: Option<&Claimed>,
+        record: Option<&ClaimedRecord>,
         forced: Option<(Index, Request)>,
-    ) -> Executed {
-        let place = self.tip.next;
-        let (record, claim) = (record.map(|it| &it.0), record.and_then(|it| it.1));
+    ) -> Execution {
+        let position = self.tip.next;
+        let (record, claim) =
+            (record.map(|claimed| &claimed.0), record.and_then(|claimed| claimed.1));
         let timed = record.filter(|record| record.time >= self.tip.time);
         let time = timed.map_or(self.tip.time, |record| record.time);
-        let at = At { place, time };
+        let at = Placement { position, time };
         let request = match timed.map(|record| &record.asked) {
             Some(Asked::Here(request)) => Some(request),
             Some(Asked::Forced(_)) => forced.as_ref().map(|(_, request)| request),
@@ -252,37 +266,38 @@ impl Chain {
         let executed = match request {
             Some(request) => {
                 let version = self.version();
-                let tables = (&mut self.state, &mut self.keys);
+                let (state, keys) = (&mut self.state, &mut self.keys);
                 let (outcome, response) =
-                    self.executor.execute(at, version, (request, claim), tables);
-                Executed { outcome, id: RequestId::of(request), response }
+                    self.executor.execute(at, version, request, claim, state, keys);
+                Execution { outcome, id: RequestId::of(request), response }
             }
             None => {
-                let outcome = Executor::nothing(at, &mut self.keys);
-                Executed { outcome, id: RequestId::default(), response: None }
+                let outcome = Executor::skip(at, &mut self.keys);
+                Execution { outcome, id: RequestId::default(), response: None }
             }
         };
-        let is_called = request.is_some() && executed.response.is_none();
+        let needs_call = request.is_some() && executed.response.is_none();
         let salt = request.map_or(Salt([0; 16]), |request| request.salt);
-        let after = Point { next: place + 1, chain: chained(&self.tip.chain, &bytes), time };
+        let after =
+            ChainPoint { next: position + 1, chain: chain_digest(&self.tip.chain, &bytes), time };
         self.tip = after;
         self.bytes += bytes.len();
-        let end = record.map_or(0, |record| record.end);
+        let deadline = record.map_or(0, |record| record.deadline);
         let leaf = executed.outcome.leaf();
         let offset = self.offset();
         if let Some((entry, _)) = forced.as_ref().filter(|_| timed.is_some()) {
-            self.forced.entry(*entry).or_insert(place);
+            self.forced.entry(*entry).or_insert(position);
         }
-        self.links.push_back(Link {
+        self.records.push_back(ExecutedRecord {
             offset,
             bytes,
             forced,
             after,
-            end,
+            deadline,
             salt,
             leaf,
-            is_called,
-            is_timed: timed.is_some(),
+            needs_call,
+            has_valid_time: timed.is_some(),
         });
         executed
     }
@@ -294,22 +309,23 @@ impl Chain {
         if next == self.tip.next {
             return Some(Vec::new());
         }
-        let mut links = std::mem::take(&mut self.links);
+        let mut records = std::mem::take(&mut self.records);
         let keep = usize::try_from(next - self.start.0.next).ok()?;
-        let undone = links.split_off(keep.min(links.len()));
+        let undone = records.split_off(keep.min(records.len()));
         (self.tip, self.state) = self.start.clone();
         self.keys.rewind(self.start.0.next);
-        self.later = None;
+        self.next_start = None;
         self.forced.clear();
         self.bytes = 0;
-        for link in links {
-            match link.is_timed {
-                true => _ = self.push(link.bytes, link.forced),
-                false => self.pass(link.bytes),
+        for record in records {
+            match record.has_valid_time {
+                true => _ = self.push(record.bytes, record.forced),
+                false => self.push_skipped(record.bytes),
             }
         }
-        let request = |link: Link| match Record::decode_claimed(&link.bytes)?.0.asked {
-            Asked::Here(request) => Some((request, link.end)),
+        let request = |record: ExecutedRecord| match Record::decode_claimed(&record.bytes)?.0.asked
+        {
+            Asked::Here(request) => Some((request, record.deadline)),
             // The base layer still has it.
             Asked::Forced(_) => None,
         };
@@ -318,25 +334,25 @@ impl Chain {
 
     /// Moves the checkpoint on, as far as records are final. Whether it moved.
     pub fn settle(&mut self, settled: u64, thresholds: &Thresholds) -> bool {
-        if self.executor.is_outside() {
+        if self.executor.is_program() {
             return false;
         }
-        if let Some((at, _)) = &self.later {
-            if at.next > settled {
+        if let Some((point, _)) = &self.next_start {
+            if point.next > settled {
                 return false;
             }
-            let behind = at.next - self.start.0.next;
-            for _ in 0..behind {
-                if let Some(link) = self.links.pop_front() {
-                    self.bytes -= link.bytes.len();
+            let count = point.next - self.start.0.next;
+            for _ in 0..count {
+                if let Some(record) = self.records.pop_front() {
+                    self.bytes -= record.bytes.len();
                 }
             }
-            if let Some(later) = self.later.take() {
-                self.start = later;
-                let Point { next, time, .. } = self.start.0;
-                self.keys.keep_for(next);
+            if let Some(next_start) = self.next_start.take() {
+                self.start = next_start;
+                let ChainPoint { next, time, .. } = self.start.0;
+                self.keys.allow_rewind_to(next);
                 self.keys.signed.forget_expired(time);
-                self.forced.retain(|_, place| *place >= next);
+                self.forced.retain(|_, position| *position >= next);
             }
             return true;
         }
@@ -344,7 +360,7 @@ impl Chain {
         if self.bytes as u64 >= thresholds.checkpoint_bytes
             || records >= thresholds.checkpoint_records
         {
-            self.later = Some((self.tip, self.state.clone()));
+            self.next_start = Some((self.tip, self.state.clone()));
         }
         false
     }

@@ -1,8 +1,8 @@
 //! From the base layer's log to the order of layer 2: what each entry executed.
 
 use crate::{
-    message::{Answer, BATCH_BYTES_MAX, Batch, OVERDUE, Overdue, PREFIX},
-    port::Derived,
+    message::{BATCH_BYTES_MAX, BaseAnswer, Batch, OVERDUE_HEADER, Overdue, PREFIX},
+    port::DerivedRecords,
     record::{Asked, Record},
 };
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, receipt::BatchProof};
@@ -17,7 +17,7 @@ pub fn overdue_entries(exchange: &Exchange) -> Vec<Index> {
 
 /// The request of an entry, if it joined the queue of forced requests there.
 #[must_use]
-pub fn queued(exchange: &Exchange) -> Option<Request> {
+pub fn queued_request(exchange: &Exchange) -> Option<Request> {
     let Exchange { request, response } = exchange;
     let is_first = response.field(FIRST_ANSWER).is_none();
     let joined = response.status == 202 && is_first && !request.path.starts_with(PREFIX);
@@ -27,25 +27,25 @@ pub fn queued(exchange: &Exchange) -> Option<Request> {
 /// Whether the instances of a service executed an entry and agreed on no answer.
 #[must_use]
 pub fn is_disputed(exchange: &Exchange) -> bool {
-    let is_question = exchange.request.path.starts_with(&format!("{PREFIX}entry/"));
-    exchange.response.status == 502 && !is_question && was_called(ChainRules::NEWEST, exchange)
+    let is_query = exchange.request.path.starts_with(&format!("{PREFIX}entry/"));
+    exchange.response.status == 502 && !is_query && was_called(ChainRules::NEWEST, exchange)
 }
 
 /// A disputed exchange with what the replicas told of it later, in the answer to `entry/N`.
 #[must_use]
-pub fn resolved(exchange: &Exchange, told: &str) -> Exchange {
-    let mut lines = told.lines();
+pub fn resolve_dispute(exchange: &Exchange, reply: &str) -> Exchange {
+    let mut lines = reply.lines();
     let count = u64::from(lines.next() == Some("executed"));
     let mut response = Response::new(200);
-    response.body = Answer { count, ..Answer::default() }.text().into();
+    response.body = BaseAnswer { count, ..BaseAnswer::default() }.text().into();
     if let Some(overdue) = lines.next().filter(|line| !line.is_empty()) {
-        response = response.with_field(OVERDUE, overdue.to_owned());
+        response = response.with_field(OVERDUE_HEADER, overdue.to_owned());
     }
     Exchange { request: exchange.request.clone(), response }
 }
 
 fn overdue(exchange: &Exchange) -> Option<(u64, Overdue)> {
-    Overdue::of_field(exchange.response.field(OVERDUE)?)
+    Overdue::from_header(exchange.response.field(OVERDUE_HEADER)?)
 }
 
 /// What an entry executed: overdue requests first, then a batch. `forced` finds requests by their
@@ -56,25 +56,32 @@ pub fn derive(
     exchange: &Exchange,
     mut forced: impl FnMut(Index) -> Option<Request>,
     proof: Option<BatchProof>,
-) -> Vec<Derived> {
+) -> Vec<DerivedRecords> {
     let mut derived = Vec::new();
     if let Some((first, Overdue { time, clock, entries })) = overdue(exchange) {
-        let records = entries.into_iter().map(|of| {
-            let record = Record { asked: Asked::Forced(of), time, end: clock };
-            (record.encoded(), forced(of).map(|request| (of, request)))
+        let records = entries.into_iter().map(|source| {
+            let record = Record { asked: Asked::Forced(source), time, deadline: clock };
+            (record.encode(), forced(source).map(|request| (source, request)))
         });
-        derived.push(Derived { entry, records: records.collect(), first, proof: None });
+        derived.push(DerivedRecords { entry, records: records.collect(), first, proof: None });
     }
     if let Some(batch) = executed(exchange) {
         let records = batch.records.into_iter().map(|bytes| {
             let asked = Record::decode_claimed(&bytes).map(|(record, _)| record.asked);
-            let named = match asked {
-                Some(Asked::Forced(of)) if of < entry => forced(of).map(|request| (of, request)),
+            let forced_request = match asked {
+                Some(Asked::Forced(source)) if source < entry => {
+                    forced(source).map(|request| (source, request))
+                }
                 _ => None,
             };
-            (bytes, named)
+            (bytes, forced_request)
         });
-        derived.push(Derived { entry, records: records.collect(), first: batch.first, proof });
+        derived.push(DerivedRecords {
+            entry,
+            records: records.collect(),
+            first: batch.first,
+            proof,
+        });
     }
     derived
 }
@@ -84,9 +91,10 @@ pub fn derive(
 pub fn executed(exchange: &Exchange) -> Option<Batch> {
     let Exchange { request, response } = exchange;
     let is_batch = request.method == "POST" && request.path.strip_prefix(PREFIX) == Some("batch");
-    let answer = std::str::from_utf8(&response.body).ok().and_then(Answer::parse);
-    let counts = is_batch && response.status == 200;
-    let answer = answer.filter(|answer| counts && answer.skipped.is_none() && answer.count > 0)?;
+    let answer = std::str::from_utf8(&response.body).ok().and_then(BaseAnswer::parse);
+    let is_answered = is_batch && response.status == 200;
+    let answer =
+        answer.filter(|answer| is_answered && answer.skipped.is_none() && answer.count > 0)?;
     let mut batch = Batch::from_wire(&request.body, BATCH_BYTES_MAX).ok()?;
     batch.skip_to(answer.first);
     Some(batch)

@@ -1,8 +1,8 @@
 //! One record's execution: the same function at the replicas, the sequencer and its standby.
 
 use crate::{
-    keys::{Keys, Seen},
-    record::{Claimed, Record, RequestId},
+    keys::{KeyEntry, KeyTable},
+    record::{ClaimedRecord, Record, RequestId},
 };
 use quorate_proof::{
     ChainRules, Coverage, FieldRules, SignatureCheck as _, Strict, client_signature::expires_s,
@@ -31,18 +31,18 @@ pub struct Executor {
 
 /// Where and when a record is executed.
 #[derive(Clone, Copy, Debug)]
-pub struct At {
+pub struct Placement {
     /// Its place.
-    pub place: u64,
+    pub position: u64,
     /// The time that the service sees.
     pub time: UnixMillis,
 }
 
-impl At {
+impl Placement {
     /// The outcome of an exchange here; [`Digest::ZERO`] stands for none.
     #[must_use]
     pub fn outcome(self, exchange: Digest) -> Outcome {
-        Outcome { place: self.place, time: self.time, exchange }
+        Outcome { place: self.position, time: self.time, exchange }
     }
 }
 
@@ -64,14 +64,14 @@ impl Executor {
 
     /// Whether the service runs outside.
     #[must_use]
-    pub fn is_outside(&self) -> bool {
+    pub fn is_program(&self) -> bool {
         self.service.is_none()
     }
 
     /// Reads a record. One with a claim is none where the service does not run outside.
     #[must_use]
-    pub fn decode(&self, bytes: &[u8]) -> Option<Claimed> {
-        Record::decode_claimed(bytes).filter(|(_, claim)| claim.is_none() || self.is_outside())
+    pub fn decode(&self, bytes: &[u8]) -> Option<ClaimedRecord> {
+        Record::decode_claimed(bytes).filter(|(_, claim)| claim.is_none() || self.is_program())
     }
 
     /// The service's extra fields.
@@ -80,33 +80,35 @@ impl Executor {
         &self.coverage
     }
 
-    fn fields(&self) -> FieldRules<'_> {
+    fn header_rules(&self) -> FieldRules<'_> {
         FieldRules { chain: ChainRules::NEWEST, coverage: &self.coverage }
     }
 
     /// What a request asks, whoever sends it again.
     #[must_use]
     pub fn fingerprint(&self, request: &Request) -> RequestId {
-        RequestId::first_of(&self.fields().whole_fingerprint(request))
+        RequestId::from_digest(&self.header_rules().whole_fingerprint(request))
     }
 
     /// Executes the next record, or says why not: both fill its place.
     /// Without a response an instance is to be called, and the outcome is the claimed one.
     pub fn execute(
         &mut self,
-        at: At,
+        at: Placement,
         version: u32,
-        (request, claim): (&Request, Option<Digest>),
-        (state, keys): (&mut State, &mut Keys),
+        request: &Request,
+        claim: Option<Digest>,
+        state: &mut State,
+        keys: &mut KeyTable,
     ) -> (Outcome, Option<Response>) {
-        let (id, asked) = (RequestId::of(request), self.fingerprint(request));
-        let refused = self.refusal((at, version), request, Seen { id, asked }, keys);
-        let executed = refused.is_none();
-        let response = refused.or_else(|| self.serve(at, request, state));
-        if let Some(valid_s) = valid_through_s(request).filter(|_| executed && version > 1) {
-            keys.signed.push(at.place, Seen { id, asked }, valid_s);
+        let (id, fingerprint) = (RequestId::of(request), self.fingerprint(request));
+        let refusal = self.refusal(at, version, request, KeyEntry { id, fingerprint }, keys);
+        let is_executed = refusal.is_none();
+        let response = refusal.or_else(|| self.serve(at, request, state));
+        if let Some(valid_s) = valid_through_s(request).filter(|_| is_executed && version > 1) {
+            keys.signed.push(at.position, KeyEntry { id, fingerprint }, valid_s);
         }
-        keys.push(if executed { Seen { id, asked } } else { Seen::default() });
+        keys.push(if is_executed { KeyEntry { id, fingerprint } } else { KeyEntry::default() });
         match response.map(|response| self.exchange(request, response)) {
             Some((response, exchange)) => (at.outcome(exchange), Some(response)),
             None => (at.outcome(claim.unwrap_or(Digest::ZERO)), None),
@@ -115,60 +117,61 @@ impl Executor {
 
     /// Whether the service would be asked, were this the next record.
     #[must_use]
-    pub fn admits(&self, at: At, version: u32, request: &Request, keys: &Keys) -> bool {
-        let seen = Seen { id: RequestId::of(request), asked: self.fingerprint(request) };
-        self.refusal((at, version), request, seen, keys).is_none()
+    pub fn admits(&self, at: Placement, version: u32, request: &Request, keys: &KeyTable) -> bool {
+        let entry = KeyEntry { id: RequestId::of(request), fingerprint: self.fingerprint(request) };
+        self.refusal(at, version, request, entry, keys).is_none()
     }
 
     /// A request as an instance is called for it.
     #[must_use]
-    pub fn call(&self, at: At, request: Request) -> Call {
+    pub fn call(&self, at: Placement, request: Request) -> Call {
         let seed = self.seed(at, &request);
-        Call { index: Index(at.place), time: at.time, seed, request: request.into() }
+        Call { index: Index(at.position), time: at.time, seed, request: request.into() }
     }
 
     /// What an instance's answer comes to: the response, and the digest of the exchange.
     #[must_use]
-    pub fn answered(&self, request: &Request, answer: Response) -> (Response, Digest) {
-        self.exchange(request, cleaned(answer))
+    pub fn finish_call(&self, request: &Request, answer: Response) -> (Response, Digest) {
+        self.exchange(request, sanitize(answer))
     }
 
     /// Fills a place whose record holds no request that could be executed.
     #[must_use]
-    pub fn nothing(at: At, keys: &mut Keys) -> Outcome {
-        keys.push(Seen::default());
+    pub fn skip(at: Placement, keys: &mut KeyTable) -> Outcome {
+        keys.push(KeyEntry::default());
         at.outcome(Digest::ZERO)
     }
 
     fn refusal(
         &self,
-        (at, version): (At, u32),
+        at: Placement,
+        version: u32,
         request: &Request,
-        Seen { id, asked }: Seen,
-        keys: &Keys,
+        KeyEntry { id, fingerprint }: KeyEntry,
+        keys: &KeyTable,
     ) -> Option<Response> {
         let checked = match version {
-            1 => self.fields().check_request_quoted(request),
-            _ => self.fields().check_request(request),
+            1 => self.header_rules().check_request_quoted(request),
+            _ => self.header_rules().check_request(request),
         };
-        if let Err(fault) = checked {
-            return Some(Response::problem(fault.status(), fault.code(), &fault.to_string()));
+        if let Err(error) = checked {
+            return Some(Response::problem(error.status(), error.code(), &error.to_string()));
         }
-        if let Some(fault) = self.signature_fault(at.time, request) {
-            return Some(fault);
+        if let Some(refusal) = self.signature_refusal(at.time, request) {
+            return Some(refusal);
         }
         match keys.find(&id, at.time) {
             None if request.signature.is_some() && keys.is_full(at.time) => {
                 Some(Response::problem(503, "layer2-behind", TOO_MANY_SIGNED))
             }
             None => None,
-            Some((place, first)) if first == asked => Some(
+            Some((position, first)) if first == fingerprint => Some(
                 Response::problem(
                     409,
                     "answered-before",
                     "the request took effect once, at the place of layer 2 that First-Answer names",
                 )
-                .with_field(FIRST_ANSWER, place.to_string()),
+                .with_field(FIRST_ANSWER, position.to_string()),
             ),
             Some(_) => Some(Response::problem(
                 422,
@@ -179,47 +182,47 @@ impl Executor {
     }
 
     /// What is wrong with a client's signature, where it made one.
-    fn signature_fault(&self, time: UnixMillis, request: &Request) -> Option<Response> {
+    fn signature_refusal(&self, time: UnixMillis, request: &Request) -> Option<Response> {
         let signature = request.signature.as_ref()?;
-        if !signature_holds(request, &self.authority) {
+        if !is_signature_valid(request, &self.authority) {
             let detail = "the signature is not that client's over this request";
             return Some(Response::problem(401, "signature-wrong", detail));
         }
         let created = created_s(signature).unwrap_or(0);
-        let over = expires_s(signature).is_some_and(|expires| expires < time.seconds());
-        let late = created.abs_diff(time.seconds()) > SIGNED_WINDOW_S || over;
-        late.then(|| {
+        let is_expired = expires_s(signature).is_some_and(|expires| expires < time.seconds());
+        let is_late = created.abs_diff(time.seconds()) > SIGNED_WINDOW_S || is_expired;
+        is_late.then(|| {
             let detail = "the signature was created more than 300 s from the agreed time";
             Response::problem(401, "signature-outside-window", detail)
                 .with_field("www-authenticate", "Signature")
         })
     }
 
-    fn seed(&self, at: At, request: &Request) -> Digest {
-        let place = at.place.to_be_bytes();
+    fn seed(&self, at: Placement, request: &Request) -> Digest {
+        let position = at.position.to_be_bytes();
         let authority = self.authority.as_bytes();
-        sha256(&[b"quorate-layer2-seed/1", &place[..], &request.salt.0, authority].concat())
+        sha256(&[b"quorate-layer2-seed/1", &position[..], &request.salt.0, authority].concat())
     }
 
-    fn serve(&mut self, at: At, request: &Request, state: &mut State) -> Option<Response> {
+    fn serve(&mut self, at: Placement, request: &Request, state: &mut State) -> Option<Response> {
         let seed = self.seed(at, request);
-        let mut context = Context::new(at.time, Index(at.place), seed, &self.authority, state);
-        Some(cleaned(self.service.as_mut()?.handle(&mut context, request)))
+        let mut context = Context::new(at.time, Index(at.position), seed, &self.authority, state);
+        Some(sanitize(self.service.as_mut()?.handle(&mut context, request)))
     }
 
     /// The response as clients get it, and the salted digest of the exchange. What no exchange can
     /// hold becomes a 500, the same for everybody.
     fn exchange(&self, request: &Request, response: Response) -> (Response, Digest) {
         let fits = response.body.len() <= BODY_BYTES_MAX;
-        let fields = self.fields();
-        let response = fields.response(request, response);
-        let base = |response: &Response| fields.base(&self.authority, request, response);
+        let rules = self.header_rules();
+        let response = rules.response(request, response);
+        let base = |response: &Response| rules.base(&self.authority, request, response);
         let (response, text) = match base(&response) {
             Ok(text) if fits => (response, text),
             _ => {
                 let detail = "the service gave a response that no proof can cover";
                 let problem = Response::problem(500, "response-not-coverable", detail);
-                let response = fields.response(request, problem);
+                let response = rules.response(request, problem);
                 let text = base(&response).unwrap_or_default();
                 (response, text)
             }
@@ -237,7 +240,7 @@ pub(crate) fn valid_through_s(request: &Request) -> Option<u64> {
 }
 
 /// A service's answer without what no service may say.
-fn cleaned(mut response: Response) -> Response {
+fn sanitize(mut response: Response) -> Response {
     response.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
     if matches!(response.status, 204 | 304) {
         response.body.clear();
@@ -246,7 +249,7 @@ fn cleaned(mut response: Response) -> Response {
 }
 
 /// Whether a client's signature is over this request, where it made one.
-pub(crate) fn signature_holds(request: &Request, authority: &str) -> bool {
+pub(crate) fn is_signature_valid(request: &Request, authority: &str) -> bool {
     request.signature.as_ref().is_none_or(|signature| {
         let base = signature_base(request, authority, signature);
         base.is_ok_and(|base| Strict.check(&signature.key, base.as_bytes(), &signature.signature))

@@ -34,7 +34,7 @@ pub const LEASE_MS: u64 = 1_000;
 /// How long an ended pair can still post what it sealed.
 pub const NOTICE_MS: u64 = 4_000;
 /// Within which time a soft answer becomes final or void.
-pub const WINDOW_MS: u64 = 10_000;
+pub const FINALITY_MS: u64 = 10_000;
 /// After which the replicas execute a forced request themselves.
 pub const FORCED_MS: u64 = 12_000;
 /// How much longer than the lease others wait who do not have the pair's records.
@@ -56,11 +56,11 @@ pub struct Upgrade {
 
 /// The state that version 1 does not have. It is stored apart, so version 1 keeps its bytes.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Upgraded {
+pub struct UpgradeState {
     /// The last upgrade.
     pub upgrade: Upgrade,
     /// The entry that the last tick named which renewed the lease.
-    pub ticked: u64,
+    pub tick_entry: u64,
     /// The position from which on keys of signed requests are stored.
     pub signed_from: u64,
 }
@@ -69,14 +69,14 @@ pub struct Upgraded {
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Pair {
     /// The two members.
-    pub members: [u8; 2],
+    pub sequencers: [u8; 2],
     /// The first epoch in which both sealed.
     pub since: u64,
 }
 
 /// A request that a client sent to the base layer, until it is executed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Waiting {
+pub struct ForcedRequest {
     /// The entry of the base layer's log by which it came.
     pub entry: Index,
     /// The layer's clock at which the replicas execute it themselves.
@@ -89,23 +89,23 @@ pub struct Waiting {
 
 /// The certified state of layer 2, beside records' keys and requests that wait.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Layer {
+pub struct LayerState {
     /// The layer's clock, in milliseconds.
     pub clock: u64,
     /// The agreed time up to which it went.
-    pub seen: UnixMillis,
+    pub agreed_time: UnixMillis,
     /// The leader's run.
-    pub epoch: u64,
+    pub term: u64,
     /// Who leads.
     pub leader: Option<u8>,
     /// The pair that stands.
     pub pair: Option<Pair>,
     /// The last pair that ended.
-    pub ended: Option<Pair>,
+    pub ended_pair: Option<Pair>,
     /// Until when the leader is left alone.
-    pub lease: u64,
+    pub lease_end: u64,
     /// Until when what the ended pair sealed counts, and nothing else.
-    pub notice: u64,
+    pub notice_end: u64,
     /// The next place.
     pub next: u64,
     /// The digest over all records so far.
@@ -113,31 +113,31 @@ pub struct Layer {
     /// The time of the last record.
     pub time: UnixMillis,
     /// Members that were convicted.
-    pub struck: Vec<u8>,
+    pub banned: Vec<u8>,
     /// Forced requests, oldest first.
-    pub waiting: Vec<Waiting>,
+    pub waiting: Vec<ForcedRequest>,
     /// Whose answers of forced requests are kept, oldest first.
     pub answered: Vec<crate::record::RequestId>,
     /// None in version 1.
     #[borsh(skip)]
-    pub upgraded: Option<Upgraded>,
+    pub upgraded: Option<UpgradeState>,
 }
 
-impl Default for Layer {
+impl Default for LayerState {
     fn default() -> Self {
         Self {
             clock: 0,
-            seen: UnixMillis(0),
-            epoch: 0,
+            agreed_time: UnixMillis(0),
+            term: 0,
             leader: None,
             pair: None,
-            ended: None,
-            lease: 0,
-            notice: 0,
+            ended_pair: None,
+            lease_end: 0,
+            notice_end: 0,
             next: 0,
             chain: Digest::ZERO,
             time: UnixMillis(0),
-            struck: Vec::new(),
+            banned: Vec::new(),
             waiting: Vec::new(),
             answered: Vec::new(),
             upgraded: None,
@@ -162,7 +162,7 @@ pub enum Step {
 
 /// Why something changes nothing.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Skip {
+pub enum SkipReason {
     /// It is not in its form, or too long.
     Malformed,
     /// A signature that it needs is missing or wrong.
@@ -179,7 +179,7 @@ pub enum Skip {
     Late,
 }
 
-impl Skip {
+impl SkipReason {
     /// All of them.
     const ALL: [Self; 7] = [
         Self::Malformed,
@@ -193,7 +193,7 @@ impl Skip {
 
     /// The word in answers.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Malformed => "malformed",
             Self::Unsigned => "unsigned",
@@ -207,202 +207,205 @@ impl Skip {
 
     /// The one of a word.
     #[must_use]
-    pub fn of_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|skip| skip.word() == word)
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|skip| skip.as_str() == name)
     }
 }
 
-impl fmt::Display for Skip {
+impl fmt::Display for SkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-impl Layer {
+impl LayerState {
     /// The version under which the next record is executed.
     #[must_use]
     pub fn version(&self) -> u32 {
-        self.upgraded.map_or(1, |it| it.upgrade.version)
+        self.upgraded.map_or(1, |state| state.upgrade.version)
     }
 
     /// Moves the clock to a slot's agreed time.
     pub fn advance(&mut self, now: UnixMillis) {
-        let passed = now.0.saturating_sub(self.seen.0);
-        let moved = if self.seen.0 == 0 { 0 } else { passed.min(SLOT_MS_MAX) };
+        let passed = now.0.saturating_sub(self.agreed_time.0);
+        let moved = if self.agreed_time.0 == 0 { 0 } else { passed.min(SLOT_MS_MAX) };
         self.clock = self.clock.saturating_add(moved);
-        self.seen = self.seen.max(now);
+        self.agreed_time = self.agreed_time.max(now);
     }
 
     /// Takes a step that these members signed, of whom `member` asks for it. In a tick, `next` is
     /// the newest entry of the log that its signer has seen.
     ///
     /// # Errors
-    /// [`Skip`]: nothing changed.
+    /// [`SkipReason`]: nothing changed.
     pub fn step(
         &mut self,
         step: Step,
-        member: u8,
-        (epoch, next, chain): (u64, u64, &Digest),
-    ) -> Result<(), Skip> {
-        if self.struck.contains(&member) {
-            return Err(Skip::Ended);
+        sequencer: u8,
+        term: u64,
+        next: u64,
+        chain: &Digest,
+    ) -> Result<(), SkipReason> {
+        if self.banned.contains(&sequencer) {
+            return Err(SkipReason::Ended);
         }
         if step == Step::Tick {
-            if self.leader == Some(member) && epoch == self.epoch && self.is_new_tick(next) {
+            if self.leader == Some(sequencer) && term == self.term && self.is_new_tick(next) {
                 self.renew_lease();
             }
             return Ok(());
         }
-        if epoch != self.epoch {
-            return Err(Skip::Ended);
+        if term != self.term {
+            return Err(SkipReason::Ended);
         }
         match step {
             Step::Lead => {
                 // Only who has the newest certified state may lead.
                 if (next, chain) != (self.next, &self.chain) {
-                    return Err(Skip::Conflict);
+                    return Err(SkipReason::Conflict);
                 }
-                self.lead(member)?;
+                self.lead(sequencer)?;
             }
-            Step::Drop if self.leader == Some(member) => self.end_pair(),
-            Step::Pair(with) if self.leader == Some(member) && with != member => {
-                self.form_pair([member, with])?;
+            Step::Drop if self.leader == Some(sequencer) => self.end_pair(),
+            Step::Pair(standby) if self.leader == Some(sequencer) && standby != sequencer => {
+                self.form_pair([sequencer, standby])?;
             }
-            Step::Upgrade(version) if self.leader == Some(member) => {
+            Step::Upgrade(version) if self.leader == Some(sequencer) => {
                 self.upgrade(version, next, chain)?;
             }
-            _ => return Err(Skip::Ended),
+            _ => return Err(SkipReason::Ended),
         }
-        self.epoch = self.epoch.saturating_add(1);
+        self.term = self.term.saturating_add(1);
         self.renew_lease();
         Ok(())
     }
 
     /// Every replica has the bytes of each tick, so ordering them again must not renew the lease.
-    fn is_new_tick(&mut self, seen: u64) -> bool {
+    fn is_new_tick(&mut self, entry: u64) -> bool {
         let Some(upgraded) = &mut self.upgraded else { return true };
-        let is_new = seen > upgraded.ticked;
-        upgraded.ticked = upgraded.ticked.max(seen);
+        let is_new = entry > upgraded.tick_entry;
+        upgraded.tick_entry = upgraded.tick_entry.max(entry);
         is_new
     }
 
-    fn upgrade(&mut self, version: u32, next: u64, chain: &Digest) -> Result<(), Skip> {
+    fn upgrade(&mut self, version: u32, next: u64, chain: &Digest) -> Result<(), SkipReason> {
         if version <= self.version() {
-            return Err(Skip::Known);
+            return Err(SkipReason::Known);
         }
-        if self.pair.is_some() || self.clock < self.notice {
-            return Err(Skip::Early);
+        if self.pair.is_some() || self.clock < self.notice_end {
+            return Err(SkipReason::Early);
         }
         if (next, chain) != (self.next, &self.chain) {
-            return Err(Skip::Conflict);
+            return Err(SkipReason::Conflict);
         }
         let upgrade = Upgrade { version, since: next };
-        self.upgraded = Some(Upgraded { upgrade, ticked: 0, signed_from: next });
+        self.upgraded = Some(UpgradeState { upgrade, tick_entry: 0, signed_from: next });
         Ok(())
     }
 
-    fn lead(&mut self, member: u8) -> Result<(), Skip> {
-        if self.leader == Some(member) {
+    fn lead(&mut self, sequencer: u8) -> Result<(), SkipReason> {
+        if self.leader == Some(sequencer) {
             return Ok(());
         }
-        let pair = self.pair.or(self.ended);
-        let has_records = pair.is_none_or(|pair| pair.members.contains(&member));
+        let pair = self.pair.or(self.ended_pair);
+        let has_records = pair.is_none_or(|pair| pair.sequencers.contains(&sequencer));
         let grace = if has_records { 0 } else { GRACE_MS };
-        if self.leader.is_some() && self.clock < self.lease.saturating_add(grace) {
-            return Err(Skip::Early);
+        if self.leader.is_some() && self.clock < self.lease_end.saturating_add(grace) {
+            return Err(SkipReason::Early);
         }
         self.end_pair();
-        self.leader = Some(member);
+        self.leader = Some(sequencer);
         Ok(())
     }
 
     /// What a pair sealed counts until the notice is over.
     fn end_pair(&mut self) {
         if let Some(pair) = self.pair.take() {
-            self.ended = Some(pair);
-            self.notice = self.clock.saturating_add(NOTICE_MS);
+            self.ended_pair = Some(pair);
+            self.notice_end = self.clock.saturating_add(NOTICE_MS);
         }
     }
 
-    fn form_pair(&mut self, members: [u8; 2]) -> Result<(), Skip> {
-        if members.iter().any(|member| self.struck.contains(member)) {
-            return Err(Skip::Ended);
+    fn form_pair(&mut self, sequencers: [u8; 2]) -> Result<(), SkipReason> {
+        if sequencers.iter().any(|sequencer| self.banned.contains(sequencer)) {
+            return Err(SkipReason::Ended);
         }
-        let is_same = |pair: &Pair| members.iter().all(|member| pair.members.contains(member));
-        let before = self.pair.or(self.ended.filter(|_| self.clock < self.notice));
+        let is_same =
+            |pair: &Pair| sequencers.iter().all(|sequencer| pair.sequencers.contains(sequencer));
+        let before = self.pair.or(self.ended_pair.filter(|_| self.clock < self.notice_end));
         // Another pair's seals would lose their force before its notice is over.
         let since = match before {
             Some(pair) if is_same(&pair) => pair.since,
-            Some(_) => return Err(Skip::Early),
-            None => self.epoch.saturating_add(1),
+            Some(_) => return Err(SkipReason::Early),
+            None => self.term.saturating_add(1),
         };
-        self.pair = Some(Pair { members, since });
-        self.notice = self.clock;
+        self.pair = Some(Pair { sequencers, since });
+        self.notice_end = self.clock;
         Ok(())
     }
 
     fn renew_lease(&mut self) {
-        self.lease = self.clock.saturating_add(LEASE_MS);
+        self.lease_end = self.clock.saturating_add(LEASE_MS);
     }
 
     /// Whether a seal that these members signed lets records count.
     ///
     /// # Errors
-    /// [`Skip::Early`] where it will count once a notice is over.
-    pub fn admits(&self, seal: &Seal, signers: &[u8]) -> Result<(), Skip> {
+    /// [`SkipReason::Early`] where it will count once a notice is over.
+    pub fn check_seal(&self, seal: &Seal, signers: &[u8]) -> Result<(), SkipReason> {
         let signers: Vec<_> =
-            signers.iter().filter(|signer| !self.struck.contains(signer)).collect();
+            signers.iter().filter(|signer| !self.banned.contains(signer)).collect();
         let by_both = |pair: &Pair| {
-            let all = pair.members.iter().all(|member| signers.contains(&member));
-            all && (pair.since..=self.epoch).contains(&seal.epoch)
+            let all = pair.sequencers.iter().all(|sequencer| signers.contains(&sequencer));
+            all && (pair.since..=self.term).contains(&seal.epoch)
         };
         if let Some(pair) = &self.pair {
-            return if by_both(pair) { Ok(()) } else { Err(Skip::Ended) };
+            return if by_both(pair) { Ok(()) } else { Err(SkipReason::Ended) };
         }
-        let in_notice = self.clock < self.notice;
-        if in_notice && self.ended.as_ref().is_some_and(by_both) {
+        let in_notice = self.clock < self.notice_end;
+        if in_notice && self.ended_pair.as_ref().is_some_and(by_both) {
             return Ok(());
         }
         let by_leader = self.leader.as_ref().is_some_and(|leader| signers.contains(&leader));
-        match (by_leader && seal.epoch == self.epoch, in_notice) {
+        match (by_leader && seal.epoch == self.term, in_notice) {
             (true, false) => Ok(()),
-            (true, true) => Err(Skip::Early),
-            (false, _) => Err(Skip::Ended),
+            (true, true) => Err(SkipReason::Early),
+            (false, _) => Err(SkipReason::Ended),
         }
     }
 
     /// Whether records from a place on, behind a digest, are the next ones.
     ///
     /// # Errors
-    /// [`Skip`].
-    pub fn follows(&self, first: u64, before: &Digest) -> Result<(), Skip> {
+    /// [`SkipReason`].
+    pub fn check_continues(&self, first: u64, before: &Digest) -> Result<(), SkipReason> {
         match first.cmp(&self.next) {
-            std::cmp::Ordering::Less => Err(Skip::Known),
-            std::cmp::Ordering::Greater => Err(Skip::Early),
-            std::cmp::Ordering::Equal if *before != self.chain => Err(Skip::Conflict),
+            std::cmp::Ordering::Less => Err(SkipReason::Known),
+            std::cmp::Ordering::Greater => Err(SkipReason::Early),
+            std::cmp::Ordering::Equal if *before != self.chain => Err(SkipReason::Conflict),
             std::cmp::Ordering::Equal => Ok(()),
         }
     }
 
     /// A batch was executed: its leader is alive.
-    pub fn executed(&mut self, next: u64, chain: Digest) {
+    pub fn record_batch(&mut self, next: u64, chain: Digest) {
         (self.next, self.chain) = (next, chain);
         self.renew_lease();
     }
 
     /// A member signed what excludes each other: it never counts again.
-    pub fn strike(&mut self, member: u8) {
-        if self.struck.contains(&member) {
+    pub fn ban(&mut self, sequencer: u8) {
+        if self.banned.contains(&sequencer) {
             return;
         }
-        self.struck.push(member);
-        if self.leader == Some(member) {
+        self.banned.push(sequencer);
+        if self.leader == Some(sequencer) {
             self.leader = None;
         }
-        if self.pair.is_some_and(|pair| pair.members.contains(&member)) {
+        if self.pair.is_some_and(|pair| pair.sequencers.contains(&sequencer)) {
             self.end_pair();
             // What needs the convicted member's signature can no longer come.
-            self.notice = self.clock;
+            self.notice_end = self.clock;
         }
     }
 }

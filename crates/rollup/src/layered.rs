@@ -8,18 +8,18 @@ mod forced;
 mod hosted;
 mod stored;
 
-pub use hosted::{Begun, Hosted};
+pub use hosted::{Hosted, PendingEntry};
 
 use crate::{
     accusation::Accusation,
-    execute::{At, Executor, signature_holds},
-    keys::{Keys, Window},
-    layer::{AHEAD_MS_MAX, Layer, Skip, Step, VERSION},
+    execute::{Executor, Placement, is_signature_valid},
+    keys::{KeyTable, KeyWindow},
+    layer::{AHEAD_MS_MAX, LayerState, SkipReason, Step, VERSION},
     message::{
-        Answer, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Batch, Evidence, OVERDUE, Overdue, PREFIX,
-        Signed, sealers,
+        BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BaseAnswer, Batch, Evidence, OVERDUE_HEADER, Overdue,
+        PREFIX, SignedStep, sealers,
     },
-    record::{Asked, Claimed, Record, RequestId, chained},
+    record::{Asked, ClaimedRecord, Record, RequestId, chain_digest},
 };
 use quorate_proof::{
     Frontier, Policy,
@@ -33,181 +33,203 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Layered {
     executor: Executor,
-    members: Vec<LayerMember>,
+    sequencers: Vec<LayerMember>,
     policy: Arc<Policy>,
     /// The table as it was after the last request: it lies in the state, too, from where it is read
     /// again whenever that is another state than it was.
-    keys: Option<(Digest, Keys)>,
+    keys: Option<(Digest, KeyTable)>,
 }
 
 /// One request's work.
-struct Turn<'a> {
-    layer: Layer,
-    keys: Keys,
+struct Transaction<'a> {
+    layer: LayerState,
+    keys: KeyTable,
     state: &'a mut State,
     now: UnixMillis,
     entry: quorate_types::Index,
     /// What is left to an instance of a service that runs outside.
-    left: &'a mut hosted::Left,
+    pending: &'a mut hosted::PendingWork,
 }
 
 impl Layered {
     /// Wraps a service of the chain with this policy, which names these members.
     #[must_use]
-    pub fn new(service: Box<dyn Service>, members: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
+    pub fn new(
+        service: Box<dyn Service>,
+        sequencers: Vec<LayerMember>,
+        policy: Arc<Policy>,
+    ) -> Self {
         let executor = Executor::new(service, &policy.origin().name);
-        Self { executor, members, policy, keys: None }
+        Self { executor, sequencers, policy, keys: None }
     }
 
-    fn answer(&mut self, turn: &mut Turn<'_>, request: &Request) -> Response {
-        let first = turn.layer.next;
-        let overdue = self.execute_overdue(turn);
-        let told = overdue.field(first);
-        let response = self.answer_path(turn, request, overdue);
-        match told {
-            Some(told) => response.with_field(OVERDUE, told),
+    fn answer(&mut self, tx: &mut Transaction<'_>, request: &Request) -> Response {
+        let first = tx.layer.next;
+        let overdue = self.execute_overdue(tx);
+        let header = overdue.to_header(first);
+        let response = self.route(tx, request, overdue);
+        match header {
+            Some(header) => response.with_field(OVERDUE_HEADER, header),
             None => response,
         }
     }
 
-    fn answer_path(
-        &mut self,
-        turn: &mut Turn<'_>,
-        request: &Request,
-        overdue: Overdue,
-    ) -> Response {
+    fn route(&mut self, tx: &mut Transaction<'_>, request: &Request, overdue: Overdue) -> Response {
         let Some(path) = request.path.strip_prefix(PREFIX) else {
-            return turn.queue(request);
+            return tx.enqueue(request);
         };
-        let done = match (request.method.as_str(), path.split_once('/')) {
-            ("POST", None) if path == "batch" => self.batch(turn, &request.body),
-            ("POST", None) if path == "step" => self.step(turn, &request.body),
-            ("POST", None) if path == "convict" => self.convict(turn, &request.body),
+        let result = match (request.method.as_str(), path.split_once('/')) {
+            ("POST", None) if path == "batch" => self.handle_batch(tx, &request.body),
+            ("POST", None) if path == "step" => self.handle_step(tx, &request.body),
+            ("POST", None) if path == "convict" => self.convict(tx, &request.body),
             ("GET" | "HEAD", Some(("forced", entry))) => {
-                let is_shown = turn.layer.version() == 1 || self.is_by_sequencer(turn, request);
-                return turn.forced(entry.parse().ok().filter(|_| is_shown));
+                let is_shown = tx.layer.version() == 1 || self.is_by_sequencer(tx, request);
+                return tx.show_forced(entry.parse().ok().filter(|_| is_shown));
             }
-            ("GET" | "HEAD", Some(("answer", id))) => return turn.forced_answer(id),
+            ("GET" | "HEAD", Some(("answer", id))) => return tx.forced_answer(id),
             _ => {
                 let detail = "layer 2 takes POST to batch, step and convict; GET of forced and \
                               answer";
                 return Response::problem(404, "not-found", detail);
             }
         };
-        let answer = Answer { overdue, layer: turn.layer.clone(), ..done };
+        let answer = BaseAnswer { overdue, layer: tx.layer.clone(), ..result };
         Response::new(200).with_body("text/plain; charset=utf-8", answer.text())
     }
 
     /// Whether a sequencer that is not banned signed a request with its seal key.
-    fn is_by_sequencer(&self, turn: &Turn<'_>, request: &Request) -> bool {
+    fn is_by_sequencer(&self, tx: &Transaction<'_>, request: &Request) -> bool {
         let key = request.signature.as_ref().map(|signature| signature.key);
-        let mut members = (0..).zip(&self.members);
-        members.any(|(at, member)| Some(member.key) == key && !turn.layer.struck.contains(&at))
-            && signature_holds(request, &self.policy.origin().name)
+        let mut sequencers = (0..).zip(&self.sequencers);
+        sequencers
+            .any(|(id, sequencer)| Some(sequencer.key) == key && !tx.layer.banned.contains(&id))
+            && is_signature_valid(request, &self.policy.origin().name)
     }
 
-    fn batch(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
-        match self.admit(turn, body) {
-            Ok((batch, records)) => self.run(turn, &batch, records),
-            Err(skip) => Answer { skipped: Some(skip), ..Answer::default() },
+    fn handle_batch(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> BaseAnswer {
+        match self.admit(tx, body) {
+            Ok((batch, records)) => self.execute_batch(tx, &batch, records),
+            Err(skip) => BaseAnswer { skipped: Some(skip), ..BaseAnswer::default() },
         }
     }
 
     /// The first match decides.
-    fn admit(&self, turn: &Turn<'_>, body: &[u8]) -> Result<(Batch, Vec<Option<Claimed>>), Skip> {
-        let mut batch = Batch::from_wire(body, BATCH_BYTES_MAX).map_err(|_| Skip::Malformed)?;
+    fn admit(
+        &self,
+        tx: &Transaction<'_>,
+        body: &[u8],
+    ) -> Result<(Batch, Vec<Option<ClaimedRecord>>), SkipReason> {
+        let mut batch =
+            Batch::from_wire(body, BATCH_BYTES_MAX).map_err(|_| SkipReason::Malformed)?;
         let count = batch.records.len();
         if count == 0 || count > BATCH_RECORDS_MAX {
-            return Err(Skip::Malformed);
+            return Err(SkipReason::Malformed);
         }
-        let chain = batch.records.iter().fold(batch.before, |chain, it| chained(&chain, it));
-        let next = batch.first.checked_add(count as u64).ok_or(Skip::Malformed)?;
+        let chain =
+            batch.records.iter().fold(batch.before, |chain, record| chain_digest(&chain, record));
+        let next = batch.first.checked_add(count as u64).ok_or(SkipReason::Malformed)?;
         if (batch.seal.next, batch.seal.chain) != (next, chain) {
-            return Err(Skip::Malformed);
+            return Err(SkipReason::Malformed);
         }
-        let by = sealers(&self.members, self.policy.origin_text(), &batch.seal, &batch.signatures);
-        if by.is_empty() {
-            return Err(Skip::Unsigned);
+        let signers =
+            sealers(&self.sequencers, self.policy.origin_text(), &batch.seal, &batch.signatures);
+        if signers.is_empty() {
+            return Err(SkipReason::Unsigned);
         }
-        turn.layer.admits(&batch.seal, &by)?;
-        if turn.layer.version() > 1 {
+        tx.layer.check_seal(&batch.seal, &signers)?;
+        if tx.layer.version() > 1 {
             // A leader that posts one record at a time must not make the standby's batches stale.
-            batch.skip_to(turn.layer.next);
+            batch.skip_to(tx.layer.next);
         }
-        turn.layer.follows(batch.first, &batch.before)?;
-        let records: Vec<_> = batch.records.iter().map(|it| self.executor.decode(it)).collect();
-        if records.iter().flatten().any(|(record, _)| record.end < turn.layer.clock) {
-            return Err(Skip::Late);
+        tx.layer.check_continues(batch.first, &batch.before)?;
+        let records: Vec<_> =
+            batch.records.iter().map(|bytes| self.executor.decode(bytes)).collect();
+        if records.iter().flatten().any(|(record, _)| record.deadline < tx.layer.clock) {
+            return Err(SkipReason::Late);
         }
         Ok((batch, records))
     }
 
-    fn run(&mut self, turn: &mut Turn<'_>, batch: &Batch, records: Vec<Option<Claimed>>) -> Answer {
+    fn execute_batch(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        batch: &Batch,
+        records: Vec<Option<ClaimedRecord>>,
+    ) -> BaseAnswer {
         let mut outcomes = Frontier::new();
-        for (place, record) in (batch.first..).zip(&records) {
-            let outcome = self.record(turn, place, record.as_ref());
+        for (position, record) in (batch.first..).zip(&records) {
+            let outcome = self.execute_record(tx, position, record.as_ref());
             outcomes.push(outcome.leaf());
-            if self.executor.is_outside() {
-                turn.left.outcomes.push(outcome);
+            if self.executor.is_program() {
+                tx.pending.outcomes.push(outcome);
             }
         }
-        turn.layer.executed(batch.seal.next, batch.seal.chain);
+        tx.layer.record_batch(batch.seal.next, batch.seal.chain);
         let count = records.len() as u64;
-        Answer { first: batch.first, count, outcomes: outcomes.root(), ..Answer::default() }
+        BaseAnswer { first: batch.first, count, outcomes: outcomes.root(), ..BaseAnswer::default() }
     }
 
     /// Executes one record. What cannot be executed fills its place, too.
-    fn record(&mut self, turn: &mut Turn<'_>, place: u64, record: Option<&Claimed>) -> Outcome {
-        let latest = turn.now.0.saturating_add(AHEAD_MS_MAX);
-        let timed = record.filter(|(it, _)| it.time >= turn.layer.time && it.time.0 <= latest);
-        let Some((Record { asked, time, .. }, claim)) = timed else {
-            let at = At { place, time: turn.layer.time };
-            return Executor::nothing(at, &mut turn.keys);
+    fn execute_record(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        position: u64,
+        record: Option<&ClaimedRecord>,
+    ) -> Outcome {
+        let latest = tx.now.0.saturating_add(AHEAD_MS_MAX);
+        let timed =
+            record.filter(|(record, _)| record.time >= tx.layer.time && record.time.0 <= latest);
+        let Some((Record { asked: source, time, .. }, claim)) = timed else {
+            let at = Placement { position, time: tx.layer.time };
+            return Executor::skip(at, &mut tx.keys);
         };
-        turn.layer.time = *time;
-        let at = At { place, time: *time };
+        tx.layer.time = *time;
+        let at = Placement { position, time: *time };
         let forced;
-        let request = match asked {
+        let request = match source {
             Asked::Here(request) => request,
             Asked::Forced(entry) => {
-                forced = turn.take_forced(*entry);
-                let Some(request) = &forced else { return Executor::nothing(at, &mut turn.keys) };
+                forced = tx.take_forced(*entry);
+                let Some(request) = &forced else { return Executor::skip(at, &mut tx.keys) };
                 request
             }
         };
-        let tables = (&mut *turn.state, &mut turn.keys);
-        let version = turn.layer.version();
-        let (outcome, response) = self.executor.execute(at, version, (request, *claim), tables);
-        let is_forced = matches!(asked, Asked::Forced(_));
+        let version = tx.layer.version();
+        let (outcome, response) =
+            self.executor.execute(at, version, request, *claim, tx.state, &mut tx.keys);
+        let is_forced = matches!(source, Asked::Forced(_));
         if response.is_none() {
-            turn.left.calls.push_back((self.executor.call(at, request.clone()), is_forced));
+            tx.pending.calls.push_back((self.executor.call(at, request.clone()), is_forced));
         }
         if is_forced {
-            turn.keep_answer(RequestId::of(request), response.unwrap_or_else(forced::waits));
+            tx.keep_answer(
+                RequestId::of(request),
+                response.unwrap_or_else(forced::pending_response),
+            );
         }
         outcome
     }
 
     /// Executes forced requests that no sequencer took in time.
-    fn execute_overdue(&mut self, turn: &mut Turn<'_>) -> Overdue {
-        let clock = turn.layer.clock;
-        let time = turn.now.max(turn.layer.time);
+    fn execute_overdue(&mut self, tx: &mut Transaction<'_>) -> Overdue {
+        let clock = tx.layer.clock;
+        let time = tx.now.max(tx.layer.time);
         let mut overdue = Overdue { time, clock, entries: Vec::new() };
-        while let Some(waiting) = turn.layer.waiting.first().copied() {
+        while let Some(waiting) = tx.layer.waiting.first().copied() {
             if waiting.due > clock {
                 break;
             }
-            if turn.left.follows_silence {
-                turn.give_up(waiting.entry);
+            if tx.pending.follows_silence {
+                tx.give_up(waiting.entry);
                 break;
             }
-            let record = Record { asked: Asked::Forced(waiting.entry), time, end: clock };
-            let place = turn.layer.next;
-            self.record(turn, place, Some(&(record.clone(), None)));
-            turn.layer.chain = chained(&turn.layer.chain, &record.encoded());
-            turn.layer.next = place.saturating_add(1);
+            let record = Record { asked: Asked::Forced(waiting.entry), time, deadline: clock };
+            let position = tx.layer.next;
+            self.execute_record(tx, position, Some(&(record.clone(), None)));
+            tx.layer.chain = chain_digest(&tx.layer.chain, &record.encode());
+            tx.layer.next = position.saturating_add(1);
             overdue.entries.push(waiting.entry);
-            if self.executor.is_outside() {
+            if self.executor.is_program() {
                 // One at a time, so that it is known which one the instances do not survive.
                 break;
             }
@@ -215,66 +237,68 @@ impl Layered {
         overdue
     }
 
-    fn step(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
-        let skipped = |skip| Answer { skipped: Some(skip), ..Answer::default() };
-        let Ok(signed) = Signed::from_wire(body, 4096) else { return skipped(Skip::Malformed) };
-        let holds = signed.holds(&self.members, self.policy.origin_text());
-        let by = match signed.step {
+    fn handle_step(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> BaseAnswer {
+        let skipped = |skip| BaseAnswer { skipped: Some(skip), ..BaseAnswer::default() };
+        let Ok(signed) = SignedStep::from_wire(body, 4096) else {
+            return skipped(SkipReason::Malformed);
+        };
+        let is_valid = signed.is_valid(&self.sequencers, self.policy.origin_text());
+        let signer = match signed.step {
             // Builds without this step could not read it, and their logs must replay.
-            Step::Upgrade(version) if !holds || version > VERSION => {
-                return skipped(Skip::Malformed);
+            Step::Upgrade(version) if !is_valid || version > VERSION => {
+                return skipped(SkipReason::Malformed);
             }
             // Anybody who waits may move the clock. A tick that names an entry still to come would
             // keep later ticks from renewing the lease.
-            Step::Tick if !holds || turn.layer.version() > 1 && signed.next >= turn.entry.0 => {
+            Step::Tick if !is_valid || tx.layer.version() > 1 && signed.next >= tx.entry.0 => {
                 u8::MAX
             }
-            _ if !holds => return skipped(Skip::Unsigned),
-            _ => signed.member,
+            _ if !is_valid => return skipped(SkipReason::Unsigned),
+            _ => signed.sequencer,
         };
-        let at = (signed.epoch, signed.next, &signed.chain);
-        let skipped = turn.layer.step(signed.step, by, at).err();
-        Answer { skipped, ..Answer::default() }
+        let skipped =
+            tx.layer.step(signed.step, signer, signed.term, signed.next, &signed.chain).err();
+        BaseAnswer { skipped, ..BaseAnswer::default() }
     }
 
-    fn convict(&mut self, turn: &mut Turn<'_>, body: &[u8]) -> Answer {
+    fn convict(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> BaseAnswer {
         if let Ok(accusation) = Accusation::from_wire(body, BATCH_BYTES_MAX)
             && accusation.check(&self.policy).is_ok()
         {
-            turn.layer.strike(accusation.member);
-            return Answer::default();
+            tx.layer.ban(accusation.member);
+            return BaseAnswer::default();
         }
         match Evidence::from_wire(body, 4096) {
-            Ok(evidence) if evidence.holds(&self.members, self.policy.origin_text()) => {
-                turn.layer.strike(evidence.member);
-                Answer::default()
+            Ok(evidence) if evidence.holds(&self.sequencers, self.policy.origin_text()) => {
+                tx.layer.ban(evidence.member);
+                BaseAnswer::default()
             }
-            Ok(_) => Answer { skipped: Some(Skip::Unsigned), ..Answer::default() },
-            Err(_) => Answer { skipped: Some(Skip::Malformed), ..Answer::default() },
+            Ok(_) => BaseAnswer { skipped: Some(SkipReason::Unsigned), ..BaseAnswer::default() },
+            Err(_) => BaseAnswer { skipped: Some(SkipReason::Malformed), ..BaseAnswer::default() },
         }
     }
 
-    fn turn(
+    fn handle_entry(
         &mut self,
         cx: &mut Context<'_>,
         request: &Request,
-        left: &mut hosted::Left,
+        pending: &mut hosted::PendingWork,
     ) -> Response {
         let (now, entry) = (cx.now(), cx.index());
         let state = cx.state();
-        let mut layer = stored::layer(state);
-        let known = self
+        let mut layer = stored::load_layer(state);
+        let cached = self
             .keys
             .take()
             .filter(|(chain, keys)| *chain == layer.chain && keys.next() == layer.next);
-        let load = || stored::keys(state, Window::of(&self.policy), &layer);
-        let keys = known.map_or_else(load, |(_, keys)| keys);
+        let load = || stored::keys(state, KeyWindow::of(&self.policy), &layer);
+        let keys = cached.map_or_else(load, |(_, keys)| keys);
         let before = layer.next;
         layer.advance(now);
-        let mut turn = Turn { layer, keys, state, now, entry, left };
-        let response = self.answer(&mut turn, request);
-        let Turn { mut layer, mut keys, state, .. } = turn;
-        stored::save(state, &mut layer, (before, &mut keys));
+        let mut tx = Transaction { layer, keys, state, now, entry, pending };
+        let response = self.answer(&mut tx, request);
+        let Transaction { mut layer, mut keys, state, .. } = tx;
+        stored::save(state, &mut layer, before, &mut keys);
         self.keys = Some((layer.chain, keys));
         response
     }
@@ -282,7 +306,7 @@ impl Layered {
 
 impl Service for Layered {
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
-        self.turn(cx, request, &mut hosted::Left::default())
+        self.handle_entry(cx, request, &mut hosted::PendingWork::default())
     }
 
     fn coverage(&self) -> (Vec<String>, Vec<String>) {

@@ -1,6 +1,6 @@
 //! One member of layer 2, sequencer or standby, without IO.
 //!
-//! [`Member::handle`] takes what happened and gives what is to be done, in order. The driver keeps
+//! [`Sequencer::handle`] takes what happened and gives what is to be done, in order. The driver keeps
 //! one rule: it tells of a [`Effect::Persist`] only when its bytes are on the disk.
 //!
 //! | file | holds |
@@ -21,25 +21,25 @@
 
 mod check;
 mod follow;
+mod freshness;
 mod instance;
-mod kept;
-mod known;
 mod offers;
 mod order;
 mod post;
 mod replay;
 mod settle;
+mod signing;
+mod storage;
 mod upgrade;
-mod vouch;
 
-pub use kept::{Checkpoint, Kept};
 pub use replay::Difference;
+pub use storage::{Checkpoint, WalRecord};
 
 use crate::{
     accusation::Computed,
-    answers::{Answers, Sealed},
+    answers::{AnswerCache, SealedRecords},
     chain::Chain,
-    layer::{Layer, Step},
+    layer::{LayerState, Step},
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
     thresholds::Thresholds,
@@ -60,13 +60,13 @@ use std::{
 };
 
 /// How often the other member hears from this one at least.
-const HELLO_MS: u64 = 100;
+const HELLO_INTERVAL_MS: u64 = 100;
 
 /// After which the other member is taken for silent.
-const SILENT_MS: u64 = 500;
+const PEER_TIMEOUT_MS: u64 = 500;
 
 /// How long a member that starts waits for a leader to show up, for each place in the policy.
-const PATIENCE_MS: u64 = 600;
+const LEADER_TIMEOUT_MS: u64 = 600;
 
 /// Who a member is.
 #[derive(Clone, Debug)]
@@ -105,78 +105,78 @@ pub enum Role {
 /// What is known of the other member.
 #[derive(Debug, Default)]
 struct Peer {
-    up: bool,
+    is_up: bool,
     /// When it was heard last.
-    heard: u64,
+    heard_at: u64,
     leading: bool,
     /// The newest epoch that it spoke of.
-    epoch: u64,
+    term: u64,
     /// How far its records go.
     next: Option<u64>,
     /// Whether its tail was asked for.
-    wanted: bool,
+    is_tail_requested: bool,
     /// Whether it takes copies of what is ordered.
-    follows: bool,
+    is_following: bool,
     /// Its leave to be the standby, and the epoch that it is for.
-    agreed: Option<(u64, Signature)>,
+    consent: Option<(u64, Signature)>,
     /// When it was asked for that.
-    asked: u64,
+    pair_asked_at: u64,
     /// When it was greeted.
-    greeted: u64,
+    hello_sent_at: u64,
     /// Whether it seals before its disk is synced.
     is_unsynced: bool,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub struct Member {
+pub struct Sequencer {
     settings: Settings,
     role: Role,
     now: u64,
     chain: Chain,
-    answers: Answers,
+    answers: AnswerCache,
     instance: instance::Instance,
     /// The newest state of the base layer that it knows, and how old that may be.
-    layer: Layer,
-    known: known::Known,
-    upgrade: upgrade::Progress,
+    layer: LayerState,
+    freshness: freshness::Freshness,
+    upgrade: upgrade::UpgradeProgress,
     /// The first entry of the base layer's log that was not read.
     cursor: Index,
     /// The place behind the last that is final.
     settled: u64,
     peer: Peer,
     /// Records that were executed and are not yet in a group.
-    open: u64,
+    ungrouped: u64,
     groups: VecDeque<Group>,
     /// Since when it reads what the base layer executed.
-    reading: Option<u64>,
+    reading_since: Option<u64>,
     /// Whether the leader had other records after the last reading.
-    differed: bool,
+    has_diverged: bool,
     /// Whether it keeps records that the leader lacks, and must ask again once it is free of them.
-    holds_on: bool,
+    keeps_sealed_tail: bool,
     /// Who waits for the answer at a place.
     tickets: BTreeMap<u64, Vec<Ticket>>,
     /// Seals behind the last final place, oldest first.
-    seals: VecDeque<Arc<Sealed>>,
+    seals: VecDeque<Arc<SealedRecords>>,
     /// When places were filled, oldest first: (the next place, when).
-    ages: VecDeque<(u64, u64)>,
+    ordered_at: VecDeque<(u64, u64)>,
     /// How many writes were asked for, and how many are on the disk.
     written: u64,
     persisted: u64,
     post: Option<Post>,
-    posts: u64,
+    post_count: u64,
     post_after: u64,
     /// Forced requests that are known here: asked for, or in the tail.
     forced: BTreeSet<Index>,
     offers: offers::Offers,
     sealing: check::Sealing,
     /// The last epoch in which it seals nothing any more; none before the base layer was read.
-    spent: Option<u64>,
+    closed_term: Option<u64>,
     /// Forced requests that the other member named: asked for, and as the base layer told them.
-    vouching: BTreeSet<Index>,
-    vouched: BTreeMap<Index, Request>,
+    fetching: BTreeSet<Index>,
+    fetched: BTreeMap<Index, Request>,
     /// Since when answers wait for nothing but the standby's seal.
-    unsealed: Option<u64>,
+    unsealed_since: Option<u64>,
 }
 
 /// What became of a request.
@@ -217,41 +217,43 @@ pub struct MemberStatus {
     pub difference: Option<Difference>,
 }
 
-impl Member {
+impl Sequencer {
     /// Does what follows from an input. `now` is in milliseconds and never goes back.
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
         self.now = now.max(self.now);
         match input {
-            Input::Ask { ticket, request } => self.take(Source::Client(ticket), request, out),
+            Input::Request { ticket, request } => self.submit(Source::Client(ticket), request, out),
             Input::Persisted(number) => {
                 self.persisted = self.persisted.max(number);
             }
-            Input::Heard(message) => self.hear(message, out),
-            Input::Link(up) => {
-                self.peer = Peer { up, heard: self.now, ..Peer::default() };
+            Input::Message(message) => self.on_message(message, out),
+            Input::Link(is_up) => {
+                self.peer = Peer { is_up, heard_at: self.now, ..Peer::default() };
                 if !self.settings.synced {
-                    out.push(Effect::Tell(PeerMessage::Unsynced));
+                    out.push(Effect::Send(PeerMessage::Unsynced));
                 }
-                self.greet(out);
+                self.send_hello(out);
             }
-            Input::Based { post, answer, proof } => self.based(post, &answer, *proof, out),
-            Input::Fetched(entry, request) if self.vouching.remove(&entry) => {
-                self.vouch(entry, request, out);
+            Input::PostAnswered { post, answer, proof } => {
+                self.on_post_answered(post, &answer, *proof, out)
             }
-            Input::Fetched(entry, request) => self.fetched(entry, request, out),
-            Input::Looked(size) => self.looked(size),
-            Input::BaseRead(derived, answer) => self.adopt(derived, &answer, out),
-            Input::Restarted => self.restarted(),
-            Input::Called(answer) => self.called(answer, out),
-            Input::Accepted(entry, is_accepted) => self.accepted(entry, is_accepted, out),
-            Input::Time => {}
+            Input::Fetched(entry, request) if self.fetching.remove(&entry) => {
+                self.store_fetched(entry, request, out);
+            }
+            Input::Fetched(entry, request) => self.order_forced(entry, request, out),
+            Input::LogSize(size) => self.on_log_size(size),
+            Input::BaseRead(derived, answer) => self.on_base_read(derived, &answer, out),
+            Input::Restarted => self.on_restarted(),
+            Input::CallAnswered(answer) => self.on_call_answered(answer, out),
+            Input::Acceptance(entry, is_accepted) => self.on_acceptance(entry, is_accepted, out),
+            Input::Timer => {}
         }
-        self.look_around(out);
-        self.take_offers(out);
+        self.update_role(out);
+        self.drain_offers(out);
         self.drive_instance(out);
         self.seal_checked(out);
         self.acknowledge(out);
-        self.cut(out);
+        self.cut_groups(out);
         self.answer_ready(out);
         self.answer_final(out);
         self.post_next(out);
@@ -259,20 +261,20 @@ impl Member {
 
     /// What became of a request.
     #[must_use]
-    pub fn fate(&self, id: &RequestId) -> Fate {
-        let Some((place, _)) = self.lookup(id) else { return Fate::Unknown };
-        match self.answers.final_receipt(place) {
-            _ if self.answers.is_unconfirmed(place) => Fate::Unconfirmed,
+    pub fn request_status(&self, id: &RequestId) -> Fate {
+        let Some((position, _)) = self.lookup(id) else { return Fate::Unknown };
+        match self.answers.final_receipt(position) {
+            _ if self.answers.is_unconfirmed(position) => Fate::Unconfirmed,
             Some(receipt) => Fate::Final(Box::new(receipt)),
-            None if place < self.settled => Fate::Unknown,
-            None => Fate::Pending(place),
+            None if position < self.settled => Fate::Unknown,
+            None => Fate::Pending(position),
         }
     }
 
     /// The quorum's outcome at a place, where that is known here.
     #[must_use]
-    pub fn computed(&self, place: u64) -> Option<Computed> {
-        self.answers.computed(place)
+    pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
+        self.answers.quorum_outcome(position)
     }
 
     /// How the member stands.
@@ -281,7 +283,7 @@ impl Member {
         MemberStatus {
             // A leader takes no request before the upgrade.
             role: if self.is_upgrading() { Role::Claiming } else { self.role },
-            epoch: self.layer.epoch,
+            epoch: self.layer.term,
             leader: self.layer.leader,
             paired: self.is_paired(),
             soft: self.chain.tip().next,
@@ -289,7 +291,7 @@ impl Member {
             unposted_bytes: self.chain.bytes_from(self.settled),
             age_ms: self.age_ms(),
             version: self.layer.version(),
-            difference: self.instance.replay.stopped(),
+            difference: self.instance.replay.fatal_difference(),
         }
     }
 
@@ -299,7 +301,7 @@ impl Member {
     }
 
     fn age_ms(&self) -> u64 {
-        self.ages.front().map_or(0, |(_, since)| self.now.saturating_sub(*since))
+        self.ordered_at.front().map_or(0, |(_, since)| self.now.saturating_sub(*since))
     }
 
     fn origin(&self) -> &str {
@@ -310,8 +312,8 @@ impl Member {
         self.layer.pair.is_some()
     }
 
-    fn sign(&self, seal: &Seal, word: Word) -> Signature {
-        self.settings.key.sign(seal.text(word, self.origin()).as_bytes())
+    fn sign(&self, seal: &Seal, kind: Word) -> Signature {
+        self.settings.key.sign(seal.text(kind, self.origin()).as_bytes())
     }
 
     /// The position of the other member.
@@ -319,66 +321,69 @@ impl Member {
         u8::from(self.settings.me == 0)
     }
 
-    fn hear(&mut self, message: PeerMessage, out: &mut Vec<Effect>) {
-        self.peer.heard = self.now;
+    fn on_message(&mut self, message: PeerMessage, out: &mut Vec<Effect>) {
+        self.peer.heard_at = self.now;
         match message {
-            PeerMessage::Hello { epoch, leading, next } => {
-                self.greeted((epoch, leading, next), out);
+            PeerMessage::Hello { term, leading, next } => {
+                self.on_hello(term, leading, next, out);
             }
-            PeerMessage::Want { next, chain } => self.catch_up(next, &chain, out),
-            PeerMessage::Differ => self.differs(out),
-            PeerMessage::Copy(copied) => self.copy(copied, out),
-            PeerMessage::Ack { seal, signature } => self.acked(&seal, signature),
-            PeerMessage::Doubt(seal) => self.doubted(&seal, out),
-            PeerMessage::Settled(proof) => self.told_settled(*proof, out),
-            PeerMessage::Pair { epoch, next, chain } => self.agree(epoch, next, chain, out),
-            PeerMessage::Agree { epoch, signature } => self.peer.agreed = Some((epoch, signature)),
-            PeerMessage::Offer(requests) => self.offered(requests),
+            PeerMessage::CatchUp { next, chain } => self.send_missing(next, &chain, out),
+            PeerMessage::Diverged => self.on_diverged(out),
+            PeerMessage::Piece(copied) => self.on_piece(copied, out),
+            PeerMessage::Ack { seal, signature } => self.on_ack(&seal, signature),
+            PeerMessage::Unconfirmed(seal) => self.on_unconfirmed(&seal, out),
+            PeerMessage::Settled(proof) => self.on_settled(*proof, out),
+            PeerMessage::Pair { term, next, chain } => self.consent_to_pair(term, next, chain, out),
+            PeerMessage::Consent { term, signature } => self.peer.consent = Some((term, signature)),
+            PeerMessage::Offer(requests) => self.on_offer(requests),
             PeerMessage::Unsynced => self.peer.is_unsynced = true,
         }
     }
 
-    fn greet(&mut self, out: &mut Vec<Effect>) {
-        self.peer.greeted = self.now;
+    fn send_hello(&mut self, out: &mut Vec<Effect>) {
+        self.peer.hello_sent_at = self.now;
         let leading = self.role == Role::Leading;
-        let (epoch, next) = (self.layer.epoch, self.chain.tip().next);
-        out.push(Effect::Tell(PeerMessage::Hello { epoch, leading, next }));
+        let (term, next) = (self.layer.term, self.chain.tip().next);
+        out.push(Effect::Send(PeerMessage::Hello { term, leading, next }));
         if self.is_paired() && !self.may_seal() {
             // To pair again begins an epoch in which the standby may seal.
-            self.agree(epoch, 0, Digest::ZERO, out);
+            self.consent_to_pair(term, 0, Digest::ZERO, out);
         }
     }
 
-    fn is_silent(&self) -> bool {
-        !self.peer.up || self.now.saturating_sub(self.peer.heard) > SILENT_MS
+    fn is_peer_silent(&self) -> bool {
+        !self.peer.is_up || self.now.saturating_sub(self.peer.heard_at) > PEER_TIMEOUT_MS
     }
 
     /// Decides who leads, as far as that is for this member to decide.
-    fn look_around(&mut self, out: &mut Vec<Effect>) {
-        if self.peer.up && self.now.saturating_sub(self.peer.greeted) >= HELLO_MS {
-            self.greet(out);
+    fn update_role(&mut self, out: &mut Vec<Effect>) {
+        if self.peer.is_up && self.now.saturating_sub(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS
+        {
+            self.send_hello(out);
         }
-        let is_struck = self.layer.leader.is_none() && self.peer.epoch <= self.layer.epoch;
-        if is_struck {
+        let is_banned = self.layer.leader.is_none() && self.peer.term <= self.layer.term;
+        if is_banned {
             // Whatever a convicted member says, it does not lead.
             self.peer.leading = false;
         }
         match self.role {
-            Role::Looking(since) if self.reading.is_none() => self.look_for_leader(since, out),
-            Role::Claiming if self.peer.leading && !self.is_silent() => self.follow(out),
+            Role::Looking(since) if self.reading_since.is_none() => {
+                self.look_for_leader(since, out)
+            }
+            Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(out),
             // Health is progress: who is silent is not followed, however old his last word is.
-            Role::Following if self.is_silent() || !self.peer.leading => {
-                out.push(Effect::Note("the sequencer is silent: taking over".to_owned()));
+            Role::Following if self.is_peer_silent() || !self.peer.leading => {
+                out.push(Effect::Log("the sequencer is silent: taking over".to_owned()));
                 self.role = Role::Claiming;
             }
-            Role::Following if self.holds_on && !self.is_bound() => {
-                self.holds_on = false;
-                self.want(out);
+            Role::Following if self.keeps_sealed_tail && !self.has_sealed_tail() => {
+                self.keeps_sealed_tail = false;
+                self.request_records(out);
             }
-            Role::Leading if self.peer.leading && !self.is_silent() => self.check_leader(out),
+            Role::Leading if self.peer.leading && !self.is_peer_silent() => self.check_leader(out),
             _ => {}
         }
-        let is_stopped = self.instance.replay.stopped().is_some();
+        let is_stopped = self.instance.replay.fatal_difference().is_some();
         if is_stopped && matches!(self.role, Role::Claiming | Role::Leading) {
             self.step_down(out);
         }
@@ -386,27 +391,31 @@ impl Member {
 
     fn look_for_leader(&mut self, since: u64, out: &mut Vec<Effect>) {
         let waited = self.now.saturating_sub(since);
-        if self.peer.leading && !self.is_silent() {
+        if self.peer.leading && !self.is_peer_silent() {
             return self.follow(out);
         }
         // Who leads must have all that the other one sealed: its tail comes first.
-        let behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
-        if self.peer.up && behind && waited < PATIENCE_MS {
-            if self.peer.next.is_some() && !std::mem::replace(&mut self.peer.wanted, true) {
-                self.want(out);
+        let is_behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
+        if self.peer.is_up && is_behind && waited < LEADER_TIMEOUT_MS {
+            if self.peer.next.is_some()
+                && !std::mem::replace(&mut self.peer.is_tail_requested, true)
+            {
+                self.request_records(out);
             }
             return;
         }
-        let own = self.layer.leader == Some(self.settings.me);
-        let soon = own && (self.peer.up || waited >= PATIENCE_MS / 2);
-        if soon || waited >= PATIENCE_MS * (u64::from(self.settings.me) + 1) {
+        let was_leader = self.layer.leader == Some(self.settings.me);
+        let resumes = was_leader && (self.peer.is_up || waited >= LEADER_TIMEOUT_MS / 2);
+        if resumes || waited >= LEADER_TIMEOUT_MS * (u64::from(self.settings.me) + 1) {
             self.role = Role::Claiming;
         }
     }
 
     /// Two cannot lead: the base layer says who does.
     fn check_leader(&mut self, out: &mut Vec<Effect>) {
-        if self.post.is_none() && self.now.saturating_sub(self.known.answered) > SILENT_MS {
+        if self.post.is_none()
+            && self.now.saturating_sub(self.freshness.answered_at) > PEER_TIMEOUT_MS
+        {
             self.post_step(Step::Tick, Vec::new(), out);
         }
     }
@@ -418,14 +427,14 @@ impl Member {
         }
         self.groups.clear();
         self.sealing.cancel();
-        self.unsealed = None;
-        self.peer.follows = false;
+        self.unsealed_since = None;
+        self.peer.is_following = false;
         self.refuse_all(out);
     }
 
     fn read_base(&mut self, out: &mut Vec<Effect>) {
-        if self.reading.is_none() {
-            self.reading = Some(self.now);
+        if self.reading_since.is_none() {
+            self.reading_since = Some(self.now);
             out.push(Effect::ReadBase(self.cursor));
         }
     }

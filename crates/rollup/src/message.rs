@@ -2,8 +2,8 @@
 //! below [`PREFIX`], so that its answer has an ordinary proof.
 
 use crate::{
-    layer::{Layer, Skip, Step, Upgrade, Upgraded},
-    record::{RECORD_BYTES_MAX, chained},
+    layer::{LayerState, SkipReason, Step, Upgrade, UpgradeState},
+    record::{RECORD_BYTES_MAX, chain_digest},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -43,7 +43,10 @@ impl Batch {
     pub(crate) fn skip_to(&mut self, next: u64) {
         let count = usize::try_from(next.saturating_sub(self.first)).unwrap_or(usize::MAX);
         if count < self.records.len() {
-            self.before = self.records.drain(..count).fold(self.before, |at, it| chained(&at, &it));
+            self.before = self
+                .records
+                .drain(..count)
+                .fold(self.before, |digest, record| chain_digest(&digest, &record));
             self.first = self.first.max(next);
         }
     }
@@ -51,13 +54,13 @@ impl Batch {
 
 /// A step that members signed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Signed {
+pub struct SignedStep {
     /// What is asked for.
     pub step: Step,
     /// By whom.
-    pub member: u8,
+    pub sequencer: u8,
     /// The epoch that it is for.
-    pub epoch: u64,
+    pub term: u64,
     /// The next place, as the member knows it. In a tick: the newest entry that it has seen.
     pub next: u64,
     /// The digest before it.
@@ -66,64 +69,69 @@ pub struct Signed {
     pub signatures: Vec<(u8, Signature)>,
 }
 
-impl Signed {
+impl SignedStep {
     /// A tick that nobody signed. It moves the clock, and renews no lease.
     #[must_use]
     pub fn anonymous_tick() -> Self {
-        let (step, member, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
-        Self { step, member, epoch: 0, next: 0, chain, signatures: Vec::new() }
+        let (step, sequencer, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
+        Self { step, sequencer, term: 0, next: 0, chain, signatures: Vec::new() }
     }
 
     /// What is signed.
     #[must_use]
     pub fn text(&self, origin: &str) -> String {
-        let Self { step, member, epoch, next, chain, .. } = self;
+        let Self { step, sequencer, term, next, chain, .. } = self;
         let step = match step {
             Step::Lead => "lead".to_owned(),
             Step::Drop => "drop".to_owned(),
-            Step::Pair(with) => format!("pair {with}"),
+            Step::Pair(standby) => format!("pair {standby}"),
             Step::Tick => "tick".to_owned(),
             Step::Upgrade(version) => format!("upgrade {version}"),
         };
         let chain = STANDARD.encode(chain.0);
         format!(
-            "quorate-step/1\n{origin}\n{step}\nmember {member}\nepoch {epoch}\nnext {next}\n\
+            "quorate-step/1\n{origin}\n{step}\nmember {sequencer}\nepoch {term}\nnext {next}\n\
              chain {chain}\n"
         )
     }
 
     /// Whether all have signed whose word the step needs.
     #[must_use]
-    pub fn holds(&self, members: &[LayerMember], origin: &str) -> bool {
+    pub fn is_valid(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let text = self.text(origin);
-        let signed = signers(members, &text, &self.signatures);
-        let with = match self.step {
-            Step::Pair(with) => with,
-            _ => self.member,
+        let signed = signers(sequencers, &text, &self.signatures);
+        let standby = match self.step {
+            Step::Pair(standby) => standby,
+            _ => self.sequencer,
         };
-        signed.contains(&self.member) && signed.contains(&with)
+        signed.contains(&self.sequencer) && signed.contains(&standby)
     }
 }
 
 /// Who signed a text. Wrong signatures and strangers are passed over.
 #[must_use]
-pub fn signers(members: &[LayerMember], text: &str, by: &[(u8, Signature)]) -> Vec<u8> {
-    let holds = |(member, signature): &&(u8, Signature)| {
-        let key = members.get(usize::from(*member)).map(|member| &member.key);
+pub fn signers(sequencers: &[LayerMember], text: &str, signatures: &[(u8, Signature)]) -> Vec<u8> {
+    let is_valid = |(sequencer, signature): &&(u8, Signature)| {
+        let key = sequencers.get(usize::from(*sequencer)).map(|sequencer| &sequencer.key);
         key.is_some_and(|key| Strict.check(key, text.as_bytes(), signature))
     };
-    by.iter().take(members.len()).filter(holds).map(|(member, _)| *member).collect()
+    signatures
+        .iter()
+        .take(sequencers.len())
+        .filter(is_valid)
+        .map(|(sequencer, _)| *sequencer)
+        .collect()
 }
 
 /// Who sealed.
 #[must_use]
 pub fn sealers(
-    members: &[LayerMember],
+    sequencers: &[LayerMember],
     origin: &str,
     seal: &Seal,
-    by: &[(u8, Signature)],
+    signatures: &[(u8, Signature)],
 ) -> Vec<u8> {
-    signers(members, &seal.text(Word::Seal, origin), by)
+    signers(sequencers, &seal.text(Word::Seal, origin), signatures)
 }
 
 /// Two statements by one key that exclude each other.
@@ -150,19 +158,19 @@ impl Evidence {
 
     /// The evidence of an accused member and two messages; `None` where they are none.
     #[must_use]
-    pub fn of_messages(member: u16, messages: &[Vec<u8>; 2]) -> Option<Self> {
+    pub fn of_messages(sequencer: u16, messages: &[Vec<u8>; 2]) -> Option<Self> {
         let seal = |bytes: &[u8]| <(Seal, Word, Signature)>::from_wire(bytes, 1024).ok();
         let seals = [seal(&messages[0])?, seal(&messages[1])?];
-        Some(Self { member: u8::try_from(member).ok()?, seals })
+        Some(Self { member: u8::try_from(sequencer).ok()?, seals })
     }
 
     /// Whether it proves that the member lied: two orders for one place in one epoch.
     #[must_use]
-    pub fn holds(&self, members: &[LayerMember], origin: &str) -> bool {
+    pub fn holds(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let [(a, ..), (b, ..)] = &self.seals;
-        let key = members.get(usize::from(self.member)).map(|member| &member.key);
-        let signed = self.seals.iter().all(|(seal, word, signature)| {
-            let text = seal.text(*word, origin);
+        let key = sequencers.get(usize::from(self.member)).map(|sequencer| &sequencer.key);
+        let signed = self.seals.iter().all(|(seal, kind, signature)| {
+            let text = seal.text(*kind, origin);
             key.is_some_and(|key| Strict.check(key, text.as_bytes(), signature))
         });
         signed && a.epoch == b.epoch && a.next == b.next && a.chain != b.chain
@@ -181,13 +189,13 @@ pub struct Overdue {
 }
 
 /// The response field in which every answer of the base layer tells of [`Overdue`].
-pub const OVERDUE: &str = "layer2-overdue";
+pub const OVERDUE_HEADER: &str = "layer2-overdue";
 
 impl Overdue {
     /// The field's value: the first place, the time, the clock and the entries; none where nothing
     /// was overdue.
     #[must_use]
-    pub fn field(&self, first: u64) -> Option<String> {
+    pub fn to_header(&self, first: u64) -> Option<String> {
         let entries: String = self.entries.iter().map(|entry| format!(" {entry}")).collect();
         let (time, clock) = (self.time, self.clock);
         (!self.entries.is_empty()).then(|| format!("{first} {time} {clock}{entries}"))
@@ -195,21 +203,21 @@ impl Overdue {
 
     /// Reads a value: the first place, and what was done.
     #[must_use]
-    pub fn of_field(value: &str) -> Option<(u64, Self)> {
+    pub fn from_header(value: &str) -> Option<(u64, Self)> {
         let mut parts = value.split(' ');
         let first = parts.next()?.parse().ok()?;
         let time = UnixMillis(parts.next()?.parse().ok()?);
         let clock = parts.next()?.parse().ok()?;
-        let entries = parts.map(|it| it.parse().map(Index)).collect::<Result<_, _>>().ok()?;
+        let entries = parts.map(|entry| entry.parse().map(Index)).collect::<Result<_, _>>().ok()?;
         Some((first, Self { time, clock, entries }))
     }
 }
 
 /// What the base layer answers to a batch or a step.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Answer {
+pub struct BaseAnswer {
     /// Why nothing was done.
-    pub skipped: Option<Skip>,
+    pub skipped: Option<SkipReason>,
     /// The first place that was filled.
     pub first: u64,
     /// How many places were.
@@ -219,32 +227,33 @@ pub struct Answer {
     /// What it did before.
     pub overdue: Overdue,
     /// How the layer stands now; without what is not in the text.
-    pub layer: Layer,
+    pub layer: LayerState,
     /// Where the service runs outside: the places of the batch at which the instances did not give
     /// the claimed answer. They were executed, and their outcome has no exchange.
     pub unconfirmed: Option<Vec<u64>>,
 }
 
-impl Default for Answer {
+impl Default for BaseAnswer {
     fn default() -> Self {
         let overdue = Overdue { time: UnixMillis(0), clock: 0, entries: Vec::new() };
-        let (outcomes, layer) = (Digest::ZERO, Layer::default());
+        let (outcomes, layer) = (Digest::ZERO, LayerState::default());
         Self { skipped: None, first: 0, count: 0, outcomes, overdue, layer, unconfirmed: None }
     }
 }
 
-impl Answer {
+impl BaseAnswer {
     /// The text, which begins as [`quorate_proof::receipt::BatchAnswer`] reads it.
     #[must_use]
     pub fn text(&self) -> String {
         let Self { skipped, first, count, outcomes, overdue, layer, unconfirmed } = self;
-        let unconfirmed = unconfirmed.as_ref().map_or(String::new(), |places| {
-            let places: String = places.iter().map(|place| format!(" {place}")).collect();
-            format!("unconfirmed{places}\n")
+        let unconfirmed = unconfirmed.as_ref().map_or(String::new(), |positions| {
+            let positions: String =
+                positions.iter().map(|position| format!(" {position}")).collect();
+            format!("unconfirmed{positions}\n")
         });
         // This line comes last, because readers of version 1 find the others by their order.
-        let version = layer.upgraded.map_or(String::new(), |it| {
-            format!("version {} {}\n", it.upgrade.version, it.upgrade.since)
+        let version = layer.upgraded.map_or(String::new(), |state| {
+            format!("version {} {}\n", state.upgrade.version, state.upgrade.since)
         });
         let digest = |digest: &Digest| STANDARD.encode(digest.0);
         let result = match skipped {
@@ -252,11 +261,14 @@ impl Answer {
             Some(skip) => format!("skipped {skip}"),
         };
         let pair = layer.pair.map_or("-".to_owned(), |pair| {
-            format!("{} {} {}", pair.members[0], pair.members[1], pair.since)
+            format!("{} {} {}", pair.sequencers[0], pair.sequencers[1], pair.since)
         });
         let leader = layer.leader.map_or("-".to_owned(), |leader| leader.to_string());
-        let waiting: String =
-            layer.waiting.iter().map(|it| format!(" {}:{}", it.entry, it.due)).collect();
+        let waiting: String = layer
+            .waiting
+            .iter()
+            .map(|forced| format!(" {}:{}", forced.entry, forced.due))
+            .collect();
         let entries: String = overdue.entries.iter().map(|entry| format!(" {entry}")).collect();
         format!(
             "quorate-batch/1\nresult {result}\nfirst {first}\ncount {count}\noutcomes {}\n\
@@ -264,13 +276,13 @@ impl Answer {
              chain {}\nseen {}\nwaiting{waiting}\noverdue {} {}{entries}\n{unconfirmed}\
              {version}",
             digest(outcomes),
-            layer.epoch,
+            layer.term,
             layer.clock,
-            layer.lease,
-            layer.notice,
+            layer.lease_end,
+            layer.notice_end,
             layer.next,
             digest(&layer.chain),
-            layer.seen,
+            layer.agreed_time,
             overdue.time,
             overdue.clock,
         )
@@ -285,51 +297,52 @@ impl Answer {
         let _ = next("quorate-batch/1")?;
         let skipped = match next("result ")? {
             "executed" => None,
-            other => Some(Skip::of_word(other.strip_prefix("skipped ")?)?),
+            other => Some(SkipReason::parse(other.strip_prefix("skipped ")?)?),
         };
         let (first, count) = (next("first ")?.parse().ok()?, next("count ")?.parse().ok()?);
         let outcomes = digest(next("outcomes ")?)?;
-        let epoch = next("epoch ")?.parse().ok()?;
-        let leader = Some(next("leader ")?).filter(|it| *it != "-");
-        let pair = Some(next("pair ")?).filter(|it| *it != "-");
-        let mut layer = Layer {
-            epoch,
+        let term = next("epoch ")?.parse().ok()?;
+        let leader = Some(next("leader ")?).filter(|value| *value != "-");
+        let pair = Some(next("pair ")?).filter(|value| *value != "-");
+        let mut layer = LayerState {
+            term,
             leader: leader.map(str::parse).transpose().ok()?,
-            pair: pair.map(|text| read_pair(text).ok_or(())).transpose().ok()?,
+            pair: pair.map(|text| parse_pair(text).ok_or(())).transpose().ok()?,
             clock: next("clock ")?.parse().ok()?,
-            lease: next("lease ")?.parse().ok()?,
-            notice: next("notice ")?.parse().ok()?,
+            lease_end: next("lease ")?.parse().ok()?,
+            notice_end: next("notice ")?.parse().ok()?,
             next: next("next ")?.parse().ok()?,
             chain: digest(next("chain ")?)?,
-            seen: UnixMillis(next("seen ")?.parse().ok()?),
-            ..Layer::default()
+            agreed_time: UnixMillis(next("seen ")?.parse().ok()?),
+            ..LayerState::default()
         };
         for waiting in next("waiting")?.split_whitespace() {
             let (entry, due) = waiting.split_once(':')?;
             let (entry, due) = (Index(entry.parse().ok()?), due.parse().ok()?);
-            layer.waiting.push(crate::layer::Waiting { entry, due, client: 0, bytes: 0 });
+            layer.waiting.push(crate::layer::ForcedRequest { entry, due, client: 0, bytes: 0 });
         }
         let mut parts = next("overdue ")?.split(' ');
         let overdue = Overdue {
             time: UnixMillis(parts.next()?.parse().ok()?),
             clock: parts.next()?.parse().ok()?,
-            entries: parts.map(|it| it.parse().map(Index)).collect::<Result<_, _>>().ok()?,
+            entries: parts.map(|entry| entry.parse().map(Index)).collect::<Result<_, _>>().ok()?,
         };
-        let places = |line: &str| line.split_whitespace().map(str::parse).collect::<Result<_, _>>();
-        let unconfirmed = next("unconfirmed").map(places).transpose().ok()?;
+        let positions =
+            |line: &str| line.split_whitespace().map(str::parse).collect::<Result<_, _>>();
+        let unconfirmed = next("unconfirmed").map(positions).transpose().ok()?;
         if let Some(line) = text.lines().next_back()?.strip_prefix("version ") {
             let (version, since) = line.split_once(' ')?;
             let upgrade = Upgrade { version: version.parse().ok()?, since: since.parse().ok()? };
-            layer.upgraded = Some(Upgraded { upgrade, ticked: 0, signed_from: 0 });
+            layer.upgraded = Some(UpgradeState { upgrade, tick_entry: 0, signed_from: 0 });
         }
         Some(Self { skipped, first, count, outcomes, overdue, layer, unconfirmed })
     }
 }
 
-fn read_pair(text: &str) -> Option<crate::layer::Pair> {
+fn parse_pair(text: &str) -> Option<crate::layer::Pair> {
     let mut parts = text.split(' ');
-    let members = [parts.next()?.parse().ok()?, parts.next()?.parse().ok()?];
-    Some(crate::layer::Pair { members, since: parts.next()?.parse().ok()? })
+    let sequencers = [parts.next()?.parse().ok()?, parts.next()?.parse().ok()?];
+    Some(crate::layer::Pair { sequencers, since: parts.next()?.parse().ok()? })
 }
 
 const _: () = assert!(RECORD_BYTES_MAX > BATCH_BYTES_MAX);

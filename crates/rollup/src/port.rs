@@ -2,7 +2,7 @@
 
 use crate::{
     member::Checkpoint,
-    message::{Answer, Evidence},
+    message::{BaseAnswer, Evidence},
     record::RequestId,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -17,7 +17,7 @@ pub type Ticket = u64;
 #[derive(Debug)]
 pub enum Input {
     /// A client asks.
-    Ask {
+    Request {
         /// Who waits.
         ticket: Ticket,
         /// The request, as a gateway admitted it.
@@ -26,38 +26,38 @@ pub enum Input {
     /// Everything up to this [`Effect::Persist`] is on the disk.
     Persisted(u64),
     /// The other member says something.
-    Heard(PeerMessage),
+    Message(PeerMessage),
     /// The link to the other member is up or down.
     Link(bool),
     /// The base layer answered a post.
-    Based {
+    PostAnswered {
         /// Which.
         post: u64,
         /// What it said, with the proof.
-        answer: Box<Answer>,
+        answer: Box<BaseAnswer>,
         /// The proof.
         proof: Box<BatchProof>,
     },
-    /// A forced request, which [`Effect::Fetch`] asked for; none where it waits no longer.
+    /// A forced request, which [`Effect::FetchForced`] asked for; none where it waits no longer.
     Fetched(Index, Option<Request>),
-    /// How many entries the base layer's certified log has, which [`Effect::Look`] asked for; none
+    /// How many entries the base layer's certified log has, which [`Effect::ReadLogSize`] asked for; none
     /// where too few replicas answered.
-    Looked(Option<u64>),
+    LogSize(Option<u64>),
     /// What the base layer executed, which [`Effect::ReadBase`] asked for.
-    BaseRead(Vec<Derived>, Box<Answer>),
+    BaseRead(Vec<DerivedRecords>, Box<BaseAnswer>),
     /// The instance is at its beginning, as [`Effect::Restart`] asked.
     Restarted,
     /// What the instance answered to [`Effect::Call`], if anything.
-    Called(Option<Response>),
-    /// Whether operators accept a difference in this entry, which [`Effect::AskAccepted`] asked.
-    Accepted(Index, bool),
+    CallAnswered(Option<Response>),
+    /// Whether operators accept a difference in this entry, which [`Effect::ReadAcceptance`] asked.
+    Acceptance(Index, bool),
     /// Time passes.
-    Time,
+    Timer,
 }
 
 /// One entry of the base layer's log, as far as it is about layer 2.
 #[derive(Clone, Debug)]
-pub struct Derived {
+pub struct DerivedRecords {
     /// Where it stands.
     pub entry: Index,
     /// The records that it executed, in order, and the forced requests that some of them name.
@@ -79,17 +79,17 @@ pub enum Effect {
         /// What [`Input::Persisted`] calls it.
         number: u64,
         /// Needed until a checkpoint lies behind this place.
-        place: u64,
+        position: u64,
         /// Whether somebody waits for it; else it can go with the next write.
         urgent: bool,
         /// The bytes.
         bytes: Bytes,
     },
     /// Tell the other member.
-    Tell(PeerMessage),
+    Send(PeerMessage),
     /// Have the base layer order this, again and again until it answers.
     Post {
-        /// Names the post in [`Input::Based`].
+        /// Names the post in [`Input::PostAnswered`].
         post: u64,
         /// Where, below [`crate::message::PREFIX`].
         path: &'static str,
@@ -97,9 +97,9 @@ pub enum Effect {
         body: Bytes,
     },
     /// Ask a quorum of replicas how long the certified log is, which adds nothing to it.
-    Look,
+    ReadLogSize,
     /// Ask the base layer for a forced request.
-    Fetch(Index),
+    FetchForced(Index),
     /// Read what the base layer executed since an entry.
     ReadBase(Index),
     /// The other member signed what excludes each other: keep it, and show it to the base layer.
@@ -110,9 +110,9 @@ pub enum Effect {
     Call(Call),
     /// Ask the base layer's log whether a quorum of operators accepts that the answer to the batch
     /// in this entry differs in a replay.
-    AskAccepted(Index),
+    ReadAcceptance(Index),
     /// Something that an operator should know.
-    Note(String),
+    Log(String),
     /// Requests up to this place are final.
     Final(u64),
     /// Save this: what was written before is needed no more as far as it is in it.
@@ -132,7 +132,7 @@ pub struct SoftAnswer {
 
 /// Records on their way to the standby.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Copied {
+pub struct Piece {
     /// The digest before the first.
     pub before: Digest,
     /// The place of the first.
@@ -153,23 +153,23 @@ pub enum PeerMessage {
     /// Every now and then: how far the sender is, and whether it leads.
     Hello {
         /// The newest epoch that it knows.
-        epoch: u64,
+        term: u64,
         /// Whether it leads.
         leading: bool,
         /// The place behind its last record.
         next: u64,
     },
     /// To the leader: send what comes behind this.
-    Want {
+    CatchUp {
         /// The next place.
         next: u64,
         /// The digest before it.
         chain: Digest,
     },
     /// The leader has other records there, or none any more.
-    Differ,
+    Diverged,
     /// Records, in order.
-    Copy(Copied),
+    Piece(Piece),
     /// The standby has them, and says the same of them.
     Ack {
         /// What it signed.
@@ -182,23 +182,23 @@ pub enum PeerMessage {
     /// The leader wants this one as its standby; both sign the step.
     Pair {
         /// The epoch in which the leader asks.
-        epoch: u64,
+        term: u64,
         /// The next place on the base layer.
         next: u64,
         /// The digest before it.
         chain: Digest,
     },
     /// The standby agrees.
-    Agree {
+    Consent {
         /// The epoch in which it was asked.
-        epoch: u64,
+        term: u64,
         /// Its signature over the step.
         signature: Signature,
     },
     /// Requests that the sender ordered in vain: they are still to be executed.
     Offer(Vec<Request>),
     /// The standby has the records of this seal, and its instance did not confirm their claims.
-    Doubt(Seal),
+    Unconfirmed(Seal),
     /// The sender syncs its disk only after it has sealed, so no seal may say `synced`.
     Unsynced,
 }

@@ -29,20 +29,20 @@ pub struct Record {
     /// The time that the service sees.
     pub time: UnixMillis,
     /// The layer's clock after which the record is void.
-    pub end: u64,
+    pub deadline: u64,
 }
 
 impl Record {
     /// Its bytes: what batches hold and the chain digest covers.
     #[must_use]
-    pub fn encoded(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         self.to_wire().into()
     }
 
     /// Its bytes with a *claim* behind them, where the service runs outside: the digest of the
     /// exchange that the sequencer's instance gave.
     #[must_use]
-    pub fn encoded_with(&self, claim: Option<Digest>) -> Bytes {
+    pub fn encode_with(&self, claim: Option<Digest>) -> Bytes {
         let mut bytes = self.to_wire();
         bytes.extend(claim.iter().flat_map(|claim| claim.0));
         bytes.into()
@@ -50,7 +50,7 @@ impl Record {
 
     /// Reads a record, with its claim if it has one.
     #[must_use]
-    pub fn decode_claimed(bytes: &[u8]) -> Option<Claimed> {
+    pub fn decode_claimed(bytes: &[u8]) -> Option<ClaimedRecord> {
         if let Ok(record) = Self::decode(bytes) {
             return Some((record, None));
         }
@@ -68,11 +68,11 @@ impl Record {
 }
 
 /// A record, and the claim that stood behind it.
-pub type Claimed = (Record, Option<Digest>);
+pub type ClaimedRecord = (Record, Option<Digest>);
 
 /// The digest over all records through one, from that before it.
 #[must_use]
-pub fn chained(before: &Digest, record: &[u8]) -> Digest {
+pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {
     let hash = Sha256::new().chain_update(b"quorate-record/1").chain_update(before.0);
     Digest(hash.chain_update(record).finalize().into())
 }
@@ -99,12 +99,12 @@ impl RequestId {
     #[must_use]
     pub fn of(request: &Request) -> Self {
         let key = ReplayKey::under(ChainRules::NEWEST, request).to_wire();
-        Self::first_of(&sha256(&key))
+        Self::from_digest(&sha256(&key))
     }
 
     /// The first half of a digest.
-    pub(crate) fn first_of(digest: &Digest) -> Self {
-        Self(std::array::from_fn(|at| digest.0[at]))
+    pub(crate) fn from_digest(digest: &Digest) -> Self {
+        Self(std::array::from_fn(|index| digest.0[index]))
     }
 
     /// Reads 32 lower-case hex digits.
@@ -113,10 +113,10 @@ impl RequestId {
         if !quorate_proof::receipt::soft::is_id(text) {
             return None;
         }
-        let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
+        let byte = |index: usize| u8::from_str_radix(text.get(2 * index..2 * index + 2)?, 16).ok();
         let mut id = [0; 16];
-        for (at, slot) in id.iter_mut().enumerate() {
-            *slot = byte(at)?;
+        for (index, slot) in id.iter_mut().enumerate() {
+            *slot = byte(index)?;
         }
         Some(Self(id))
     }

@@ -2,7 +2,7 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | the loop around [`Member::handle`], and the handle for those who ask |
+//! | this | the loop around [`Sequencer::handle`], and the handle for those who ask |
 //! | [`base`] | the base layer: posts, and what it executed |
 //! | `acceptances` | the differences in a replay that operators have accepted |
 //! | `race` | asks several replicas, so that no single one delays an answer |
@@ -20,12 +20,12 @@ mod race;
 use crate::{
     accusation::Computed,
     execute::Executor,
-    member::{Fate, Member, MemberStatus, Settings},
+    member::{Fate, MemberStatus, Sequencer, Settings},
     message::Evidence,
     port::{Effect, Input, SoftAnswer},
     record::RequestId,
 };
-use acceptances::Accepted;
+use acceptances::AcceptanceReader;
 use base::Base;
 use disk::{Disk, DiskFailure, Write};
 use link::Link;
@@ -88,10 +88,10 @@ pub enum InstanceJob {
 #[derive(Debug)]
 pub(crate) enum Event {
     Input(Input),
-    Ask(Box<Request>, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>),
-    Fate(RequestId, oneshot::Sender<Fate>),
+    Request(Box<Request>, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>),
+    RequestStatus(RequestId, oneshot::Sender<Fate>),
     WaitFinal(RequestId, oneshot::Sender<Fate>),
-    Computed(u64, oneshot::Sender<Option<Computed>>),
+    QuorumOutcome(u64, oneshot::Sender<Option<Computed>>),
     Status(oneshot::Sender<MemberStatus>),
     /// The disk refuses: nothing may be said any more.
     Failed(DiskFailure),
@@ -107,7 +107,7 @@ impl Handle {
     /// # Errors
     /// A [`Refusal`] where the member did not take it.
     pub async fn ask(&self, request: Request) -> Result<Box<SoftAnswer>, Refusal> {
-        self.question(|reply| Event::Ask(Box::new(request), reply)).await.unwrap_or_else(|| {
+        self.query(|reply| Event::Request(Box::new(request), reply)).await.unwrap_or_else(|| {
             let detail = "the sequencer is stopping; try again with the same Idempotency-Key";
             Err(Refusal::new(503, "layer2-not-leading", detail).retry_after(1))
         })
@@ -115,25 +115,25 @@ impl Handle {
 
     /// What became of a request.
     pub async fn fate(&self, id: RequestId) -> Fate {
-        self.question(|reply| Event::Fate(id, reply)).await.unwrap_or(Fate::Unknown)
+        self.query(|reply| Event::RequestStatus(id, reply)).await.unwrap_or(Fate::Unknown)
     }
 
     /// What became of a request that was answered softly, as soon as the quorum executed it.
     pub async fn wait_final(&self, id: RequestId) -> Option<Fate> {
-        self.question(|reply| Event::WaitFinal(id, reply)).await
+        self.query(|reply| Event::WaitFinal(id, reply)).await
     }
 
     /// The quorum's outcome at a place, where the member knows it.
-    pub async fn computed(&self, place: u64) -> Option<Computed> {
-        self.question(|reply| Event::Computed(place, reply)).await.flatten()
+    pub async fn computed(&self, position: u64) -> Option<Computed> {
+        self.query(|reply| Event::QuorumOutcome(position, reply)).await.flatten()
     }
 
     /// How the member stands; none while it stops.
     pub async fn status(&self) -> Option<MemberStatus> {
-        self.question(Event::Status).await
+        self.query(Event::Status).await
     }
 
-    async fn question<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Option<T> {
+    async fn query<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.0.send(event(reply)).await.ok()?;
         answer.await.ok()
@@ -141,9 +141,9 @@ impl Handle {
 }
 
 /// The member's loop.
-pub struct Running {
-    member: Member,
-    began: Instant,
+pub struct Driver {
+    sequencer: Sequencer,
+    started_at: Instant,
     events: mpsc::Receiver<Event>,
     disk: Disk,
     link: Link,
@@ -151,7 +151,7 @@ pub struct Running {
     base: Base,
     /// Signs requests for forced requests with the seal key.
     signer: RequestSigner,
-    accepted: Accepted,
+    acceptances: AcceptanceReader,
     inbox: mpsc::Sender<Event>,
     data: PathBuf,
     tickets: HashMap<u64, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>>,
@@ -163,7 +163,7 @@ pub struct Running {
 ///
 /// # Errors
 /// [`DiskFailure`] where its folder cannot be used.
-pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
+pub fn start(parts: Parts) -> Result<(Handle, Driver), DiskFailure> {
     let Parts { settings, executor, instance, data, base, listener, peer } = parts;
     let (inbox, events) = mpsc::channel(WAITING_MAX);
     let owner = disk::owner(&settings);
@@ -171,18 +171,18 @@ pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
     let link = Link::start(&settings, listener, peer, inbox.clone());
     let key = settings.key.clone();
     let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
-    let accepted = Accepted::new(quorate_proof::Policy::clone(&settings.policy));
-    let member = Member::new(settings, executor, opened.checkpoint, opened.kept);
-    let running = Running {
-        member,
-        began: Instant::now(),
+    let acceptances = AcceptanceReader::new(quorate_proof::Policy::clone(&settings.policy));
+    let sequencer = Sequencer::new(settings, executor, opened.checkpoint, opened.records);
+    let running = Driver {
+        sequencer,
+        started_at: Instant::now(),
         events,
         disk: opened.disk,
         link,
         instance,
         base,
         signer,
-        accepted,
+        acceptances,
         inbox: inbox.clone(),
         data,
         tickets: HashMap::new(),
@@ -192,87 +192,91 @@ pub fn start(parts: Parts) -> Result<(Handle, Running), DiskFailure> {
     Ok((Handle(inbox), running))
 }
 
-impl Running {
+impl Driver {
     /// Runs until its disk fails, or for ever.
     pub async fn run(mut self) -> DiskFailure {
         let mut period = tokio::time::interval(PERIOD);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut out = Vec::new();
-        self.member.start(0, &mut out);
+        self.sequencer.start(0, &mut out);
         loop {
             for effect in std::mem::take(&mut out) {
-                self.carry_out(effect);
+                self.apply(effect);
             }
             let event = tokio::select! {
                 event = self.events.recv() => event,
-                _ = period.tick() => Some(Event::Input(Input::Time)),
+                _ = period.tick() => Some(Event::Input(Input::Timer)),
             };
             let Some(event) = event else { return DiskFailure::stopped() };
-            if let Err(failure) = self.take(event, &mut out) {
+            if let Err(failure) = self.handle(event, &mut out) {
                 return failure;
             }
             // What waits is taken together, so that it shares seals and writes.
             for _ in 0..256 {
                 let Ok(event) = self.events.try_recv() else { break };
-                if let Err(failure) = self.take(event, &mut out) {
+                if let Err(failure) = self.handle(event, &mut out) {
                     return failure;
                 }
             }
         }
     }
 
-    fn take(&mut self, event: Event, out: &mut Vec<Effect>) -> Result<(), DiskFailure> {
+    fn handle(&mut self, event: Event, out: &mut Vec<Effect>) -> Result<(), DiskFailure> {
         let input = match event {
             Event::Input(input) => input,
-            Event::Ask(request, reply) => {
+            Event::Request(request, reply) => {
                 self.next_ticket += 1;
                 self.tickets.insert(self.next_ticket, reply);
-                Input::Ask { ticket: self.next_ticket, request: *request }
+                Input::Request { ticket: self.next_ticket, request: *request }
             }
-            Event::Fate(id, reply) => {
-                let _ = reply.send(self.member.fate(&id));
+            Event::RequestStatus(id, reply) => {
+                let _ = reply.send(self.sequencer.request_status(&id));
                 return Ok(());
             }
             Event::WaitFinal(id, reply) => {
-                match self.member.fate(&id) {
-                    fate @ (Fate::Final(_) | Fate::Unconfirmed) => _ = reply.send(fate),
+                match self.sequencer.request_status(&id) {
+                    request_status @ (Fate::Final(_) | Fate::Unconfirmed) => {
+                        _ = reply.send(request_status)
+                    }
                     _ => self.waiting.push((id, reply)),
                 }
                 return Ok(());
             }
-            Event::Computed(place, reply) => {
-                let _ = reply.send(self.member.computed(place));
+            Event::QuorumOutcome(position, reply) => {
+                let _ = reply.send(self.sequencer.quorum_outcome(position));
                 return Ok(());
             }
             Event::Status(reply) => {
-                let _ = reply.send(self.member.status());
+                let _ = reply.send(self.sequencer.status());
                 return Ok(());
             }
             Event::Failed(failure) => return Err(failure),
         };
-        let now = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.member.handle(now, input, out);
+        let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.sequencer.handle(now, input, out);
         Ok(())
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn apply(&mut self, effect: Effect) {
         match effect {
             Effect::Answer(ticket, answer) => {
                 if let Some(reply) = self.tickets.remove(&ticket) {
                     let _ = reply.send(answer);
                 }
             }
-            Effect::Persist { number, place, urgent, bytes } => {
-                self.disk.write(Write { number, place, urgent, bytes });
+            Effect::Persist { number, position, urgent, bytes } => {
+                self.disk.write(Write { number, position, urgent, bytes });
             }
             Effect::Checkpoint(checkpoint) => self.disk.save(*checkpoint),
-            Effect::Tell(message) => self.link.tell(message),
+            Effect::Send(message) => self.link.send(message),
             Effect::Post { post, path, body } => self.ask_base(|base| async move {
                 let (answer, proof) = base.post(path, body).await;
-                Input::Based { post, answer, proof }
+                Input::PostAnswered { post, answer, proof }
             }),
-            Effect::Look => self.ask_base(|base| async move { Input::Looked(base.size().await) }),
-            Effect::Fetch(entry) => {
+            Effect::ReadLogSize => {
+                self.ask_base(|base| async move { Input::LogSize(base.size().await) })
+            }
+            Effect::FetchForced(entry) => {
                 let signer = self.signer.clone();
                 self.ask_base(|base| async move {
                     Input::Fetched(entry, base.forced(entry, signer).await)
@@ -282,37 +286,37 @@ impl Running {
                 let (derived, answer) = base.read(from).await;
                 Input::BaseRead(derived, answer)
             }),
-            Effect::AskAccepted(entry) => {
-                let accepted = self.accepted.clone();
+            Effect::ReadAcceptance(entry) => {
+                let acceptances = self.acceptances.clone();
                 self.ask_base(|base| async move {
-                    Input::Accepted(entry, accepted.has(&base, entry).await)
+                    Input::Acceptance(entry, acceptances.is_accepted(&base, entry).await)
                 });
             }
             Effect::Restart => {
-                self.instruct(InstanceJob::Restart, |done| done.map(|()| Input::Restarted))
+                self.submit_job(InstanceJob::Restart, |done| done.map(|()| Input::Restarted))
             }
             Effect::Call(call) => {
-                let is_first = call.index.0 == self.member.status().soft;
-                let job = |reply| InstanceJob::Call { call, is_first, reply };
-                self.instruct(job, |answer| Some(Input::Called(answer)));
+                let is_ahead = call.index.0 == self.sequencer.status().soft;
+                let job = |reply| InstanceJob::Call { call, is_first: is_ahead, reply };
+                self.submit_job(job, |answer| Some(Input::CallAnswered(answer)));
             }
             Effect::Convict(evidence) => self.convict(&evidence),
-            Effect::Note(note) => info!(note, "layer 2"),
-            Effect::Final(_) => self.tell_final(),
+            Effect::Log(note) => info!(note, "layer 2"),
+            Effect::Final(_) => self.notify_final(),
         }
     }
 
     /// Asks the base layer, and gives the member the answer.
-    fn ask_base<F>(&self, question: impl FnOnce(Base) -> F)
+    fn ask_base<F>(&self, query: impl FnOnce(Base) -> F)
     where
         F: Future<Output = Input> + Send + 'static,
     {
-        let (answer, inbox) = (question(self.base.clone()), self.inbox.clone());
+        let (answer, inbox) = (query(self.base.clone()), self.inbox.clone());
         tokio::spawn(async move { _ = inbox.send(Event::Input(answer.await)).await });
     }
 
     /// Gives the instance a job, and the member what came of it.
-    fn instruct<T: Send + 'static>(
+    fn submit_job<T: Send + 'static>(
         &self,
         job: impl FnOnce(oneshot::Sender<T>) -> InstanceJob,
         input: fn(Option<T>) -> Option<Input>,
@@ -336,10 +340,12 @@ impl Running {
         tokio::spawn(async move { base.post("convict", body).await });
     }
 
-    fn tell_final(&mut self) {
+    fn notify_final(&mut self) {
         for (id, reply) in std::mem::take(&mut self.waiting) {
-            match self.member.fate(&id) {
-                fate @ (Fate::Final(_) | Fate::Unconfirmed) => _ = reply.send(fate),
+            match self.sequencer.request_status(&id) {
+                request_status @ (Fate::Final(_) | Fate::Unconfirmed) => {
+                    _ = reply.send(request_status)
+                }
                 _ if reply.is_closed() => {}
                 _ => self.waiting.push((id, reply)),
             }
@@ -348,6 +354,6 @@ impl Running {
 }
 
 /// Says once in a while what goes wrong again and again.
-pub(crate) fn warn_of(what: &str, error: &dyn std::fmt::Display) {
-    warn!(%error, "{what}");
+pub(crate) fn log_warning(context: &str, error: &dyn std::fmt::Display) {
+    warn!(%error, "{context}");
 }

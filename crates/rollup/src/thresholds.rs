@@ -37,11 +37,11 @@ pub struct Thresholds {
 
 /// A threshold that is zero, or above its default.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("thresholds.{name} is {value}; it must be 1 to {most}")]
+#[error("thresholds.{name} is {value}; it must be 1 to {max}")]
 pub struct OutOfRange {
     name: &'static str,
     value: u64,
-    most: u64,
+    max: u64,
 }
 
 impl Thresholds {
@@ -64,8 +64,8 @@ impl Thresholds {
     /// [`OutOfRange`], for the first one outside it.
     pub fn check(&self) -> Result<(), OutOfRange> {
         let mut all = self.named().into_iter().zip(Self::MAX.named());
-        all.try_for_each(|((name, value), (_, most))| {
-            (1..=most).contains(&value).then_some(()).ok_or(OutOfRange { name, value, most })
+        all.try_for_each(|((name, value), (_, max))| {
+            (1..=max).contains(&value).then_some(()).ok_or(OutOfRange { name, value, max })
         })
     }
 

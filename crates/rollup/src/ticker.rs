@@ -5,8 +5,8 @@
 //! without forced requests gets no ticks.
 
 use crate::{
-    derive::queued,
-    message::{Answer, PREFIX, Signed},
+    derive::queued_request,
+    message::{BaseAnswer, PREFIX, SignedStep},
 };
 use quorate_types::{Exchange, Index, ReplicaId, Request, Salt, Wire as _};
 
@@ -30,7 +30,7 @@ pub struct Ticker {
     quiet_ms: u64,
     /// The first entry that was not read.
     next: u64,
-    waits: bool,
+    has_waiting: bool,
     /// When it last saw the clock move, or ticked.
     moved_at: u64,
     /// How many ticks it ordered since then without an answer, as when no instance serves.
@@ -42,13 +42,13 @@ impl Ticker {
     #[must_use]
     pub fn new(replica: ReplicaId) -> Self {
         let quiet_ms = QUIET_MS + STEP_MS * u64::from(replica.0 % 4);
-        Self { quiet_ms, next: 1, waits: false, moved_at: 0, unanswered: 0 }
+        Self { quiet_ms, next: 1, has_waiting: false, moved_at: 0, unanswered: 0 }
     }
 
     /// How long to wait before the next [`Self::is_due`].
     #[must_use]
     pub fn pause_ms(&self) -> u64 {
-        if self.waits { STEP_MS } else { IDLE_MS }
+        if self.has_waiting { STEP_MS } else { IDLE_MS }
     }
 
     /// Reads the end of a log of this size, and tells whether to order a [`tick`] now.
@@ -59,13 +59,15 @@ impl Ticker {
         exchange: impl Fn(Index) -> Option<Exchange>,
     ) -> bool {
         let first = self.next.max(size.saturating_sub(ENTRIES_MAX));
-        match (first..size).rev().find_map(|index| leaves_waiting(&exchange(Index(index))?)) {
-            Some(waits) => (self.waits, self.moved_at, self.unanswered) = (waits, now, 0),
-            None => self.waits |= first > self.next,
+        match (first..size).rev().find_map(|index| has_waiting_after(&exchange(Index(index))?)) {
+            Some(has_waiting) => {
+                (self.has_waiting, self.moved_at, self.unanswered) = (has_waiting, now, 0)
+            }
+            None => self.has_waiting |= first > self.next,
         }
         self.next = self.next.max(size);
         let quiet_ms = self.quiet_ms << self.unanswered;
-        let is_due = self.waits && now.saturating_sub(self.moved_at) >= quiet_ms;
+        let is_due = self.has_waiting && now.saturating_sub(self.moved_at) >= quiet_ms;
         if is_due {
             (self.moved_at, self.unanswered) = (now, DOUBLINGS_MAX.min(self.unanswered + 1));
         }
@@ -81,19 +83,19 @@ pub fn tick(salt: Salt) -> Request {
         path: format!("{PREFIX}step"),
         query: "?".to_owned(),
         fields: Vec::new(),
-        body: Signed::anonymous_tick().to_wire().into(),
+        body: SignedStep::anonymous_tick().to_wire().into(),
         salt,
         signature: None,
     }
 }
 
 /// Whether forced requests wait after an entry, if the entry tells.
-fn leaves_waiting(exchange: &Exchange) -> Option<bool> {
-    if queued(exchange).is_some() {
+fn has_waiting_after(exchange: &Exchange) -> Option<bool> {
+    if queued_request(exchange).is_some() {
         return Some(true);
     }
     let Exchange { request, response } = exchange;
     let is_message = request.method == "POST" && request.path.starts_with(PREFIX);
     let text = std::str::from_utf8(&response.body).ok().filter(|_| is_message)?;
-    Some(!Answer::parse(text)?.layer.waiting.is_empty())
+    Some(!BaseAnswer::parse(text)?.layer.waiting.is_empty())
 }

@@ -1,8 +1,8 @@
 //! Forced inclusion: requests that clients send to the base layer, past the sequencer.
 
-use super::{Turn, stored};
+use super::{Transaction, stored};
 use crate::{
-    layer::{FORCED_MS, Waiting},
+    layer::{FORCED_MS, ForcedRequest},
     record::RequestId,
 };
 use quorate_proof::{client_of, sha256};
@@ -20,18 +20,18 @@ const WAITING_BYTES_MAX: u64 = 12 << 20;
 const ANSWERS_MAX: usize = 256;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Takes a client's request into the queue.
-    pub(super) fn queue(&mut self, request: &Request) -> Response {
+    pub(super) fn enqueue(&mut self, request: &Request) -> Response {
         let client = client_of(request).to_wire();
-        let client = u64::from_be_bytes(std::array::from_fn(|at| sha256(&client).0[at]));
+        let client = u64::from_be_bytes(std::array::from_fn(|index| sha256(&client).0[index]));
         let waiting = &self.layer.waiting;
-        let own = waiting.iter().filter(|it| it.client == client).count();
+        let client_count = waiting.iter().filter(|forced| forced.client == client).count();
         let bytes = request.bytes() as u64;
-        let all: u64 = waiting.iter().map(|it| it.bytes).sum();
+        let total: u64 = waiting.iter().map(|forced| forced.bytes).sum();
         if waiting.len() >= WAITING_MAX
-            || own >= WAITING_PER_CLIENT_MAX
-            || all.saturating_add(bytes) > WAITING_BYTES_MAX
+            || client_count >= WAITING_PER_CLIENT_MAX
+            || total.saturating_add(bytes) > WAITING_BYTES_MAX
         {
             let detail = "too many requests wait to be forced into layer 2; try again later, under \
                           a new Idempotency-Key, or ask a sequencer";
@@ -39,7 +39,7 @@ impl Turn<'_> {
                 .with_field("retry-after", "5");
         }
         let due = self.layer.clock.saturating_add(FORCED_MS);
-        self.layer.waiting.push(Waiting { entry: self.entry, due, client, bytes });
+        self.layer.waiting.push(ForcedRequest { entry: self.entry, due, client, bytes });
         self.state.put(stored::request_name(self.entry), request.to_wire());
         let id = RequestId::of(request);
         let answer = format!("{}answer/{id}", crate::message::PREFIX);
@@ -52,10 +52,11 @@ impl Turn<'_> {
 
     /// Takes a request out of the queue.
     pub(super) fn take_forced(&mut self, entry: Index) -> Option<Request> {
-        let position = self.layer.waiting.iter().position(|it| it.entry == entry)?;
-        self.layer.waiting.remove(position);
+        let index = self.layer.waiting.iter().position(|forced| forced.entry == entry)?;
+        self.layer.waiting.remove(index);
         let name = stored::request_name(entry);
-        let request = self.state.get(&name).and_then(|it| Request::from_wire(it, it.len()).ok());
+        let request =
+            self.state.get(&name).and_then(|bytes| Request::from_wire(bytes, bytes.len()).ok());
         self.state.delete(&name);
         request
     }
@@ -79,7 +80,7 @@ impl Turn<'_> {
     }
 
     /// A request that waits, for sequencers.
-    pub(super) fn forced(&self, entry: Option<u64>) -> Response {
+    pub(super) fn show_forced(&self, entry: Option<u64>) -> Response {
         match entry.and_then(|entry| self.state.get(stored::request_name(Index(entry)))) {
             Some(request) => {
                 Response::new(200).with_body("application/octet-stream", request.clone())
@@ -91,16 +92,18 @@ impl Turn<'_> {
     /// The answer to a forced request, for its client.
     pub(super) fn forced_answer(&self, id: &str) -> Response {
         let stored = self.state.get(stored::name(&format!("answer/{id}")));
-        if let Some(response) = stored.and_then(|it| Response::from_wire(it, it.len()).ok()) {
+        if let Some(response) =
+            stored.and_then(|bytes| Response::from_wire(bytes, bytes.len()).ok())
+        {
             return response;
         }
-        let is_waiting = self.layer.waiting.iter().any(|it| {
-            let request = self.state.get(stored::request_name(it.entry));
-            let request = request.and_then(|it| Request::from_wire(it, it.len()).ok());
+        let is_waiting = self.layer.waiting.iter().any(|forced| {
+            let request = self.state.get(stored::request_name(forced.entry));
+            let request = request.and_then(|bytes| Request::from_wire(bytes, bytes.len()).ok());
             request.is_some_and(|request| RequestId::of(&request).to_string() == id)
         });
         if is_waiting {
-            return waits();
+            return pending_response();
         }
         let detail = "no forced request has this name, or its answer is no longer kept";
         Response::problem(404, "not-found", detail)
@@ -108,7 +111,7 @@ impl Turn<'_> {
 }
 
 /// What a client is told whose forced request has no answer yet.
-pub(super) fn waits() -> Response {
+pub(super) fn pending_response() -> Response {
     Response::new(202).with_body("application/json", "{\"state\":\"forced\"}\n")
 }
 

@@ -11,7 +11,7 @@
 use super::{Layered, forced::store_answer};
 use crate::{
     execute::Executor,
-    message::{Answer, OVERDUE, PREFIX},
+    message::{BaseAnswer, OVERDUE_HEADER, PREFIX},
     record::RequestId,
 };
 use quorate_proof::{
@@ -40,7 +40,7 @@ pub struct Hosted {
 
 /// What an entry leaves to the instance.
 #[derive(Debug, Default)]
-pub(super) struct Left {
+pub(super) struct PendingWork {
     /// Whether the instances answered none of several entries before this one.
     pub(super) follows_silence: bool,
     /// The calls in their order, and whether each is a forced request.
@@ -52,9 +52,9 @@ pub(super) struct Left {
 /// An entry that waits for the instance's answers. If one fails to come, start from
 /// [`Hosted::reset`].
 #[derive(Debug)]
-pub struct Begun<'a> {
-    hosted: &'a mut Hosted,
-    left: Left,
+pub struct PendingEntry<'a> {
+    layer: &'a mut Hosted,
+    pending: PendingWork,
     response: Response,
     unconfirmed: Vec<u64>,
 }
@@ -62,9 +62,9 @@ pub struct Begun<'a> {
 impl Hosted {
     /// Layer 2 at its beginning, for a policy that names these members.
     #[must_use]
-    pub fn new(coverage: Coverage, members: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
+    pub fn new(coverage: Coverage, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
         let executor = Executor::outside(coverage, &policy.origin().name);
-        let layered = Layered { executor, members, policy, keys: None };
+        let layered = Layered { executor, sequencers, policy, keys: None };
         Self { layered, state: State::new(), entries: BTreeMap::new() }
     }
 
@@ -76,22 +76,24 @@ impl Hosted {
 
     /// Executes an entry as far as that needs no instance. After entries that the instances left
     /// unanswered, a forced request that is overdue is given up: it would be tried for ever.
-    pub fn begin(&mut self, call: &Call, follows_silence: bool) -> Begun<'_> {
-        let mut left = Left { follows_silence, ..Left::default() };
-        let asked = call.request.path.strip_prefix(PREFIX).and_then(|it| it.strip_prefix("entry/"));
-        let response = match asked.and_then(|entry| entry.parse().ok()) {
-            Some(entry) => self.told(Index(entry)),
-            None => self.execute(call, &mut left),
+    pub fn begin(&mut self, call: &Call, follows_silence: bool) -> PendingEntry<'_> {
+        let mut pending = PendingWork { follows_silence, ..PendingWork::default() };
+        let queried =
+            call.request.path.strip_prefix(PREFIX).and_then(|path| path.strip_prefix("entry/"));
+        let response = match queried.and_then(|entry| entry.parse().ok()) {
+            Some(entry) => self.describe_entry(Index(entry)),
+            None => self.execute(call, &mut pending),
         };
-        Begun { hosted: self, left, response, unconfirmed: Vec::new() }
+        PendingEntry { layer: self, pending, response, unconfirmed: Vec::new() }
     }
 
-    fn execute(&mut self, call: &Call, left: &mut Left) -> Response {
+    fn execute(&mut self, call: &Call, pending: &mut PendingWork) -> Response {
         let mut cx = Context::new(call.time, call.index, call.seed, "", &mut self.state);
-        let response = self.layered.turn(&mut cx, &call.request, left);
-        let done = (!left.outcomes.is_empty(), response.field(OVERDUE).map(str::to_owned));
-        if done != (false, None) {
-            self.entries.insert(call.index, done);
+        let response = self.layered.handle_entry(&mut cx, &call.request, pending);
+        let summary =
+            (!pending.outcomes.is_empty(), response.field(OVERDUE_HEADER).map(str::to_owned));
+        if summary != (false, None) {
+            self.entries.insert(call.index, summary);
         }
         if self.entries.len() > ENTRIES_MAX {
             self.entries.pop_first();
@@ -100,28 +102,29 @@ impl Hosted {
     }
 
     /// Two lines: `executed` or `skipped`, and what was overdue.
-    fn told(&self, entry: Index) -> Response {
+    fn describe_entry(&self, entry: Index) -> Response {
         let (is_executed, overdue) = self.entries.get(&entry).cloned().unwrap_or_default();
-        let word = if is_executed { "executed" } else { "skipped" };
-        let text = format!("{word}\n{}\n", overdue.unwrap_or_default());
+        let result = if is_executed { "executed" } else { "skipped" };
+        let text = format!("{result}\n{}\n", overdue.unwrap_or_default());
         Response::new(200).with_body("text/plain; charset=utf-8", text)
     }
 }
 
-impl Begun<'_> {
+impl PendingEntry<'_> {
     /// What the instance is to execute next.
     #[must_use]
     pub fn next_call(&self) -> Option<&Call> {
-        self.left.calls.front().map(|(call, _)| call)
+        self.pending.calls.front().map(|(call, _)| call)
     }
 
     /// Takes the instance's answer to that.
     pub fn take(&mut self, answer: Response) {
-        let Some((call, is_forced)) = self.left.calls.pop_front() else { return };
-        let (mut response, exchange) = self.hosted.layered.executor.answered(&call.request, answer);
-        let outcomes = &mut self.left.outcomes;
-        let position = outcomes.binary_search_by_key(&call.index.0, |outcome| outcome.place);
-        if let Some(outcome) = position.ok().and_then(|position| outcomes.get_mut(position))
+        let Some((call, is_forced)) = self.pending.calls.pop_front() else { return };
+        let (mut response, exchange) =
+            self.layer.layered.executor.finish_call(&call.request, answer);
+        let outcomes = &mut self.pending.outcomes;
+        let index = outcomes.binary_search_by_key(&call.index.0, |outcome| outcome.place);
+        if let Some(outcome) = index.ok().and_then(|index| outcomes.get_mut(index))
             && outcome.exchange != exchange
         {
             outcome.exchange = Digest::ZERO;
@@ -129,22 +132,25 @@ impl Begun<'_> {
         }
         if is_forced {
             // It becomes the answer to an entry, where members would believe this field.
-            response.fields.retain(|(name, _)| name != OVERDUE);
-            store_answer(&mut self.hosted.state, RequestId::of(&call.request), response);
+            response.fields.retain(|(name, _)| name != OVERDUE_HEADER);
+            store_answer(&mut self.layer.state, RequestId::of(&call.request), response);
         }
     }
 
     /// The entry's answer, once there is no next call.
     #[must_use]
     pub fn finish(self) -> Response {
-        let Self { left, mut response, unconfirmed, .. } = self;
-        debug_assert!(left.calls.is_empty(), "no claim counts that the instance did not confirm");
-        let answer = std::str::from_utf8(&response.body).ok().and_then(Answer::parse);
-        if let Some(answer) = answer.filter(|_| !left.outcomes.is_empty()) {
+        let Self { pending, mut response, unconfirmed, .. } = self;
+        debug_assert!(
+            pending.calls.is_empty(),
+            "no claim counts that the instance did not confirm"
+        );
+        let answer = std::str::from_utf8(&response.body).ok().and_then(BaseAnswer::parse);
+        if let Some(answer) = answer.filter(|_| !pending.outcomes.is_empty()) {
             let mut outcomes = Frontier::new();
-            left.outcomes.iter().for_each(|outcome| outcomes.push(outcome.leaf()));
+            pending.outcomes.iter().for_each(|outcome| outcomes.push(outcome.leaf()));
             let answer =
-                Answer { outcomes: outcomes.root(), unconfirmed: Some(unconfirmed), ..answer };
+                BaseAnswer { outcomes: outcomes.root(), unconfirmed: Some(unconfirmed), ..answer };
             response.body = answer.text().into();
         }
         response

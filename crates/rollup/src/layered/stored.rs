@@ -1,21 +1,21 @@
 //! Where layer 2 lies in the replicated map.
 
 use crate::{
-    keys::{Keys, SignedKey, Window},
-    layer::{Layer, Upgraded},
+    keys::{KeyTable, KeyWindow, SignedKey},
+    layer::{LayerState, UpgradeState},
 };
 use quorate_service::State;
 use quorate_types::{Index, Wire as _};
 
 /// Longer than any name that the built-in services make of what clients send.
-const FILL: usize = 1025;
+const PADDING_BYTES: usize = 1025;
 
 /// The most bytes of what is read here: it was written here, too.
 const BYTES_MAX: usize = 16 << 20;
 
 /// The name of an item of layer 2's own.
 pub(super) fn name(item: &str) -> Vec<u8> {
-    let mut name = vec![0; FILL];
+    let mut name = vec![0; PADDING_BYTES];
     name.extend_from_slice(b"quorate-layer2/");
     name.extend_from_slice(item.as_bytes());
     name
@@ -34,29 +34,34 @@ fn signed_name(number: u64) -> Vec<u8> {
 }
 
 /// The layer's state; the beginning where there is none.
-pub(super) fn layer(state: &State) -> Layer {
+pub(super) fn load_layer(state: &State) -> LayerState {
     let bytes = state.get(name("layer"));
-    let layer = bytes.and_then(|bytes| Layer::from_wire(bytes, BYTES_MAX).ok()).unwrap_or_default();
+    let layer =
+        bytes.and_then(|bytes| LayerState::from_wire(bytes, BYTES_MAX).ok()).unwrap_or_default();
     let bytes = state.get(name("upgraded"));
-    Layer { upgraded: bytes.and_then(|it| Upgraded::from_wire(it, BYTES_MAX).ok()), ..layer }
+    LayerState {
+        upgraded: bytes.and_then(|bytes| UpgradeState::from_wire(bytes, BYTES_MAX).ok()),
+        ..layer
+    }
 }
 
 /// The first block that is still stored when so many places are filled.
-fn first_block(window: Window, next: u64) -> u64 {
-    window.first_at(next) / window.block()
+fn first_block(window: KeyWindow, next: u64) -> u64 {
+    window.first_at(next) / window.block_size()
 }
 
 /// The table of keys, read from the map.
-pub(super) fn keys(state: &State, window: Window, layer: &Layer) -> Keys {
+pub(super) fn keys(state: &State, window: KeyWindow, layer: &LayerState) -> KeyTable {
     let first = first_block(window, layer.next);
-    let mut keys = Keys::starting_at(window, first);
-    for number in first..layer.next.div_ceil(window.block()) {
+    let mut keys = KeyTable::starting_at(window, first);
+    for number in first..layer.next.div_ceil(window.block_size()) {
         if let Some(block) = state.get(block_name(number)) {
             keys.load(block);
         }
     }
-    let from = layer.upgraded.map_or(u64::MAX, |it| it.signed_from / window.block());
-    let blocks = (from..layer.next.div_ceil(window.block())).map(signed_name);
+    let from =
+        layer.upgraded.map_or(u64::MAX, |upgraded| upgraded.signed_from / window.block_size());
+    let blocks = (from..layer.next.div_ceil(window.block_size())).map(signed_name);
     for block in blocks.filter_map(|name| state.get(name)) {
         keys.signed.load(Vec::<SignedKey>::from_wire(block, BYTES_MAX).unwrap_or_default());
     }
@@ -65,7 +70,7 @@ pub(super) fn keys(state: &State, window: Window, layer: &Layer) -> Keys {
 }
 
 /// Writes what changed since `before` places were filled.
-pub(super) fn save(state: &mut State, layer: &mut Layer, (before, keys): (u64, &mut Keys)) {
+pub(super) fn save(state: &mut State, layer: &mut LayerState, before: u64, keys: &mut KeyTable) {
     state.put(name("layer"), layer.to_wire());
     if layer.next != before {
         save_keys(state, layer, before, keys);
@@ -76,11 +81,11 @@ pub(super) fn save(state: &mut State, layer: &mut Layer, (before, keys): (u64, &
     }
 }
 
-fn save_signed(state: &mut State, layer: &mut Layer, before: u64, keys: &mut Keys) {
+fn save_signed(state: &mut State, layer: &mut LayerState, before: u64, keys: &mut KeyTable) {
     let Some(upgraded) = &mut layer.upgraded else { return };
-    let size = keys.window().block();
+    let size = keys.window().block_size();
     keys.signed.forget_expired(layer.time);
-    let from = keys.signed.first_place().unwrap_or(layer.next);
+    let from = keys.signed.first_position().unwrap_or(layer.next);
     for number in std::mem::replace(&mut upgraded.signed_from, from) / size..from / size {
         state.delete(signed_name(number));
     }
@@ -92,10 +97,10 @@ fn save_signed(state: &mut State, layer: &mut Layer, before: u64, keys: &mut Key
     }
 }
 
-fn save_keys(state: &mut State, layer: &Layer, before: u64, keys: &Keys) {
+fn save_keys(state: &mut State, layer: &LayerState, before: u64, keys: &KeyTable) {
     let window = keys.window();
-    let first = keys.first_block().max(before / window.block());
-    for number in first..layer.next.div_ceil(window.block()) {
+    let first = keys.first_block().max(before / window.block_size());
+    for number in first..layer.next.div_ceil(window.block_size()) {
         state.put(block_name(number), keys.block(number));
     }
     for number in first_block(window, before)..first_block(window, layer.next) {

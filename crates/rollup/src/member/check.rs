@@ -14,11 +14,11 @@
 //!
 //! A seal is written together with its records, and is sent only once both are on the disk.
 
-use super::{Kept, Member, Role};
+use super::{Role, Sequencer, WalRecord};
 use crate::{
-    answers::Sealed,
-    chain::Link,
-    layer::{FORCED_MS, LEASE_MS, NOTICE_MS, WINDOW_MS},
+    answers::SealedRecords,
+    chain::ExecutedRecord,
+    layer::{FINALITY_MS, FORCED_MS, LEASE_MS, NOTICE_MS},
     port::{Effect, PeerMessage},
     thresholds::Thresholds,
 };
@@ -36,7 +36,7 @@ const POST_MS: u64 = NOTICE_MS / 2;
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
     /// The leader's seals, and when each came.
-    waiting: VecDeque<(Sealed, u64)>,
+    waiting: VecDeque<(SealedRecords, u64)>,
     /// Its own signatures, each with the write that it waits for.
     signed: VecDeque<(u64, Seal, Signature)>,
     /// The position behind the records that it has checked, or has ordered itself.
@@ -60,18 +60,18 @@ impl Sealing {
 enum Verdict {
     Seal,
     /// The order can be sealed without the outcomes.
-    Doubt,
+    Unconfirmed,
     Refuse(&'static str),
     /// The seal is of a term or a pair that is over.
     Ignore,
     Wait,
 }
 
-impl Member {
+impl Sequencer {
     /// Takes a seal of the leader over records that were just executed here.
-    pub(super) fn queue_seal(&mut self, sealed: Sealed, out: &mut Vec<Effect>) {
-        if let Some(fault) = self.seal_fault(&sealed.seal) {
-            out.push(refusal(&sealed.seal, fault));
+    pub(super) fn queue_seal(&mut self, sealed: SealedRecords, out: &mut Vec<Effect>) {
+        if let Some(reason) = self.seal_defect(&sealed.seal) {
+            out.push(log_refusal(&sealed.seal, reason));
         } else if self.sealing.has_room() {
             self.sealing.waiting.push_back((sealed, self.now));
         }
@@ -84,8 +84,10 @@ impl Member {
         {
             match self.verdict(&sealed.seal, since, out) {
                 Verdict::Seal => self.seal(sealed, out),
-                Verdict::Doubt => out.push(Effect::Tell(PeerMessage::Doubt(sealed.seal))),
-                Verdict::Refuse(fault) => out.push(refusal(&sealed.seal, fault)),
+                Verdict::Unconfirmed => {
+                    out.push(Effect::Send(PeerMessage::Unconfirmed(sealed.seal)))
+                }
+                Verdict::Refuse(reason) => out.push(log_refusal(&sealed.seal, reason)),
                 Verdict::Ignore => {}
                 Verdict::Wait => return self.sealing.waiting.push_front((sealed, since)),
             }
@@ -98,47 +100,49 @@ impl Member {
             && written <= self.persisted
         {
             self.sealing.signed.pop_front();
-            if self.role == Role::Following && seal.epoch == self.layer.epoch {
-                out.push(Effect::Tell(PeerMessage::Ack { seal, signature }));
+            if self.role == Role::Following && seal.epoch == self.layer.term {
+                out.push(Effect::Send(PeerMessage::Ack { seal, signature }));
             }
         }
     }
 
-    fn seal(&mut self, mut sealed: Sealed, out: &mut Vec<Effect>) {
+    fn seal(&mut self, mut sealed: SealedRecords, out: &mut Vec<Effect>) {
         let (seal, signature) = (sealed.seal, self.sign(&sealed.seal, Word::Seal));
-        sealed.by.push((self.settings.me, signature));
-        self.persist_as(&Kept::Seal(seal, sealed.by.clone()), true, out);
+        sealed.signatures.push((self.settings.me, signature));
+        self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true, out);
         self.sealing.signed.push_back((self.written, seal, signature));
         self.sealing.checked = self.sealing.checked.max(seal.next);
         let sealed = Arc::new(sealed);
         self.answers.seal(&sealed);
-        let mut later = self.seals.iter().rev().take_while(|it| it.seal.next >= seal.next);
-        let is_kept = later.any(|it| (it.seal.epoch, it.seal.next) == (seal.epoch, seal.next));
+        let mut later = self.seals.iter().rev().take_while(|sealed| sealed.seal.next >= seal.next);
+        let is_kept =
+            later.any(|sealed| (sealed.seal.epoch, sealed.seal.next) == (seal.epoch, seal.next));
         if !is_kept && seal.next > self.settled {
             self.seals.push_back(sealed);
         }
     }
 
     fn verdict(&mut self, seal: &Seal, since: u64, out: &mut Vec<Effect>) -> Verdict {
-        if seal.epoch > self.layer.epoch {
+        if seal.epoch > self.layer.term {
             // The base layer is asked for that term first.
-            return if self.known.asked > since { Verdict::Ignore } else { Verdict::Wait };
+            return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
         }
-        let stands = self.may_seal() && self.is_paired() && self.layer.leader == Some(self.other());
-        if !stands || seal.epoch < self.layer.epoch {
+        let is_standby =
+            self.may_seal() && self.is_paired() && self.layer.leader == Some(self.other());
+        if !is_standby || seal.epoch < self.layer.term {
             return Verdict::Ignore;
         }
         let (next, chain) = (self.layer.next, self.layer.chain);
-        if next > self.settled && self.chain.point(next).is_none_or(|it| it.chain != chain) {
+        if next > self.settled && self.chain.point(next).is_none_or(|point| point.chain != chain) {
             self.read_base(out);
             return Verdict::Wait;
         }
         let first = self.settled.max(next);
-        match self.records_fault(first, seal) {
-            Some(fault) if self.known.asked > since => return Verdict::Refuse(fault),
+        match self.records_defect(first, seal) {
+            Some(reason) if self.freshness.asked_at > since => return Verdict::Refuse(reason),
             Some(_) => {
                 // The fault may lie in what is known here.
-                self.known.is_stale = true;
+                self.freshness.is_stale = true;
                 return Verdict::Wait;
             }
             None => {}
@@ -147,14 +151,14 @@ impl Member {
             None => Verdict::Wait,
             Some(true) if self.can_post(first, seal.next) => Verdict::Seal,
             // The piece before this one may be doubted, and its order be sealed later.
-            Some(_) if seal.first < seal.next => Verdict::Doubt,
+            Some(_) if seal.first < seal.next => Verdict::Unconfirmed,
             Some(_) => Verdict::Refuse("the records since the last seal are more than a piece"),
         }
     }
 
     /// What is wrong with the seal itself. One without outcomes is in no receipt, and one over
     /// final records promises nothing more.
-    fn seal_fault(&self, seal: &Seal) -> Option<&'static str> {
+    fn seal_defect(&self, seal: &Seal) -> Option<&'static str> {
         let Seal { first, next, clock, end, hold, synced, .. } = *seal;
         if synced && !self.settings.synced {
             return Some("it says `synced`, and this sequencer syncs later");
@@ -165,13 +169,13 @@ impl Member {
         if first == next || next <= self.settled {
             return None;
         }
-        let ends = self.chain.links_between(first, next).map(|link| link.end);
-        if ends.min() != Some(end) {
+        let deadlines = self.chain.records_between(first, next).map(|record| record.deadline);
+        if deadlines.min() != Some(end) {
             Some("its `end` is not the deadline of its records")
         } else if !(end.saturating_sub(FORCED_MS)..=end.saturating_sub(NOTICE_MS)).contains(&clock)
         {
             Some("its `clock` does not fit its deadline")
-        } else if !self.is_hold(hold, first) {
+        } else if !self.is_hold_valid(hold, first) {
             Some("its `hold` is not the deadline of the tail")
         } else {
             None
@@ -180,16 +184,21 @@ impl Member {
 
     /// The leader's tail may begin a little before or behind the one here, even before the
     /// checkpoint.
-    fn is_hold(&self, hold: u64, first: u64) -> bool {
+    fn is_hold_valid(&self, hold: u64, first: u64) -> bool {
         let start = self.chain.start().0.next;
         let earliest = start.max(first.saturating_sub(Thresholds::MAX.tail_records));
-        let is_before = |link: &Link| start > 0 && (self.layer.clock..link.end).contains(&hold);
-        (earliest..=first).rev().filter_map(|place| self.chain.link(place)).any(|it| it.end == hold)
-            || self.chain.link(start).is_some_and(is_before)
+        let is_before = |record: &ExecutedRecord| {
+            start > 0 && (self.layer.clock..record.deadline).contains(&hold)
+        };
+        (earliest..=first)
+            .rev()
+            .filter_map(|position| self.chain.record(position))
+            .any(|record| record.deadline == hold)
+            || self.chain.record(start).is_some_and(is_before)
     }
 
     /// What is wrong with the records under a seal, in a tail that begins at `first`.
-    fn records_fault(
+    fn records_defect(
         &self,
         first: u64,
         &Seal { first: sealed, next, .. }: &Seal,
@@ -202,17 +211,17 @@ impl Member {
         if clock + NOTICE_MS > self.layer.clock + FORCED_MS {
             return Some("a forced request that is not known here may be due");
         }
-        if self.chain.link(first).is_some_and(|link| link.end < clock + POST_MS) {
+        if self.chain.record(first).is_some_and(|record| record.deadline < clock + POST_MS) {
             return Some("the deadline of the tail is too near");
         }
-        self.chain.links_between(from, next).find_map(|link| {
-            if link.end < clock + NOTICE_MS {
+        self.chain.records_between(from, next).find_map(|record| {
+            if record.deadline < clock + NOTICE_MS {
                 Some("a deadline is less than a notice period away")
-            } else if link.end > clock + FORCED_MS + LEASE_MS {
+            } else if record.deadline > clock + FORCED_MS + LEASE_MS {
                 Some("a deadline is too far away")
-            } else if link.end > self.first_due(link.after.next - 1) {
+            } else if record.deadline > self.first_due(record.after.next - 1) {
                 Some("a forced request is due before a deadline")
-            } else if link.after.time.0.saturating_add(WINDOW_MS) < self.agreed_time().0 {
+            } else if record.after.time.0.saturating_add(FINALITY_MS) < self.agreed_time().0 {
                 Some("the time of a record lags by a finality window")
             } else {
                 None
@@ -222,10 +231,11 @@ impl Member {
 
     /// Whether a seal that ends at `next` is one piece away from what can be posted already.
     fn can_post(&self, first: u64, next: u64) -> bool {
-        let mut before = self.seals.iter().rev().filter(|it| it.seal.next <= next);
+        let mut before = self.seals.iter().rev().filter(|sealed| sealed.seal.next <= next);
         next <= first
             || self.is_piece(first, next)
-            || before.any(|it| self.is_piece(it.seal.next, next) && self.counts(it))
+            || before
+                .any(|sealed| self.is_piece(sealed.seal.next, next) && self.is_postable(sealed))
     }
 
     fn is_piece(&self, first: u64, next: u64) -> bool {
@@ -233,6 +243,6 @@ impl Member {
     }
 }
 
-fn refusal(seal: &Seal, fault: &str) -> Effect {
-    Effect::Note(format!("the records before position {} are not sealed: {fault}", seal.next))
+fn log_refusal(seal: &Seal, reason: &str) -> Effect {
+    Effect::Log(format!("the records before position {} are not sealed: {reason}", seal.next))
 }

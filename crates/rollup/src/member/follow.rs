@@ -1,12 +1,12 @@
 //! The standby: it executes what the leader ordered.
 
-use super::{Kept, Member, Role, not_leading, order::root};
+use super::{Role, Sequencer, WalRecord, not_leading, order::merkle_root};
 use crate::{
-    answers::{Answered, Sealed},
+    answers::{CachedAnswer, SealedRecords},
     layer::Step,
-    message::{Answer, Evidence, Signed},
-    port::{Copied, Effect, PeerMessage},
-    record::{Asked, chained},
+    message::{BaseAnswer, Evidence, SignedStep},
+    port::{Effect, PeerMessage, Piece},
+    record::{Asked, chain_digest},
     thresholds::{RECORD_BYTES_MAX, Thresholds},
 };
 use quorate_proof::{
@@ -15,34 +15,30 @@ use quorate_proof::{
 };
 use quorate_types::{Digest, Signature};
 
-impl Member {
+impl Sequencer {
     /// Becomes the standby of the other member.
     pub(super) fn follow(&mut self, out: &mut Vec<Effect>) {
         self.step_down(out);
         self.role = Role::Following;
-        self.want(out);
+        self.request_records(out);
     }
 
-    pub(super) fn want(&mut self, out: &mut Vec<Effect>) {
-        if self.reading.is_some() || !self.vouching.is_empty() {
+    pub(super) fn request_records(&mut self, out: &mut Vec<Effect>) {
+        if self.reading_since.is_some() || !self.fetching.is_empty() {
             // It asks when it has the base layer's answer.
             return;
         }
         let tip = self.chain.tip();
-        out.push(Effect::Tell(PeerMessage::Want { next: tip.next, chain: tip.chain }));
+        out.push(Effect::Send(PeerMessage::CatchUp { next: tip.next, chain: tip.chain }));
     }
 
-    pub(super) fn greeted(
-        &mut self,
-        (epoch, leading, next): (u64, bool, u64),
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn on_hello(&mut self, term: u64, leading: bool, next: u64, out: &mut Vec<Effect>) {
         (self.peer.leading, self.peer.next) = (leading, Some(next));
-        self.peer.epoch = epoch;
+        self.peer.term = term;
         if !leading {
             return;
         }
-        if self.role == Role::Leading && epoch > self.layer.epoch {
+        if self.role == Role::Leading && term > self.layer.term {
             // The base layer decided while this member was cut off.
             self.step_down(out);
             self.read_base(out);
@@ -50,63 +46,68 @@ impl Member {
     }
 
     /// The leader's side: sends a standby what it lacks, and everything from now on.
-    pub(super) fn catch_up(&mut self, next: u64, chain: &Digest, out: &mut Vec<Effect>) {
+    pub(super) fn send_missing(&mut self, next: u64, chain: &Digest, out: &mut Vec<Effect>) {
         let leads = self.role == Role::Leading;
         if self.chain.point(next).is_none_or(|point| point.chain != *chain) {
-            self.peer.follows = false;
-            out.push(Effect::Tell(PeerMessage::Differ));
+            self.peer.is_following = false;
+            out.push(Effect::Send(PeerMessage::Diverged));
             return;
         }
-        self.peer.follows = leads;
+        self.peer.is_following = leads;
         let groups = || self.groups.iter().filter(|_| leads);
-        let grouped = groups().find(|group| !group.copied.records.is_empty());
-        let ungrouped = self.chain.tip().next - if leads { self.open } else { 0 };
-        let until = grouped.map_or(ungrouped, |group| group.copied.first);
+        let grouped = groups().find(|group| !group.piece.records.is_empty());
+        let ungrouped = self.chain.tip().next - if leads { self.ungrouped } else { 0 };
+        let until = grouped.map_or(ungrouped, |group| group.piece.first);
         let mut from = next;
         while from < until {
             let next = self.chain.piece_end(from, until, &self.settings.thresholds);
             let Some((piece, _)) = self.piece(from, next) else { break };
             from = next;
-            out.push(Effect::Tell(PeerMessage::Copy(piece)));
+            out.push(Effect::Send(PeerMessage::Piece(piece)));
         }
         // Also those that the standby has: it seals them again, in this epoch.
-        let again = groups().flat_map(|it| [Some(it.copied.clone()), it.order_alone()]).flatten();
-        out.extend(again.map(|copied| Effect::Tell(PeerMessage::Copy(copied))));
+        let resent = groups()
+            .flat_map(|group| [Some(group.piece.clone()), group.order_only_piece()])
+            .flatten();
+        out.extend(resent.map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
     /// The leader has other records than this member.
-    pub(super) fn differs(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn on_diverged(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Following {
             return;
         }
-        if !std::mem::replace(&mut self.differed, true) {
+        if !std::mem::replace(&mut self.has_diverged, true) {
             self.role = Role::Looking(self.now);
             self.read_base(out);
             return;
         }
-        self.holds_on = self.is_bound();
-        if self.holds_on {
+        self.keeps_sealed_tail = self.has_sealed_tail();
+        if self.keeps_sealed_tail {
             return;
         }
-        self.differed = false;
-        self.take_back(self.settled, out);
-        self.want(out);
+        self.has_diverged = false;
+        self.roll_back(self.settled, out);
+        self.request_records(out);
     }
 
     /// What was sealed for a leader is not given up before its deadline: it is posted instead.
-    pub(super) fn is_bound(&self) -> bool {
+    pub(super) fn has_sealed_tail(&self) -> bool {
         !self.is_void()
-            && self.seals.iter().any(|it| it.by.len() > 1 && it.seal.next > self.settled)
+            && self
+                .seals
+                .iter()
+                .any(|sealed| sealed.signatures.len() > 1 && sealed.seal.next > self.settled)
     }
 
     /// Takes records back, and has their requests ordered again.
-    pub(super) fn take_back(&mut self, next: u64, out: &mut Vec<Effect>) {
+    pub(super) fn roll_back(&mut self, next: u64, out: &mut Vec<Effect>) {
         if next >= self.chain.tip().next {
             return;
         }
         let Some(undone) = self.chain.rewind(next) else { return };
         // Places are filled anew in another epoch only: else this would be two orders in one.
-        self.spent = self.spent.map(|_| self.layer.epoch);
+        self.closed_term = self.closed_term.map(|_| self.layer.term);
         if self.role == Role::Leading {
             self.role = Role::Claiming;
         }
@@ -114,87 +115,88 @@ impl Member {
         self.sealing.cancel();
         self.sealing.checked = self.sealing.checked.min(next);
         self.seals.retain(|sealed| sealed.seal.next <= next);
-        self.ages.retain(|(place, _)| *place <= next);
+        self.ordered_at.retain(|(position, _)| *position <= next);
         // Others will stand at these places: who waits asks again, under the same key.
         for ticket in self.tickets.split_off(&next).into_values().flatten() {
             out.push(Effect::Answer(ticket, Err(not_leading())));
         }
-        self.reopen();
+        self.ungroup();
         if undone.is_empty() {
             return;
         }
-        out.push(Effect::Note(format!("{} requests are ordered again", undone.len())));
+        out.push(Effect::Log(format!("{} requests are ordered again", undone.len())));
         self.offers.push_undone(next, undone);
     }
 
     /// What not all have sealed goes into new groups.
-    pub(super) fn reopen(&mut self) {
+    pub(super) fn ungroup(&mut self) {
         self.groups.clear();
         let sealed = self.seals.iter().map(|sealed| sealed.seal.next).max();
         let sealed = sealed.unwrap_or(0).max(self.settled);
-        self.open = self.chain.tip().next.saturating_sub(sealed);
+        self.ungrouped = self.chain.tip().next.saturating_sub(sealed);
     }
 
     /// Records of the leader.
-    pub(super) fn copy(&mut self, copied: Copied, out: &mut Vec<Effect>) {
-        let (seal, tip) = (copied.seal, self.chain.tip());
-        let takes = match self.role {
-            Role::Following => seal.epoch >= self.layer.epoch,
+    pub(super) fn on_piece(&mut self, piece: Piece, out: &mut Vec<Effect>) {
+        let (seal, tip) = (piece.seal, self.chain.tip());
+        let accepts = match self.role {
+            Role::Following => seal.epoch >= self.layer.term,
             // A member that starts takes the other's tail before it leads.
             Role::Looking(_) => true,
             _ => false,
         };
-        let count = copied.records.len() as u64;
-        let is_whole =
-            seal.first == copied.first && seal.first.checked_add(count) == Some(seal.next);
+        let count = piece.records.len() as u64;
+        let is_complete =
+            seal.first == piece.first && seal.first.checked_add(count) == Some(seal.next);
         let is_saved = seal.first < self.chain.start().0.next && seal.next <= self.settled;
-        if !takes || !is_whole || is_saved || !self.is_signed(&copied) {
+        if !accepts || !is_complete || is_saved || !self.is_signed(&piece) {
             return;
         }
-        let Some(mut leaves) = self.known_part(&copied) else {
-            if let Some(evidence) = self.evidence_in(&copied) {
+        let Some(mut leaves) = self.known_outcomes(&piece) else {
+            if let Some(evidence) = self.find_evidence(&piece) {
                 out.push(Effect::Convict(Box::new(evidence)));
             }
             if self.role == Role::Following {
-                self.want(out);
+                self.request_records(out);
             }
             return;
         };
         let known = leaves.len();
-        if !self.has_room(&copied, known, out) || !self.vouches(&copied, known, out) {
+        if !self.has_room(&piece, known, out) || !self.can_verify(&piece, known, out) {
             return;
         }
-        self.peer.epoch = self.peer.epoch.max(seal.epoch);
-        leaves.extend(self.execute_copied(&copied, known));
+        self.peer.term = self.peer.term.max(seal.epoch);
+        leaves.extend(self.execute_piece(&piece, known));
         let after = self.chain.point(seal.next).map(|point| point.chain);
-        if (after, root(&leaves)) != (Some(seal.chain), seal.outcomes) {
+        if (after, merkle_root(&leaves)) != (Some(seal.chain), seal.outcomes) {
             let note = "the sequencer claims another outcome than this member computes: not sealed";
-            out.push(Effect::Note(note.to_owned()));
-            self.take_back(tip.next, out);
+            out.push(Effect::Log(note.to_owned()));
+            self.roll_back(tip.next, out);
             return;
         }
-        if known < copied.records.len() {
+        if known < piece.records.len() {
             // The sync can wait for the seal, unless that waits for an instance.
-            let is_urgent = self.chain.executor().is_outside();
-            self.persist_as(&Kept::Taken(Box::new(copied.clone())), is_urgent, out);
+            let is_urgent = self.chain.executor().is_program();
+            self.persist_as(&WalRecord::Received(Box::new(piece.clone())), is_urgent, out);
         }
         if self.role == Role::Following {
-            let sealed = Sealed { seal, leaves, by: vec![(self.other(), copied.signature)] };
+            let sealed =
+                SealedRecords { seal, leaves, signatures: vec![(self.other(), piece.signature)] };
             self.queue_seal(sealed, out);
         }
     }
 
     /// Whether the new records of a copy, and the tail with them, are within a leader's limits.
-    fn has_room(&mut self, copied: &Copied, known: usize, out: &mut Vec<Effect>) -> bool {
-        let sizes = || copied.records.iter().skip(known).map(|record| record.len());
+    fn has_room(&mut self, piece: &Piece, known: usize, out: &mut Vec<Effect>) -> bool {
+        let sizes = || piece.records.iter().skip(known).map(|record| record.len());
         if sizes().any(|size| size > RECORD_BYTES_MAX) {
-            out.push(Effect::Note("the other sequencer sent a record that is too long".to_owned()));
+            out.push(Effect::Log("the other sequencer sent a record that is too long".to_owned()));
             return false;
         }
         let Thresholds { tail_records, tail_bytes, .. } = Thresholds::MAX;
         let bytes = self.chain.bytes_from(self.settled) + sizes().sum::<usize>() as u64;
         // A leader takes one more record as long as the tail is below its limits.
-        let has_room = copied.seal.next.saturating_sub(self.settled) <= tail_records
+        let has_room = piece.seal.next.saturating_sub(self.settled) <= tail_records
             && bytes <= tail_bytes + RECORD_BYTES_MAX as u64;
         if !has_room {
             // More may be final than is known here.
@@ -204,77 +206,86 @@ impl Member {
     }
 
     /// What convicts the leader, if it sealed another order of the same places in one epoch.
-    fn evidence_in(&self, copied: &Copied) -> Option<Evidence> {
-        let (seal, member) = (copied.seal, self.other());
+    fn find_evidence(&self, piece: &Piece) -> Option<Evidence> {
+        let (seal, sequencer) = (piece.seal, self.other());
         let mut before = self.seals.iter().filter(|sealed| {
             let same = (sealed.seal.epoch, sealed.seal.next) == (seal.epoch, seal.next);
             same && sealed.seal.chain != seal.chain
         });
         let before = before.next()?;
-        let (_, signature) = before.by.iter().find(|(by, _)| *by == member)?;
+        let (_, signature) = before.signatures.iter().find(|(signer, _)| *signer == sequencer)?;
         let first = (before.seal, Word::Seal, *signature);
-        Some(Evidence { member, seals: [first, (seal, Word::Seal, copied.signature)] })
+        Some(Evidence { member: sequencer, seals: [first, (seal, Word::Seal, piece.signature)] })
     }
 
     /// The outcomes of those records of a copy that this member has, too. `None` where it has
     /// others, or lacks some before them.
-    pub(super) fn known_part(&self, copied: &Copied) -> Option<Vec<Digest>> {
-        let mut point = self.chain.point(copied.first)?;
-        if point.chain != copied.before {
+    pub(super) fn known_outcomes(&self, piece: &Piece) -> Option<Vec<Digest>> {
+        let mut point = self.chain.point(piece.first)?;
+        if point.chain != piece.before {
             return None;
         }
         let mut leaves = Vec::new();
-        for (bytes, link) in copied.records.iter().zip(self.chain.links_from(copied.first)) {
-            if chained(&point.chain, bytes) != link.after.chain {
+        for (bytes, record) in piece.records.iter().zip(self.chain.records_from(piece.first)) {
+            if chain_digest(&point.chain, bytes) != record.after.chain {
                 return None;
             }
-            point = link.after;
-            leaves.push(link.leaf);
+            point = record.after;
+            leaves.push(record.leaf);
         }
         Some(leaves)
     }
 
     /// Executes the records of a copy but for the first ones, which this member has.
-    pub(super) fn execute_copied(&mut self, copied: &Copied, known: usize) -> Vec<Digest> {
-        let mut leaves = Vec::with_capacity(copied.records.len());
-        for bytes in copied.records.iter().skip(known) {
-            let place = self.chain.tip().next;
+    pub(super) fn execute_piece(&mut self, piece: &Piece, known: usize) -> Vec<Digest> {
+        let mut leaves = Vec::with_capacity(piece.records.len());
+        for bytes in piece.records.iter().skip(known) {
+            let position = self.chain.tip().next;
             let record = self.chain.executor().decode(bytes);
-            let named = match record.as_ref().map(|(record, _)| &record.asked) {
-                Some(Asked::Forced(of)) => copied.forced.iter().find(|(entry, _)| entry == of),
+            let forced = match record.as_ref().map(|(record, _)| &record.asked) {
+                Some(Asked::Forced(source)) => {
+                    piece.forced.iter().find(|(entry, _)| entry == source)
+                }
                 _ => None,
             };
-            let named = named.cloned();
-            let executed = self.chain.push_decoded(bytes.clone(), record.as_ref(), named);
+            let forced = forced.cloned();
+            let executed = self.chain.push_decoded(bytes.clone(), record.as_ref(), forced);
             leaves.push(executed.outcome.leaf());
-            self.ages.push_back((place + 1, self.now));
-            let salt = self.chain.link(place).map(|link| link.salt);
+            self.ordered_at.push_back((position + 1, self.now));
+            let salt = self.chain.record(position).map(|record| record.salt);
             if let (Some(response), Some(salt)) = (executed.response, salt) {
                 let (id, time) = (executed.id, executed.outcome.time);
-                self.answers.keep(place, Answered { id, time, salt, response, sealed: None });
+                self.answers
+                    .insert(position, CachedAnswer { id, time, salt, response, sealed: None });
             }
         }
         leaves
     }
 
     /// The leader asks for this member's word as its standby.
-    pub(super) fn agree(&mut self, epoch: u64, next: u64, chain: Digest, out: &mut Vec<Effect>) {
-        if self.role != Role::Following || epoch < self.layer.epoch {
+    pub(super) fn consent_to_pair(
+        &mut self,
+        term: u64,
+        next: u64,
+        chain: Digest,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.role != Role::Following || term < self.layer.term {
             return;
         }
-        let (step, member) = (Step::Pair(self.settings.me), self.other());
-        let signed = Signed { step, member, epoch, next, chain, signatures: Vec::new() };
+        let (step, sequencer) = (Step::Pair(self.settings.me), self.other());
+        let signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
         let signature: Signature = self.settings.key.sign(signed.text(self.origin()).as_bytes());
-        out.push(Effect::Tell(PeerMessage::Agree { epoch, signature }));
+        out.push(Effect::Send(PeerMessage::Consent { term, signature }));
     }
 
     /// The other member says that a batch is final, and proves it.
-    pub(super) fn told_settled(&mut self, proof: BatchProof, out: &mut Vec<Effect>) {
+    pub(super) fn on_settled(&mut self, proof: BatchProof, out: &mut Vec<Effect>) {
         if proof.verify(&self.settings.policy, &Strict).is_ok()
-            && let Some(answer) = Answer::parse(&proof.answer)
+            && let Some(answer) = BaseAnswer::parse(&proof.answer)
         {
-            self.learn(&answer, (None, Some(proof.facts.index)), out);
-            self.proven(&answer, proof, out);
+            self.adopt_state(&answer, None, Some(proof.facts.index), out);
+            self.settle_or_read(&answer, proof, out);
         }
     }
 }

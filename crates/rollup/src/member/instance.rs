@@ -9,11 +9,11 @@
 //!   and their clients wait for the quorum.
 //! - An instance that executed what the order does not hold starts anew, and executes all records.
 
-use super::{Member, Role, not_leading, offers::Expiry, replay::Replay};
+use super::{Role, Sequencer, not_leading, offers::Expiry, replay::Replay};
 use crate::{
-    answers::Answered,
-    chain::Point,
-    execute::At,
+    answers::CachedAnswer,
+    chain::ChainPoint,
+    execute::Placement,
     port::{Effect, Ticket},
     record::RequestId,
 };
@@ -25,13 +25,13 @@ use std::{
 
 /// How many requests of clients wait for the instance, and for how long.
 const WAITING_MAX: usize = 1_024;
-const WAITING_MS_MAX: u64 = 10_000;
+const WAIT_TIMEOUT_MS: u64 = 10_000;
 
 /// How long the standby waits for its instance before it seals the order alone.
-const CONFIRM_MS_MAX: u64 = 500;
+const CONFIRM_TIMEOUT_MS: u64 = 500;
 
 /// How often at most an instance is restored for answers that the quorum did not confirm.
-const RESTORE_EVERY_MS: u64 = 60_000;
+const RESTORE_INTERVAL_MS: u64 = 60_000;
 
 /// For whom a request is ordered.
 #[derive(Clone, Copy, Debug)]
@@ -48,12 +48,12 @@ pub(super) enum Source {
 #[derive(Debug)]
 pub(super) struct Instance {
     /// The order that it executed; none where that is not known.
-    holds: Option<Point>,
+    executed: Option<ChainPoint>,
     job: Option<Job>,
     /// Requests without a place, and since when they wait.
     waiting: VecDeque<(Source, Request, u64)>,
     /// Places that are not final, at which it did not give the claimed answer.
-    doubted: BTreeSet<u64>,
+    mismatches: BTreeSet<u64>,
     /// When it may be restored for its answers.
     restore_after: u64,
     pub(super) replay: Replay,
@@ -61,8 +61,8 @@ pub(super) struct Instance {
 
 impl Instance {
     pub(super) fn new(replay: Replay) -> Self {
-        let (waiting, doubted) = Default::default();
-        Self { holds: None, job: None, waiting, doubted, restore_after: 0, replay }
+        let (waiting, mismatches) = Default::default();
+        Self { executed: None, job: None, waiting, mismatches, restore_after: 0, replay }
     }
 
     /// Whether another request may wait for it.
@@ -72,7 +72,7 @@ impl Instance {
 
     /// Has it restarted before its next call.
     pub(super) fn restore(&mut self) {
-        self.holds = None;
+        self.executed = None;
     }
 }
 
@@ -80,23 +80,29 @@ impl Instance {
 enum Job {
     Restart,
     /// A record, and the order through it.
-    Follow(Call, Point),
+    Replay(Call, ChainPoint),
     /// A request that gets the next place.
-    Lead(Call, Source),
+    Ahead(Call, Source),
 }
 
-impl Member {
+impl Sequencer {
     /// Has a request wait for the instance.
     pub(super) fn enqueue(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
         if matches!(source, Source::Client(_)) && !self.instance.has_room() {
-            return self.turn_away(source, request, busy(), out);
+            return self.refuse(source, request, busy(), out);
         }
         self.instance.waiting.push_back((source, request, self.now));
     }
 
-    fn turn_away(&mut self, source: Source, request: Request, why: Refusal, out: &mut Vec<Effect>) {
+    fn refuse(
+        &mut self,
+        source: Source,
+        request: Request,
+        refusal: Refusal,
+        out: &mut Vec<Effect>,
+    ) {
         match source {
-            Source::Client(ticket) => out.push(Effect::Answer(ticket, Err(why))),
+            Source::Client(ticket) => out.push(Effect::Answer(ticket, Err(refusal))),
             Source::Offer(expiry) => self.offers.push(request, expiry),
             Source::Forced(entry) => _ = self.forced.remove(&entry),
         }
@@ -104,36 +110,37 @@ impl Member {
 
     /// Gives the instance its next job, if it has none.
     pub(super) fn drive_instance(&mut self, out: &mut Vec<Effect>) {
-        if !self.chain.executor().is_outside() {
+        if !self.chain.executor().is_program() {
             return;
         }
         let (leads, now) = (self.role == Role::Leading, self.now);
-        while self.instance.waiting.front().is_some_and(|it| !leads || now - it.2 > WAITING_MS_MAX)
+        while let Some(&(.., since)) = self.instance.waiting.front()
+            && (!leads || now - since > WAIT_TIMEOUT_MS)
             && let Some((source, request, _)) = self.instance.waiting.pop_front()
         {
-            self.turn_away(source, request, if leads { busy() } else { not_leading() }, out);
+            self.refuse(source, request, if leads { busy() } else { not_leading() }, out);
         }
-        self.instance.replay.ask(now, out);
-        while self.instance.job.is_none() && !self.instance.replay.is_open() {
-            let Some(holds) = self.instance_point() else {
-                (self.instance.holds, self.instance.job) = (None, Some(Job::Restart));
+        self.instance.replay.ask_acceptance(now, out);
+        while self.instance.job.is_none() && !self.instance.replay.has_difference() {
+            let Some(executed) = self.instance_point() else {
+                (self.instance.executed, self.instance.job) = (None, Some(Job::Restart));
                 return out.push(Effect::Restart);
             };
             if !self.instance.replay.is_ready(now) {
                 return;
             }
-            if holds.next >= self.settled {
-                self.instance.replay.reached(self.settled);
+            if executed.next >= self.settled {
+                self.instance.replay.note_progress(self.settled);
             }
-            if let Some(after) = self.chain.point(holds.next + 1) {
-                match self.chain.call(holds.next) {
+            if let Some(after) = self.chain.point(executed.next + 1) {
+                match self.chain.call(executed.next) {
                     Some(call) => {
                         out.push(Effect::Call(call.clone()));
-                        self.instance.job = Some(Job::Follow(call, after));
+                        self.instance.job = Some(Job::Replay(call, after));
                     }
-                    None => self.instance.holds = Some(after),
+                    None => self.instance.executed = Some(after),
                 }
-            } else if self.instance.doubted.range(self.settled..).next().is_some() {
+            } else if self.instance.mismatches.range(self.settled..).next().is_some() {
                 // The quorum has yet to say whether the instance is at fault, or the record.
                 return;
             } else if let Some((source, request, _)) = self.instance.waiting.pop_front() {
@@ -145,52 +152,53 @@ impl Member {
     }
 
     /// How far the instance executed this member's order; none where it executed another.
-    fn instance_point(&self) -> Option<Point> {
-        self.instance.holds.filter(|holds| self.chain.point(holds.next) == Some(*holds))
+    fn instance_point(&self) -> Option<ChainPoint> {
+        self.instance.executed.filter(|executed| self.chain.point(executed.next) == Some(*executed))
     }
 
     fn call_ahead(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
         // The same request may have been ordered while this one waited.
-        if !self.is_to_order(source, &request, out) {
+        if !self.admit(source, &request, out) {
             return;
         }
-        let at = At { place: self.chain.tip().next, time: self.next_time() };
+        let at = Placement { position: self.chain.tip().next, time: self.next_time() };
         if !self.chain.admits(at.time, &request) {
             return self.order(source, request, at.time, None);
         }
         let call = self.chain.executor().call(at, request);
         out.push(Effect::Call(call.clone()));
-        self.instance.job = Some(Job::Lead(call, source));
+        self.instance.job = Some(Job::Ahead(call, source));
     }
 
     /// The instance is at its beginning.
-    pub(super) fn restarted(&mut self) {
-        (self.instance.holds, self.instance.job) = (Some(Point::START), None);
-        self.instance.doubted.clear();
+    pub(super) fn on_restarted(&mut self) {
+        (self.instance.executed, self.instance.job) = (Some(ChainPoint::START), None);
+        self.instance.mismatches.clear();
         self.instance.replay.begin(self.now);
     }
 
     /// The instance answered, or did not.
-    pub(super) fn called(&mut self, answer: Option<Response>, out: &mut Vec<Effect>) {
-        let held = self.instance.holds.take();
+    pub(super) fn on_call_answered(&mut self, answer: Option<Response>, out: &mut Vec<Effect>) {
+        let executed = self.instance.executed.take();
         match (self.instance.job.take(), answer) {
-            (Some(Job::Follow(call, after)), Some(answer)) => {
-                self.instance.holds = held.and(Some(after));
+            (Some(Job::Replay(call, after)), Some(answer)) => {
+                self.instance.executed = executed.and(Some(after));
                 if self.instance_point().is_some() {
                     self.compare(&call, answer, out);
                 }
             }
-            (Some(Job::Lead(call, source)), Some(answer)) => {
+            (Some(Job::Ahead(call, source)), Some(answer)) => {
                 let request = Request::clone(&call.request);
-                let is_trusted = self.role == Role::Leading && !self.instance.replay.is_open();
-                if !is_trusted || held != Some(self.chain.tip()) {
-                    return self.turn_away(source, request, not_leading(), out);
+                let is_trusted =
+                    self.role == Role::Leading && !self.instance.replay.has_difference();
+                if !is_trusted || executed != Some(self.chain.tip()) {
+                    return self.refuse(source, request, not_leading(), out);
                 }
-                let answered = self.chain.executor().answered(&request, answer);
-                self.order(source, request, call.time, Some(answered));
-                self.instance.holds = Some(self.chain.tip());
+                let result = self.chain.executor().finish_call(&request, answer);
+                self.order(source, request, call.time, Some(result));
+                self.instance.executed = Some(self.chain.tip());
             }
-            (Some(Job::Lead(_, Source::Client(ticket))), None) => {
+            (Some(Job::Ahead(_, Source::Client(ticket))), None) => {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
                 out.push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
             }
@@ -200,74 +208,77 @@ impl Member {
     }
 
     fn compare(&mut self, call: &Call, answer: Response, out: &mut Vec<Effect>) {
-        let (place, time, request) = (call.index.0, call.time, &call.request);
-        let (response, exchange) = self.chain.executor().answered(request, answer);
-        let leaf = At { place, time }.outcome(exchange).leaf();
-        let Some(claimed) = self.chain.link(place).map(|link| link.leaf) else { return };
+        let (position, time, request) = (call.index.0, call.time, &call.request);
+        let (response, exchange) = self.chain.executor().finish_call(request, answer);
+        let leaf = Placement { position, time }.outcome(exchange).leaf();
+        let Some(claimed) = self.chain.record(position).map(|record| record.leaf) else { return };
         if claimed != leaf {
             // What the replicas executed by themselves has no claim.
-            let has_claim = claimed != At { place, time }.outcome(Digest::ZERO).leaf();
-            if place >= self.settled {
-                self.instance.doubted.insert(place);
-            } else if has_claim && !self.answers.is_unconfirmed(place) {
-                self.instance.replay.differs(place);
+            let has_claim = claimed != Placement { position, time }.outcome(Digest::ZERO).leaf();
+            if position >= self.settled {
+                self.instance.mismatches.insert(position);
+            } else if has_claim && !self.answers.is_unconfirmed(position) {
+                self.instance.replay.note_difference(position);
                 let (method, path) = (&request.method, &request.path);
-                out.push(Effect::Note(format!("position {place} differs: {method} {path:.120}")));
+                out.push(Effect::Log(format!("position {position} differs: {method} {path:.120}")));
             }
-        } else if self.answers.at(place).is_none() {
+        } else if self.answers.get(position).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
-            self.answers.keep(place, Answered { id, time, salt, response, sealed: None });
+            self.answers.insert(position, CachedAnswer { id, time, salt, response, sealed: None });
         }
     }
 
     /// Whether the answer at a place is still to come from the instance.
-    pub(super) fn is_unexecuted(&self, place: u64) -> bool {
-        self.chain.executor().is_outside()
-            && self.instance_point().is_none_or(|it| it.next <= place)
+    pub(super) fn is_unexecuted(&self, position: u64) -> bool {
+        self.chain.executor().is_program()
+            && self.instance_point().is_none_or(|point| point.next <= position)
     }
 
     /// Whether the instance gave the claimed answers; none while that is waited for.
-    pub(super) fn confirms(&self, places: Range<u64>, since: u64) -> Option<bool> {
-        if places.is_empty() {
+    pub(super) fn confirms(&self, positions: Range<u64>, since: u64) -> Option<bool> {
+        if positions.is_empty() {
             return Some(true);
         }
-        if self.instance.replay.is_open() {
+        if self.instance.replay.has_difference() {
             return Some(false);
         }
-        if self.is_unexecuted(places.end - 1) {
-            return (self.now.saturating_sub(since) > CONFIRM_MS_MAX).then_some(false);
+        if self.is_unexecuted(positions.end - 1) {
+            return (self.now.saturating_sub(since) > CONFIRM_TIMEOUT_MS).then_some(false);
         }
-        let is_doubted = self.instance.doubted.range(places.clone()).next().is_some();
-        let mut settled = places.start..places.end.min(self.settled);
-        Some(!is_doubted && !settled.any(|place| self.answers.is_unconfirmed(place)))
+        let has_mismatch = self.instance.mismatches.range(positions.clone()).next().is_some();
+        let mut settled = positions.start..positions.end.min(self.settled);
+        Some(!has_mismatch && !settled.any(|position| self.answers.is_unconfirmed(position)))
     }
 
     /// Compares what the instance made of the claims in a final batch with what the quorum did.
-    pub(super) fn judge_instance(
+    pub(super) fn check_instance(
         &mut self,
-        mut places: Range<u64>,
+        mut positions: Range<u64>,
         entry: Index,
         out: &mut Vec<Effect>,
     ) {
-        if self.chain.executor().is_outside() {
-            self.instance.replay.note_batch(places.start, entry);
+        if self.chain.executor().is_program() {
+            self.instance.replay.note_batch(positions.start, entry);
         }
-        let Some(holds) = self.instance_point() else { return };
-        let later = self.instance.doubted.split_off(&places.end);
-        let doubted = std::mem::replace(&mut self.instance.doubted, later);
-        let confirmed =
-            doubted.range(places.clone()).filter(|it| !self.answers.is_unconfirmed(**it));
-        confirmed.for_each(|place| self.instance.replay.differs(*place));
-        places.end = places.end.min(holds.next);
+        let Some(executed) = self.instance_point() else { return };
+        let later = self.instance.mismatches.split_off(&positions.end);
+        let mismatches = std::mem::replace(&mut self.instance.mismatches, later);
+        let confirmed = mismatches
+            .range(positions.clone())
+            .filter(|position| !self.answers.is_unconfirmed(**position));
+        confirmed.for_each(|position| self.instance.replay.note_difference(*position));
+        positions.end = positions.end.min(executed.next);
         // It gave the claimed answer, and the quorum did not: the request may be at fault, too.
-        let differs = |place: &u64| !doubted.contains(place) && self.answers.is_unconfirmed(*place);
-        let Some(place) = places.find(differs) else { return };
-        out.push(Effect::Note(format!(
-            "the instance's answer at place {place} is not the quorum's"
+        let differs = |position: &u64| {
+            !mismatches.contains(position) && self.answers.is_unconfirmed(*position)
+        };
+        let Some(position) = positions.find(differs) else { return };
+        out.push(Effect::Log(format!(
+            "the instance's answer at place {position} is not the quorum's"
         )));
         if self.now >= self.instance.restore_after {
-            self.instance.restore_after = self.now + RESTORE_EVERY_MS;
-            self.instance.holds = None;
+            self.instance.restore_after = self.now + RESTORE_INTERVAL_MS;
+            self.instance.executed = None;
         }
     }
 }

@@ -4,10 +4,10 @@
 //! request. A signed one expires with its signature. An unsigned one expires one finality window
 //! after its deadline, and as soon as its key may have been forgotten.
 
-use super::{Member, Role, instance::Source};
+use super::{Role, Sequencer, instance::Source};
 use crate::{
     execute::valid_through_s,
-    layer::WINDOW_MS,
+    layer::FINALITY_MS,
     port::{Effect, PeerMessage},
     thresholds::{BODY_BYTES_MAX, RECORD_BYTES_MAX, Thresholds},
 };
@@ -15,10 +15,10 @@ use quorate_types::{Request, Wire as _};
 use std::collections::VecDeque;
 
 /// How many requests are offered to the leader in one message.
-const PART_MAX: usize = 8;
+const OFFERS_PER_MESSAGE: usize = 8;
 
 /// More bytes than a record has beside its request.
-const FRAME_BYTES: usize = 64;
+const OVERHEAD_BYTES: usize = 64;
 
 /// Until when an unsigned request is offered.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Expiry {
     /// The last value of the layer's clock.
     clock: u64,
     /// The first position at which a retry may have been executed.
-    place: u64,
+    position: u64,
 }
 
 /// The queue. It holds at most as much as a tail.
@@ -46,9 +46,9 @@ impl Offers {
     }
 
     /// Adds the requests of records that were taken back from a position on, with their deadlines.
-    pub(super) fn push_undone(&mut self, place: u64, undone: Vec<(Request, u64)>) {
-        for (request, end) in undone {
-            self.push(request, Expiry { clock: end.saturating_add(WINDOW_MS), place });
+    pub(super) fn push_undone(&mut self, position: u64, undone: Vec<(Request, u64)>) {
+        for (request, deadline) in undone {
+            self.push(request, Expiry { clock: deadline.saturating_add(FINALITY_MS), position });
         }
     }
 
@@ -59,58 +59,60 @@ impl Offers {
     }
 }
 
-impl Member {
+impl Sequencer {
     /// The other sequencer offers requests.
-    pub(super) fn offered(&mut self, requests: Vec<Request>) {
-        let expiry = Expiry { clock: self.layer.clock + WINDOW_MS, place: self.chain.tip().next };
-        for request in requests.into_iter().filter(fits) {
+    pub(super) fn on_offer(&mut self, requests: Vec<Request>) {
+        let expiry =
+            Expiry { clock: self.layer.clock + FINALITY_MS, position: self.chain.tip().next };
+        for request in requests.into_iter().filter(fits_in_record) {
             self.offers.push(request, expiry);
         }
     }
 
     /// Orders what waits, or hands it to the leader.
-    pub(super) fn take_offers(&mut self, out: &mut Vec<Effect>) {
-        if self.offers.queue.is_empty() || self.reading.is_some() {
+    pub(super) fn drain_offers(&mut self, out: &mut Vec<Effect>) {
+        if self.offers.queue.is_empty() || self.reading_since.is_some() {
             return;
         }
         while self.role == Role::Leading
             && self.instance.has_room()
-            && self.behind().is_none()
+            && self.backpressure().is_none()
             && let Some((request, expiry)) = self.offers.pop()
         {
-            self.take(Source::Offer(expiry), request, out);
+            self.submit(Source::Offer(expiry), request, out);
         }
         if self.role == Role::Following {
             let offers = std::mem::take(&mut self.offers).queue.into_iter();
             let offers = offers.filter(|(request, expiry)| !self.is_expired(request, *expiry));
             let offers: Vec<_> = offers.map(|(request, _)| request).collect();
-            let parts = offers.chunks(PART_MAX).map(|part| PeerMessage::Offer(part.to_vec()));
-            out.extend(parts.map(Effect::Tell));
+            let parts =
+                offers.chunks(OFFERS_PER_MESSAGE).map(|part| PeerMessage::Offer(part.to_vec()));
+            out.extend(parts.map(Effect::Send));
         }
     }
 
     /// Whether an offer gets a position now. One that only has to wait goes back into the queue.
     pub(super) fn admits_offer(&mut self, request: &Request, expiry: Expiry) -> bool {
-        if !fits(request) || self.is_expired(request, expiry) {
+        if !fits_in_record(request) || self.is_expired(request, expiry) {
             return false;
         }
-        if self.behind().is_some() {
+        if self.backpressure().is_some() {
             self.offers.push(request.clone(), expiry);
             return false;
         }
         self.chain.admits(self.next_time(), request)
     }
 
-    fn is_expired(&self, request: &Request, Expiry { clock, place }: Expiry) -> bool {
+    fn is_expired(&self, request: &Request, Expiry { clock, position }: Expiry) -> bool {
         match valid_through_s(request) {
             Some(valid_s) => valid_s < self.next_time().seconds(),
-            None => clock < self.layer.clock || !self.chain.keys().reaches(place),
+            None => clock < self.layer.clock || !self.chain.keys().remembers(position),
         }
     }
 }
 
 /// Whether a gateway could have admitted a request of this size.
-fn fits(request: &Request) -> bool {
+fn fits_in_record(request: &Request) -> bool {
     request.body.len() <= BODY_BYTES_MAX
-        && request.to_wire().len() + FRAME_BYTES <= RECORD_BYTES_MAX
+        && request.to_wire().len() + OVERHEAD_BYTES <= RECORD_BYTES_MAX
 }

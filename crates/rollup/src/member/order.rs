@@ -1,15 +1,15 @@
 //! The leader: it gives places, executes, and answers when all have the record who promise it.
 
 use super::{
-    Member, Role,
+    Role, Sequencer,
     instance::{Source, busy},
     not_leading, unconfirmed,
 };
 use crate::{
-    answers::{Answered, Sealed},
+    answers::{CachedAnswer, SealedRecords},
     execute::TOO_MANY_SIGNED,
-    layer::{FORCED_MS, NOTICE_MS, WINDOW_MS},
-    port::{Copied, Effect, PeerMessage, SoftAnswer, Ticket},
+    layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
+    port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Asked, Record, RequestId},
     thresholds::{BODY_BYTES_MAX, Thresholds},
 };
@@ -24,7 +24,7 @@ use std::sync::Arc;
 const AGE_MS_MAX: u64 = 6_000;
 
 /// How long ago the base layer may have answered last when a time is promised.
-const LEARNED_MS_MAX: u64 = 8_000;
+const STALENESS_MS_MAX: u64 = 8_000;
 
 /// How many groups wait for the standby.
 const GROUPS_MAX: usize = 16;
@@ -32,18 +32,18 @@ const GROUPS_MAX: usize = 16;
 /// Records on their way to the disks.
 #[derive(Debug)]
 pub(super) struct Group {
-    pub(super) sealed: Sealed,
-    pub(super) copied: Copied,
+    pub(super) sealed: SealedRecords,
+    pub(super) piece: Piece,
     /// The write that holds them.
     pub(super) written: u64,
 }
 
 impl Group {
     /// The seal without outcomes that replaced the group's own, if the standby doubted that.
-    pub(super) fn order_alone(&self) -> Option<Copied> {
-        let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.by.first()?);
+    pub(super) fn order_only_piece(&self) -> Option<Piece> {
+        let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.signatures.first()?);
         let (before, first, records, forced) = (seal.chain, seal.next, Vec::new(), Vec::new());
-        (seal != self.copied.seal).then_some(Copied {
+        (seal != self.piece.seal).then_some(Piece {
             before,
             first,
             records,
@@ -54,20 +54,20 @@ impl Group {
     }
 }
 
-impl Member {
+impl Sequencer {
     /// Takes a request in.
-    pub(super) fn take(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
-        if !self.is_to_order(source, &request, out) {
+    pub(super) fn submit(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
+        if !self.admit(source, &request, out) {
             return;
         }
-        match self.chain.executor().is_outside() {
+        match self.chain.executor().is_program() {
             true => self.enqueue(source, request, out),
             false => self.order(source, request, self.next_time(), None),
         }
     }
 
     /// Whether a request gets a place. A client whose request gets none is answered.
-    pub(super) fn is_to_order(
+    pub(super) fn admit(
         &mut self,
         source: Source,
         request: &Request,
@@ -80,11 +80,13 @@ impl Member {
             Source::Forced(entry) => return self.admits_forced(entry),
         };
         let refusal = match self.lookup(&id) {
-            _ if self.role != Role::Leading => {
-                self.instance.replay.stopped().map_or_else(not_leading, |it| it.refusal())
-            }
-            Some((place, asked)) if asked == self.chain.fingerprint(request) => {
-                self.answer_again(ticket, place, out);
+            _ if self.role != Role::Leading => self
+                .instance
+                .replay
+                .fatal_difference()
+                .map_or_else(not_leading, |difference| difference.refusal()),
+            Some((position, fingerprint)) if fingerprint == self.chain.fingerprint(request) => {
+                self.answer_retry(ticket, position, out);
                 return false;
             }
             Some(_) => Refusal::new(
@@ -92,7 +94,7 @@ impl Member {
                 "idempotency-key-reused",
                 "another request was made under this Idempotency-Key",
             ),
-            None => match self.overload(request) {
+            None => match self.overload_refusal(request) {
                 Some(refusal) => refusal,
                 None => return true,
             },
@@ -103,11 +105,11 @@ impl Member {
 
     fn admits_forced(&mut self, entry: Index) -> bool {
         // The leader before this one may have taken it.
-        let waits = self.layer.waiting.iter().any(|it| it.entry == entry);
+        let waits = self.layer.waiting.iter().any(|forced| forced.entry == entry);
         if !waits || self.chain.has_forced(entry) {
             return false;
         }
-        let is_behind = self.behind().is_some();
+        let is_behind = self.backpressure().is_some();
         if is_behind {
             self.forced.remove(&entry);
         }
@@ -115,18 +117,18 @@ impl Member {
     }
 
     /// Why a client's new request is refused, if it is.
-    fn overload(&self, request: &Request) -> Option<Refusal> {
+    fn overload_refusal(&self, request: &Request) -> Option<Refusal> {
         if request.body.len() > BODY_BYTES_MAX {
             let detail = format!("a sequencer takes bodies of up to {BODY_BYTES_MAX} bytes");
             return Some(Refusal::new(413, "body-too-large", detail));
         }
         let is_full = request.signature.is_some() && self.chain.keys().is_full(self.next_time());
-        let detail = if is_full { TOO_MANY_SIGNED.to_owned() } else { self.behind()? };
+        let detail = if is_full { TOO_MANY_SIGNED.to_owned() } else { self.backpressure()? };
         Some(Refusal::new(503, "layer2-behind", detail).retry_after(1))
     }
 
     /// Why nothing is ordered now, if so. Intake stops well before a promise is at risk.
-    pub(super) fn behind(&self) -> Option<String> {
+    pub(super) fn backpressure(&self) -> Option<String> {
         let (clock, tip) = (self.clock(), self.chain.tip().next);
         if self.is_upgrading() {
             return Some("the sequencer is raising the version of layer 2".to_owned());
@@ -142,7 +144,7 @@ impl Member {
         let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
         // A restart resets the age of the tail, but not its deadline.
         let is_young = self.age_ms() < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
-        (!has_room || !is_young || self.unheard_ms() >= LEARNED_MS_MAX).then(|| {
+        (!has_room || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {} ms",
                 self.age_ms()
@@ -152,14 +154,15 @@ impl Member {
 
     /// The deadline of the first record that is not final.
     pub(super) fn tail_deadline(&self) -> u64 {
-        self.chain.link(self.settled).map_or(u64::MAX, |link| link.end)
+        self.chain.record(self.settled).map_or(u64::MAX, |record| record.deadline)
     }
 
     /// When the first known forced request is due that no record before a position took.
-    pub(super) fn first_due(&self, place: u64) -> u64 {
+    pub(super) fn first_due(&self, position: u64) -> u64 {
         let waiting = self.layer.waiting.iter();
-        let left = waiting.filter(|it| !self.chain.has_forced_before(it.entry, place));
-        left.map(|it| it.due).min().unwrap_or(u64::MAX)
+        let untaken =
+            waiting.filter(|forced| !self.chain.has_forced_before(forced.entry, position));
+        untaken.map(|forced| forced.due).min().unwrap_or(u64::MAX)
     }
 
     /// The time of the next record.
@@ -173,66 +176,66 @@ impl Member {
         source: Source,
         request: Request,
         time: UnixMillis,
-        answered: Option<(Response, Digest)>,
+        result: Option<(Response, Digest)>,
     ) {
         let (asked, forced) = match source {
             Source::Forced(entry) => (Asked::Forced(entry), Some((entry, request))),
             Source::Client(_) | Source::Offer(_) => (Asked::Here(request), None),
         };
-        let (response, claim) = answered.unzip();
+        let (response, claim) = result.unzip();
         // Forced requests that are not known here must not overtake a promise.
-        let known = self.layer.clock.saturating_add(FORCED_MS);
+        let unknown_due = self.layer.clock.saturating_add(FORCED_MS);
         let due = self.first_due(self.chain.tip().next);
-        let end = self.clock().saturating_add(WINDOW_MS).min(known).min(due);
-        let record = Record { asked, time, end };
-        let (place, bytes) = (self.chain.tip().next, record.encoded_with(claim));
+        let deadline = self.clock().saturating_add(FINALITY_MS).min(unknown_due).min(due);
+        let record = Record { asked, time, deadline };
+        let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
         let executed = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
-        let salt = self.chain.link(place).map(|link| link.salt);
+        let salt = self.chain.record(position).map(|record| record.salt);
         if let (Some(response), Some(salt)) = (executed.response.or(response), salt) {
-            let answered = Answered { id: executed.id, time, salt, response, sealed: None };
-            self.answers.keep(place, answered);
+            let answer = CachedAnswer { id: executed.id, time, salt, response, sealed: None };
+            self.answers.insert(position, answer);
         }
-        self.open += 1;
-        self.ages.push_back((place + 1, self.now));
+        self.ungrouped += 1;
+        self.ordered_at.push_back((position + 1, self.now));
         if let Source::Client(ticket) = source {
-            self.tickets.entry(place).or_default().push(ticket);
+            self.tickets.entry(position).or_default().push(ticket);
         }
     }
 
     /// The same request again: it gets the first answer.
-    fn answer_again(&mut self, ticket: Ticket, place: u64, out: &mut Vec<Effect>) {
-        match self.soft_answer(place) {
-            _ if self.answers.is_unconfirmed(place) => {
+    fn answer_retry(&mut self, ticket: Ticket, position: u64, out: &mut Vec<Effect>) {
+        match self.soft_answer(position) {
+            _ if self.answers.is_unconfirmed(position) => {
                 out.push(Effect::Answer(ticket, Err(unconfirmed())))
             }
             Some(answer) => out.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
-            None if self.is_unexecuted(place) => out.push(Effect::Answer(ticket, Err(busy()))),
-            None => self.tickets.entry(place).or_default().push(ticket),
+            None if self.is_unexecuted(position) => out.push(Effect::Answer(ticket, Err(busy()))),
+            None => self.tickets.entry(position).or_default().push(ticket),
         }
     }
 
     /// A forced request is here: it takes the next place.
-    pub(super) fn fetched(
+    pub(super) fn order_forced(
         &mut self,
         entry: Index,
         request: Option<Request>,
         out: &mut Vec<Effect>,
     ) {
         match request.filter(|_| self.role == Role::Leading) {
-            Some(request) => self.take(Source::Forced(entry), request, out),
+            Some(request) => self.submit(Source::Forced(entry), request, out),
             None => _ = self.forced.remove(&entry),
         }
     }
 
     /// Sends off what was ordered, once there is room for another group.
-    pub(super) fn cut(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn cut_groups(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Leading {
             return;
         }
         // The other sequencer may have posted records that are in no group here.
-        self.open = self.open.min(self.chain.tip().next - self.settled);
+        self.ungrouped = self.ungrouped.min(self.chain.tip().next - self.settled);
         // What comes while the disk is busy shares the next group, and so one sync and one seal.
-        while self.open > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
+        while self.ungrouped > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
             self.cut_group(out);
         }
     }
@@ -243,9 +246,9 @@ impl Member {
 
     /// Seals the tail again, since old seals are of a term that is over. The records that were
     /// answered get one seal without outcomes for each piece, so that every batch can be short.
-    pub(super) fn seal_again(&mut self, out: &mut Vec<Effect>) {
-        self.reopen();
-        let (mut next, answered) = (self.settled, self.chain.tip().next - self.open);
+    pub(super) fn reseal(&mut self, out: &mut Vec<Effect>) {
+        self.ungroup();
+        let (mut next, answered) = (self.settled, self.chain.tip().next - self.ungrouped);
         while next < answered {
             next = self.chain.piece_end(next, answered, &self.settings.thresholds);
             self.send_group(next, next, out);
@@ -253,38 +256,38 @@ impl Member {
     }
 
     fn cut_group(&mut self, out: &mut Vec<Effect>) {
-        let (tip, first) = (self.chain.tip().next, self.chain.tip().next - self.open);
+        let (tip, first) = (self.chain.tip().next, self.chain.tip().next - self.ungrouped);
         let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
-        self.open = tip - next;
+        self.ungrouped = tip - next;
         self.send_group(first, next, out);
     }
 
     fn send_group(&mut self, first: u64, next: u64, out: &mut Vec<Effect>) {
-        let Some((copied, leaves)) = self.piece(first, next) else { return };
-        self.persist_as(&super::Kept::Group(Box::new(copied.clone())), true, out);
+        let Some((piece, leaves)) = self.piece(first, next) else { return };
+        self.persist_as(&super::WalRecord::Group(Box::new(piece.clone())), true, out);
         self.sealing.checked = self.sealing.checked.max(next);
-        if self.peer.follows {
-            out.push(Effect::Tell(PeerMessage::Copy(copied.clone())));
+        if self.peer.is_following {
+            out.push(Effect::Send(PeerMessage::Piece(piece.clone())));
         }
-        let by = vec![(self.settings.me, copied.signature)];
-        let sealed = Sealed { seal: copied.seal, leaves, by };
-        self.groups.push_back(Group { sealed, copied, written: self.written });
+        let signatures = vec![(self.settings.me, piece.signature)];
+        let sealed = SealedRecords { seal: piece.seal, leaves, signatures };
+        self.groups.push_back(Group { sealed, piece, written: self.written });
     }
 
     /// The records from one position to before another under this sequencer's signature, and their
     /// outcomes.
-    pub(super) fn piece(&self, first: u64, next: u64) -> Option<(Copied, Vec<Digest>)> {
+    pub(super) fn piece(&self, first: u64, next: u64) -> Option<(Piece, Vec<Digest>)> {
         let (before, after) = (self.chain.point(first)?, self.chain.point(next)?);
-        let links = || self.chain.links_between(first, next);
-        let leaves: Vec<_> = links().map(|link| link.leaf).collect();
-        let hold = self.chain.link(self.settled.min(first))?.end;
-        let end = links().map(|link| link.end).min().unwrap_or(hold);
+        let range = || self.chain.records_between(first, next);
+        let leaves: Vec<_> = range().map(|record| record.leaf).collect();
+        let hold = self.chain.record(self.settled.min(first))?.deadline;
+        let end = range().map(|record| record.deadline).min().unwrap_or(hold);
         let seal = Seal {
-            epoch: self.layer.epoch,
+            epoch: self.layer.term,
             first,
             next,
             chain: after.chain,
-            outcomes: root(&leaves),
+            outcomes: merkle_root(&leaves),
             // The estimate is an upper bound, and a receipt must leave time to post its record.
             clock: self.clock().clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS)),
             end,
@@ -295,41 +298,44 @@ impl Member {
             Role::Leading => self.sign(&seal, Word::Seal),
             _ => self.settings.key.sign(self.tail_text(&seal).as_bytes()),
         };
-        let records = links().map(|link| link.bytes.clone()).collect();
-        let forced = links().filter_map(|link| link.forced.clone()).collect();
-        Some((Copied { before: before.chain, first, records, forced, seal, signature }, leaves))
+        let records = range().map(|record| record.bytes.clone()).collect();
+        let forced = range().filter_map(|record| record.forced.clone()).collect();
+        Some((Piece { before: before.chain, first, records, forced, seal, signature }, leaves))
     }
 
     /// The standby has a group.
-    pub(super) fn acked(&mut self, seal: &Seal, signature: Signature) {
+    pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
         let other = self.other();
-        let key = self.settings.members.get(usize::from(other)).map(|member| member.key);
+        let key = self.settings.members.get(usize::from(other)).map(|sequencer| sequencer.key);
         let text = seal.text(Word::Seal, self.origin());
         let check = quorate_proof::SignatureCheck::check;
-        let holds = |key| check(&quorate_proof::Strict, &key, text.as_bytes(), &signature);
-        if !key.is_some_and(holds) {
+        let is_valid = |key| check(&quorate_proof::Strict, &key, text.as_bytes(), &signature);
+        if !key.is_some_and(is_valid) {
             return;
         }
         if let Some(group) = self.groups.iter_mut().find(|group| group.sealed.seal == *seal)
-            && group.sealed.by.len() == 1
+            && group.sealed.signatures.len() == 1
         {
-            group.sealed.by.push((other, signature));
+            group.sealed.signatures.push((other, signature));
         }
     }
 
     /// The standby does not stand for a group's outcomes. The order is sealed without them, so that
     /// it can be posted, and the group's clients wait for the quorum.
-    pub(super) fn doubted(&mut self, seal: &Seal, out: &mut Vec<Effect>) {
-        let is_it = |group: &&mut Group| group.sealed.seal == *seal && seal.first < seal.next;
-        let bare = Seal { first: seal.next, outcomes: root(&[]), ..*seal };
+    pub(super) fn on_unconfirmed(&mut self, seal: &Seal, out: &mut Vec<Effect>) {
+        let is_match = |group: &&mut Group| group.sealed.seal == *seal && seal.first < seal.next;
+        let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
         if self.role != Role::Leading {
             return;
         }
-        let signature = self.sign(&bare, Word::Seal);
-        let Some(group) = self.groups.iter_mut().find(is_it) else { return };
-        group.sealed =
-            Sealed { seal: bare, leaves: Vec::new(), by: vec![(self.settings.me, signature)] };
-        out.extend(group.order_alone().map(|it| Effect::Tell(PeerMessage::Copy(it))));
+        let signature = self.sign(&order_only, Word::Seal);
+        let Some(group) = self.groups.iter_mut().find(is_match) else { return };
+        group.sealed = SealedRecords {
+            seal: order_only,
+            leaves: Vec::new(),
+            signatures: vec![(self.settings.me, signature)],
+        };
+        out.extend(group.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
     /// Answers the groups that are where they must be.
@@ -337,101 +343,104 @@ impl Member {
         if self.role != Role::Leading {
             return;
         }
-        let is_ready = |member: &Self, group: &Group| {
-            let stored = group.written <= member.persisted;
+        let is_ready = |sequencer: &Self, group: &Group| {
+            let stored = group.written <= sequencer.persisted;
             let Seal { end, next, .. } = group.sealed.seal;
             // What the leader alone sealed counts only after the notice period.
-            let earliest = member.layer.clock.max(member.layer.notice);
-            let in_time = end.min(member.tail_deadline()) >= earliest || next <= member.settled;
-            stored && in_time && (!member.is_paired() || group.sealed.by.len() > 1)
+            let earliest = sequencer.layer.clock.max(sequencer.layer.notice_end);
+            let in_time =
+                end.min(sequencer.tail_deadline()) >= earliest || next <= sequencer.settled;
+            stored && in_time && (!sequencer.is_paired() || group.sealed.signatures.len() > 1)
         };
         while self.groups.front().is_some_and(|group| is_ready(self, group)) {
             let Some(group) = self.groups.pop_front() else { break };
             let sealed = Arc::new(group.sealed);
             self.answers.seal(&sealed);
-            self.persist(&super::Kept::Seal(sealed.seal, sealed.by.clone()), out);
+            self.persist(&super::WalRecord::Seal(sealed.seal, sealed.signatures.clone()), out);
             let promise = self.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
-            for (place, path) in (sealed.seal.first..).zip(paths) {
-                let Some(tickets) = self.tickets.remove(&place) else { continue };
+            for (position, path) in (sealed.seal.first..).zip(paths) {
+                let Some(tickets) = self.tickets.remove(&position) else { continue };
                 for ticket in tickets {
-                    let answer = self.promised(place, &sealed, (promise, path.clone()));
+                    let answer = self.build_answer(position, &sealed, promise, path.clone());
                     let answer = answer.map(Box::new).ok_or_else(not_leading);
                     out.push(Effect::Answer(ticket, answer));
                 }
             }
             self.seals.push_back(sealed);
-            self.unsealed = None;
+            self.unsealed_since = None;
         }
         let waits = self.groups.front().is_some_and(|group| group.written <= self.persisted);
         if waits && self.is_paired() {
-            self.unsealed.get_or_insert(self.now);
+            self.unsealed_since.get_or_insert(self.now);
         } else if self.groups.is_empty() {
-            self.unsealed = None;
+            self.unsealed_since = None;
         }
     }
 
     /// Answers who still waits at a place that is final: it needs nobody else's seal any more.
     pub(super) fn answer_final(&mut self, out: &mut Vec<Effect>) {
         while self.role == Role::Leading
-            && let Some(entry) = self.tickets.first_entry().filter(|it| *it.key() < self.settled)
+            && let Some(entry) =
+                self.tickets.first_entry().filter(|entry| *entry.key() < self.settled)
         {
-            let (place, tickets) = entry.remove_entry();
-            let answer = match self.answers.is_unconfirmed(place) {
+            let (position, tickets) = entry.remove_entry();
+            let answer = match self.answers.is_unconfirmed(position) {
                 true => Err(unconfirmed()),
-                false => self.final_answer(place).map(Box::new).ok_or_else(answered_before),
+                false => self.final_answer(position).map(Box::new).ok_or_else(answered_before),
             };
             out.extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
         }
     }
 
-    fn final_answer(&self, place: u64) -> Option<SoftAnswer> {
-        let link = self.chain.link(place)?;
+    fn final_answer(&self, position: u64) -> Option<SoftAnswer> {
+        let record = self.chain.record(position)?;
         let seal = Seal {
-            epoch: self.layer.epoch,
-            first: place,
-            next: link.after.next,
-            chain: link.after.chain,
-            outcomes: link.leaf,
-            clock: self.layer.clock.min(link.end),
-            end: link.end,
-            hold: link.end,
+            epoch: self.layer.term,
+            first: position,
+            next: record.after.next,
+            chain: record.after.chain,
+            outcomes: record.leaf,
+            clock: self.layer.clock.min(record.deadline),
+            end: record.deadline,
+            hold: record.deadline,
             synced: self.settings.synced,
         };
-        let sealed = Sealed { seal, leaves: vec![link.leaf], by: Vec::new() };
-        self.promised(place, &sealed, (self.sign(&seal, Word::Promise), Vec::new()))
+        let sealed = SealedRecords { seal, leaves: vec![record.leaf], signatures: Vec::new() };
+        self.build_answer(position, &sealed, self.sign(&seal, Word::Promise), Vec::new())
     }
 
     /// An answer that was given before, with a promise of this member.
-    fn soft_answer(&self, place: u64) -> Option<SoftAnswer> {
-        let sealed = self.answers.at(place)?.sealed.clone()?;
+    fn soft_answer(&self, position: u64) -> Option<SoftAnswer> {
+        let sealed = self.answers.get(position)?.sealed.clone()?;
         let promise = self.sign(&sealed.seal, Word::Promise);
-        self.promised(place, &sealed, (promise, sealed.path(place)))
+        self.build_answer(position, &sealed, promise, sealed.path(position))
     }
 
-    fn promised(
+    fn build_answer(
         &self,
-        place: u64,
-        sealed: &Sealed,
-        (promise, path): (Signature, Vec<Digest>),
+        position: u64,
+        sealed: &SealedRecords,
+        promise: Signature,
+        path: Vec<Digest>,
     ) -> Option<SoftAnswer> {
-        let answered = self.answers.at(place)?;
-        let name = |member: u8| {
-            let member = self.settings.members.get(usize::from(member));
-            member.map(|member| member.name.clone()).unwrap_or_default()
+        let answer = self.answers.get(position)?;
+        let name = |sequencer: u8| {
+            let sequencer = self.settings.members.get(usize::from(sequencer));
+            sequencer.map(|sequencer| sequencer.name.clone()).unwrap_or_default()
         };
-        let second = sealed.by.iter().find(|(member, _)| *member != self.settings.me);
+        let second = sealed.signatures.iter().find(|(sequencer, _)| *sequencer != self.settings.me);
         let receipt = SoftReceipt {
-            id: answered.id.to_string(),
-            place,
-            time: answered.time,
-            salt: answered.salt,
+            id: answer.id.to_string(),
+            place: position,
+            time: answer.time,
+            salt: answer.salt,
             path,
             seal: sealed.seal,
             promise: (name(self.settings.me), promise),
-            second: second.map(|(member, signature)| (name(*member), *signature)),
+            second: second.map(|(sequencer, signature)| (name(*sequencer), *signature)),
         };
-        Some(SoftAnswer { id: answered.id, response: answered.response.clone(), receipt })
+        Some(SoftAnswer { id: answer.id, response: answer.response.clone(), receipt })
     }
 }
 
@@ -441,7 +450,7 @@ fn answered_before() -> Refusal {
 }
 
 /// The root over outcomes.
-pub(super) fn root(leaves: &[Digest]) -> Digest {
+pub(super) fn merkle_root(leaves: &[Digest]) -> Digest {
     let mut frontier = Frontier::new();
     leaves.iter().for_each(|leaf| frontier.push(*leaf));
     frontier.root()

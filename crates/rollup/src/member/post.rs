@@ -3,11 +3,11 @@
 //! One post is on its way at a time. The driver sends the same bytes again until the base layer has
 //! answered, so that its errors delay posts and nothing else.
 
-use super::{Member, Role, upgrade::Progress};
+use super::{Role, Sequencer, upgrade::UpgradeProgress};
 use crate::{
-    answers::Sealed,
-    layer::{AHEAD_MS_MAX, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, Skip, Step, WINDOW_MS},
-    message::{Answer, BATCH_RECORDS_MAX, Batch, Signed},
+    answers::SealedRecords,
+    layer::{AHEAD_MS_MAX, FINALITY_MS, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, SkipReason, Step},
+    message::{BATCH_RECORDS_MAX, BaseAnswer, Batch, SignedStep},
     port::{Effect, PeerMessage},
     thresholds::RECORD_BYTES_MAX,
 };
@@ -20,20 +20,20 @@ use std::sync::Arc;
 const IDLE_MS_MAX: u64 = 3_600_000;
 
 /// After which the standby posts the tail, too.
-const UNPOSTED_MS_MAX: u64 = 1_500;
+const POST_TIMEOUT_MS: u64 = 1_500;
 
 /// The pause after a post that changed nothing.
 const PAUSE_MS: u64 = 100;
 
 /// How long a standby is left alone that the base layer did not admit.
-const REFUSED_MS: u64 = 10_000;
+const PAIR_RETRY_MS: u64 = 10_000;
 
 /// How long answers wait for the seal of a standby that is not silent.
-const UNSEALED_MS_MAX: u64 = 2_000;
+const SEAL_TIMEOUT_MS: u64 = 2_000;
 
 /// From so many records on a batch is followed by another after this time at the earliest: under
 /// load, fewer and larger ones leave the replicas more of their time.
-const LARGE: u64 = 32;
+const LARGE_BATCH_RECORDS: u64 = 32;
 const PACE_MS: u64 = 100;
 /// The same after a smaller one, if more was ordered meanwhile. A client that waits for each final
 /// receipt is not held up by it.
@@ -44,32 +44,32 @@ const SMALL_PACE_MS: u64 = 30;
 pub(super) struct Post {
     number: u64,
     since: u64,
-    what: What,
+    kind: PostKind,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum What {
-    Batch { first: u64, next: u64, epoch: u64 },
+enum PostKind {
+    Batch { first: u64, next: u64, term: u64 },
     Step(Step),
 }
 
-impl Member {
+impl Sequencer {
     /// Sends the next post, if there is one to send.
     pub(super) fn post_next(&mut self, out: &mut Vec<Effect>) {
         if self.post.is_some() || self.now < self.post_after || self.role == Role::Broken {
             return;
         }
         if self.role != Role::Leading {
-            self.save_tail(out);
+            self.rescue_tail(out);
         }
-        if self.post.is_some() || self.reading.is_some() {
+        if self.post.is_some() || self.reading_since.is_some() {
             return;
         }
         match self.role {
             Role::Claiming => {
-                let free = self.layer.leader.is_none_or(|leader| leader == self.settings.me);
-                let over = free || self.layer.clock >= self.layer.lease;
-                let step = if over { Step::Lead } else { Step::Tick };
+                let is_free = self.layer.leader.is_none_or(|leader| leader == self.settings.me);
+                let may_lead = is_free || self.layer.clock >= self.layer.lease_end;
+                let step = if may_lead { Step::Lead } else { Step::Tick };
                 self.post_step(step, Vec::new(), out);
             }
             Role::Leading => self.post_as_leader(out),
@@ -80,18 +80,18 @@ impl Member {
 
     /// Posts what a pair sealed once the leader is late, or the pair has ended. The other sequencer
     /// cannot prevent that, neither by silence nor by what makes this one read the base layer.
-    fn save_tail(&mut self, out: &mut Vec<Effect>) {
-        let is_due = !self.is_paired() || self.age_ms() > UNPOSTED_MS_MAX;
+    fn rescue_tail(&mut self, out: &mut Vec<Effect>) {
+        let is_due = !self.is_paired() || self.age_ms() > POST_TIMEOUT_MS;
         if is_due {
             self.post_batch(out);
         }
     }
 
     fn post_as_standby(&mut self, out: &mut Vec<Effect>) {
-        self.look(out);
-        let is_quiet = self.now.saturating_sub(self.known.answered) > UNPOSTED_MS_MAX;
-        let is_late = is_quiet && self.age_ms() > UNPOSTED_MS_MAX;
-        if is_late || self.known.is_stale || self.peer.epoch > self.layer.epoch {
+        self.poll_log_size(out);
+        let is_quiet = self.now.saturating_sub(self.freshness.answered_at) > POST_TIMEOUT_MS;
+        let is_late = is_quiet && self.age_ms() > POST_TIMEOUT_MS;
+        if is_late || self.freshness.is_stale || self.peer.term > self.layer.term {
             self.post_after = self.now + PAUSE_MS;
             self.post_step(Step::Tick, Vec::new(), out);
         }
@@ -114,39 +114,41 @@ impl Member {
         // Every slot moves the layer's clock by little: who waits for it has to ask for slots.
         let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
-        if self.known.is_stale || self.now.saturating_sub(self.known.answered) >= pause {
+        if self.freshness.is_stale || self.now.saturating_sub(self.freshness.answered_at) >= pause {
             self.post_step(Step::Tick, Vec::new(), out);
         } else {
-            self.look(out);
+            self.poll_log_size(out);
         }
     }
 
     fn post_tail_or_pairing(&mut self, out: &mut Vec<Effect>) {
-        let epoch = self.layer.epoch;
-        if self.is_paired() && self.is_silent() {
-            out.push(Effect::Note("the standby is silent: going on alone".to_owned()));
+        let term = self.layer.term;
+        if self.is_paired() && self.is_peer_silent() {
+            out.push(Effect::Log("the standby is silent: going on alone".to_owned()));
             return self.post_step(Step::Drop, Vec::new(), out);
         }
-        let waited = self.unsealed.map_or(0, |since| self.now.saturating_sub(since));
-        if self.is_paired() && waited > UNSEALED_MS_MAX {
-            out.push(Effect::Note("the standby seals nothing: going on alone".to_owned()));
-            self.peer.asked = self.now + REFUSED_MS;
+        let waited = self.unsealed_since.map_or(0, |since| self.now.saturating_sub(since));
+        if self.is_paired() && waited > SEAL_TIMEOUT_MS {
+            out.push(Effect::Log("the standby seals nothing: going on alone".to_owned()));
+            self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
             return self.post_step(Step::Drop, Vec::new(), out);
         }
         if self.is_paired() {
             self.post_batch(out);
         }
-        let is_welcome = self.peer.follows && !self.is_silent() && self.peer.asked <= self.now;
-        if self.post.is_none() && is_welcome && (self.is_paired() || self.is_tail_fresh()) {
-            let agreed = self.peer.agreed.take().filter(|(of, _)| *of == epoch);
-            if let Some((_, signature)) = agreed {
+        let may_pair =
+            self.peer.is_following && !self.is_peer_silent() && self.peer.pair_asked_at <= self.now;
+        if self.post.is_none() && may_pair && (self.is_paired() || self.is_tail_fresh()) {
+            let consent =
+                self.peer.consent.take().filter(|(consent_term, _)| *consent_term == term);
+            if let Some((_, signature)) = consent {
                 let other = self.other();
                 return self.post_step(Step::Pair(other), vec![(other, signature)], out);
             }
-            if !self.is_paired() && self.now.saturating_sub(self.peer.asked) > PAUSE_MS {
-                self.peer.asked = self.now;
+            if !self.is_paired() && self.now.saturating_sub(self.peer.pair_asked_at) > PAUSE_MS {
+                self.peer.pair_asked_at = self.now;
                 let (next, chain) = (0, Digest::ZERO);
-                out.push(Effect::Tell(PeerMessage::Pair { epoch, next, chain }));
+                out.push(Effect::Send(PeerMessage::Pair { term, next, chain }));
             }
         }
         if !self.is_paired() {
@@ -157,16 +159,16 @@ impl Member {
     /// Whether a new standby would seal the tail, with time left to drop one that does not. An
     /// older tail is posted alone first.
     fn is_tail_fresh(&self) -> bool {
-        self.chain.link(self.settled).is_none_or(|first| {
-            first.end >= self.clock() + UNSEALED_MS_MAX + NOTICE_MS + LEASE_MS
-                && first.after.time.0.saturating_add(WINDOW_MS / 2) >= self.agreed_time().0
+        self.chain.record(self.settled).is_none_or(|first| {
+            first.deadline >= self.clock() + SEAL_TIMEOUT_MS + NOTICE_MS + LEASE_MS
+                && first.after.time.0.saturating_add(FINALITY_MS / 2) >= self.agreed_time().0
         })
     }
 
     /// Whether the base layer would take records under this seal now.
-    pub(super) fn counts(&self, sealed: &Sealed) -> bool {
-        let by: Vec<_> = sealed.by.iter().map(|(member, _)| *member).collect();
-        self.layer.admits(&sealed.seal, &by).is_ok()
+    pub(super) fn is_postable(&self, sealed: &SealedRecords) -> bool {
+        let signers: Vec<_> = sealed.signatures.iter().map(|(sequencer, _)| *sequencer).collect();
+        self.layer.check_seal(&sealed.seal, &signers).is_ok()
     }
 
     fn post_batch(&mut self, out: &mut Vec<Effect>) {
@@ -179,12 +181,14 @@ impl Member {
         if first > self.settled && before.chain != self.layer.chain {
             return;
         }
-        let mut best: Option<&Arc<Sealed>> = None;
-        let mut smallest: Option<&Arc<Sealed>> = None;
-        let reach = self.reach(first);
-        for sealed in self.seals.iter().filter(|it| it.seal.next > first && self.counts(it)) {
+        let mut best: Option<&Arc<SealedRecords>> = None;
+        let mut smallest: Option<&Arc<SealedRecords>> = None;
+        let batch_end = self.batch_end(first);
+        for sealed in
+            self.seals.iter().filter(|sealed| sealed.seal.next > first && self.is_postable(sealed))
+        {
             let next = sealed.seal.next;
-            if next <= reach && best.is_none_or(|best| next > best.seal.next) {
+            if next <= batch_end && best.is_none_or(|best| next > best.seal.next) {
                 best = Some(sealed);
             }
             if smallest.is_none_or(|smallest| next < smallest.seal.next) {
@@ -192,34 +196,34 @@ impl Member {
             }
         }
         let Some(sealed) = best.or(smallest) else { return };
-        let (seal, signatures) = (sealed.seal, sealed.by.clone());
+        let (seal, signatures) = (sealed.seal, sealed.signatures.clone());
         let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
         let bytes = self.chain.bytes_between(first, seal.next);
         if count > BATCH_RECORDS_MAX || bytes > RECORD_BYTES_MAX as u64 {
             // Older builds sealed a whole tail at once. The replicas would refuse that for ever.
             return;
         }
-        let latest = self.layer.seen.0.saturating_add(AHEAD_MS_MAX);
+        let latest = self.layer.agreed_time.0.saturating_add(AHEAD_MS_MAX);
         if self.chain.point(seal.next).is_some_and(|point| point.time.0 > latest) {
             // The replicas might pass over records that were executed here: their time comes first.
             return;
         }
-        let records = self.chain.links_between(first, seal.next);
-        let records = records.map(|link| link.bytes.clone()).collect();
+        let records = self.chain.records_between(first, seal.next);
+        let records = records.map(|record| record.bytes.clone()).collect();
         let batch = Batch { first, before: before.chain, seal, signatures, records };
-        let what = What::Batch { first, next: seal.next, epoch: seal.epoch };
-        self.post(what, "batch", batch.to_wire(), out);
+        let kind = PostKind::Batch { first, next: seal.next, term: seal.epoch };
+        self.post(kind, "batch", batch.to_wire(), out);
     }
 
     /// How far a batch goes that is not too long.
-    fn reach(&self, first: u64) -> u64 {
+    fn batch_end(&self, first: u64) -> u64 {
         let (mut bytes, mut next) = (0, first);
-        for link in self.chain.links_from(first).take(BATCH_RECORDS_MAX) {
-            bytes += link.bytes.len() as u64;
+        for record in self.chain.records_from(first).take(BATCH_RECORDS_MAX) {
+            bytes += record.bytes.len() as u64;
             if bytes > self.settings.thresholds.batch_bytes {
                 break;
             }
-            next = link.after.next;
+            next = record.after.next;
         }
         next
     }
@@ -230,65 +234,65 @@ impl Member {
         mut signatures: Vec<(u8, Signature)>,
         out: &mut Vec<Effect>,
     ) {
-        let member = self.settings.me;
+        let sequencer = self.settings.me;
         let (next, chain) = match (step, self.chain.point(self.settled)) {
             (Step::Lead | Step::Upgrade(_), Some(point)) => (point.next, point.chain),
-            (Step::Tick, _) => (self.known.size.saturating_sub(1), Digest::ZERO),
+            (Step::Tick, _) => (self.freshness.log_size.saturating_sub(1), Digest::ZERO),
             _ => (0, Digest::ZERO),
         };
-        let epoch = self.layer.epoch;
-        let mut signed = Signed { step, member, epoch, next, chain, signatures: Vec::new() };
+        let term = self.layer.term;
+        let mut signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
         let text = signed.text(self.origin());
-        signatures.push((member, self.settings.key.sign(text.as_bytes())));
+        signatures.push((sequencer, self.settings.key.sign(text.as_bytes())));
         signed.signatures = signatures;
-        self.post(What::Step(step), "step", signed.to_wire(), out);
+        self.post(PostKind::Step(step), "step", signed.to_wire(), out);
     }
 
-    fn post(&mut self, what: What, path: &'static str, body: Vec<u8>, out: &mut Vec<Effect>) {
-        self.posts += 1;
-        self.post = Some(Post { number: self.posts, since: self.now, what });
-        out.push(Effect::Post { post: self.posts, path, body: body.into() });
+    fn post(&mut self, kind: PostKind, path: &'static str, body: Vec<u8>, out: &mut Vec<Effect>) {
+        self.post_count += 1;
+        self.post = Some(Post { number: self.post_count, since: self.now, kind });
+        out.push(Effect::Post { post: self.post_count, path, body: body.into() });
     }
 
     /// The base layer answered.
-    pub(super) fn based(
+    pub(super) fn on_post_answered(
         &mut self,
         number: u64,
-        answer: &Answer,
+        answer: &BaseAnswer,
         proof: BatchProof,
         out: &mut Vec<Effect>,
     ) {
         let Some(post) = self.post.take_if(|post| post.number == number) else { return };
-        self.learn(answer, (Some(post.since), Some(proof.facts.index)), out);
-        if self.now - post.since > UNSEALED_MS_MAX {
+        self.adopt_state(answer, Some(post.since), Some(proof.facts.index), out);
+        if self.now - post.since > SEAL_TIMEOUT_MS {
             // The standby may have waited for the base layer, too.
-            self.unsealed = None;
+            self.unsealed_since = None;
         }
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
         if reached > self.settled {
             // The other member posted, or the replicas executed forced requests themselves.
             self.read_base(out);
         }
-        match (post.what, answer.skipped) {
-            (What::Batch { first, next, .. }, None) => {
-                if next - first >= LARGE {
+        match (post.kind, answer.skipped) {
+            (PostKind::Batch { first, next, .. }, None) => {
+                if next - first >= LARGE_BATCH_RECORDS {
                     self.post_after = post.since + PACE_MS;
                 } else if self.chain.tip().next > next {
                     self.post_after = post.since + SMALL_PACE_MS;
                 }
-                out.push(Effect::Tell(PeerMessage::Settled(Box::new(proof.clone()))));
-                self.proven(answer, proof, out);
+                out.push(Effect::Send(PeerMessage::Settled(Box::new(proof.clone()))));
+                self.settle_or_read(answer, proof, out);
             }
-            (What::Batch { next, epoch, .. }, Some(skip)) => {
-                self.batch_skipped((epoch, next), skip, out);
+            (PostKind::Batch { next, term, .. }, Some(skip)) => {
+                self.on_batch_skipped(term, next, skip, out);
             }
-            (What::Step(Step::Upgrade(_)), Some(skip)) => self.upgrade_skipped(skip, out),
-            (What::Step(Step::Lead), None) => self.lead(out),
-            (What::Step(Step::Lead), Some(Skip::Conflict)) => self.read_base(out),
-            (What::Step(step), skipped) => {
-                if matches!(step, Step::Pair(_)) && skipped == Some(Skip::Ended) {
+            (PostKind::Step(Step::Upgrade(_)), Some(skip)) => self.on_upgrade_skipped(skip, out),
+            (PostKind::Step(Step::Lead), None) => self.begin_leading(out),
+            (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => self.read_base(out),
+            (PostKind::Step(step), skipped) => {
+                if matches!(step, Step::Pair(_)) && skipped == Some(SkipReason::Ended) {
                     // One that was convicted is asked again, but not all the time.
-                    self.peer.asked = self.now + REFUSED_MS;
+                    self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
                 }
                 if skipped.is_some() {
                     self.post_after = self.now + PAUSE_MS;
@@ -298,29 +302,31 @@ impl Member {
         self.fetch_forced(out);
     }
 
-    fn lead(&mut self, out: &mut Vec<Effect>) {
+    fn begin_leading(&mut self, out: &mut Vec<Effect>) {
         let is_chosen = self.layer.leader == Some(self.settings.me) && self.may_seal();
         if self.role != Role::Claiming || !is_chosen {
             return;
         }
         self.role = Role::Leading;
         self.peer.leading = false;
-        self.upgrade = Progress::Untried;
+        self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
-        out.push(Effect::Note(format!("leading in epoch {}", self.layer.epoch)));
-        self.greet(out);
-        self.seal_again(out);
+        out.push(Effect::Log(format!("leading in epoch {}", self.layer.term)));
+        self.send_hello(out);
+        self.reseal(out);
     }
 
-    fn batch_skipped(&mut self, sealed: (u64, u64), skip: Skip, out: &mut Vec<Effect>) {
+    fn on_batch_skipped(&mut self, term: u64, next: u64, skip: SkipReason, out: &mut Vec<Effect>) {
         self.post_after = self.now + PAUSE_MS;
         match skip {
-            Skip::Early => {}
+            SkipReason::Early => {}
             // Its term or its pair is over. The leader seals the tail again in each term.
-            Skip::Ended => self.seals.retain(|it| (it.seal.epoch, it.seal.next) != sealed),
-            Skip::Known | Skip::Conflict | Skip::Late => self.read_base(out),
-            Skip::Malformed | Skip::Unsigned => {
-                out.push(Effect::Note(format!("the base layer skipped a batch: {skip}")));
+            SkipReason::Ended => {
+                self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next) != (term, next))
+            }
+            SkipReason::Known | SkipReason::Conflict | SkipReason::Late => self.read_base(out),
+            SkipReason::Malformed | SkipReason::Unsigned => {
+                out.push(Effect::Log(format!("the base layer skipped a batch: {skip}")));
                 self.read_base(out);
             }
         }
@@ -333,12 +339,12 @@ impl Member {
         }
         let waiting: Vec<_> = self.layer.waiting.iter().map(|waiting| waiting.entry).collect();
         self.forced.retain(|entry| waiting.contains(entry));
-        if self.behind().is_some() {
+        if self.backpressure().is_some() {
             return;
         }
         for entry in waiting {
             if self.forced.insert(entry) {
-                out.push(Effect::Fetch(entry));
+                out.push(Effect::FetchForced(entry));
             }
         }
     }

@@ -5,7 +5,7 @@
 //! ready. In the last attempt it goes on if a quorum of operators has accepted a difference in that
 //! batch. Otherwise the sequencer does not lead, and keeps asking for such an acceptance.
 
-use super::Member;
+use super::Sequencer;
 use crate::port::Effect;
 use quorate_replica::retries::Retries;
 use quorate_types::{Index, Refusal};
@@ -15,7 +15,7 @@ use std::{
 };
 
 /// How often a sequencer that has stopped asks for an acceptance.
-const ASK_EVERY_MS: u64 = 2_000;
+const ASK_INTERVAL_MS: u64 = 2_000;
 
 /// Where an instance answered differently.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,9 +30,9 @@ impl Difference {
     /// What is wrong, and the way out.
     #[must_use]
     pub fn reason(&self) -> String {
-        let Self { place, entry } = self;
+        let Self { place: position, entry } = self;
         format!(
-            "the sequencer's instance replays position {place} (entry {entry}) differently from \
+            "the sequencer's instance replays position {position} (entry {entry}) differently from \
              the log, so it does not serve; fix the program and restart the sequencer, or have a \
              quorum of operators run `quorate accept-difference --entry {entry} --differs body`"
         )
@@ -49,7 +49,7 @@ pub(super) struct Replay {
     /// The first position and the entry of each batch. All records are kept, too.
     batches: BTreeMap<u64, Index>,
     /// The entries with a difference that is not known to be accepted, and its first position.
-    open: BTreeMap<Index, u64>,
+    unaccepted: BTreeMap<Index, u64>,
     accepted: BTreeSet<Index>,
     retries: Retries,
     /// Whether the running instance had the longest wait. Only then does an acceptance count.
@@ -65,12 +65,12 @@ pub(super) struct Replay {
 impl Replay {
     /// The last attempt waits for `wait_max`.
     pub(super) fn new(wait_max: Duration) -> Self {
-        let (batches, open, accepted) = Default::default();
+        let (batches, unaccepted, accepted) = Default::default();
         let retries = Retries::new(wait_max);
         let (had_longest_wait, failed_at, call_after, ask_after) = (false, 0, 0, 0);
         Self {
             batches,
-            open,
+            unaccepted,
             accepted,
             retries,
             had_longest_wait,
@@ -86,32 +86,32 @@ impl Replay {
     }
 
     /// The instance differs at a final position that the quorum confirmed.
-    pub(super) fn differs(&mut self, place: u64) {
-        let entry = self.batches.range(..=place).next_back().map(|(_, entry)| *entry);
+    pub(super) fn note_difference(&mut self, position: u64) {
+        let entry = self.batches.range(..=position).next_back().map(|(_, entry)| *entry);
         if let Some(entry) = entry.filter(|entry| !self.accepted.contains(entry)) {
-            self.open.entry(entry).or_insert(place);
+            self.unaccepted.entry(entry).or_insert(position);
         }
     }
 
     /// Whether the instance has a difference that is not accepted.
-    pub(super) fn is_open(&self) -> bool {
-        !self.open.is_empty()
+    pub(super) fn has_difference(&self) -> bool {
+        !self.unaccepted.is_empty()
     }
 
     /// Whether the instance may be called.
     pub(super) fn is_ready(&self, now: u64) -> bool {
-        !self.is_open() && now >= self.call_after
+        !self.has_difference() && now >= self.call_after
     }
 
     /// The difference, once the last attempt has failed.
-    pub(super) fn stopped(&self) -> Option<Difference> {
-        let first = self.open.first_key_value().filter(|_| self.retries.is_over());
-        first.map(|(entry, place)| Difference { place: *place, entry: *entry })
+    pub(super) fn fatal_difference(&self) -> Option<Difference> {
+        let first = self.unaccepted.first_key_value().filter(|_| self.retries.is_over());
+        first.map(|(entry, position)| Difference { place: *position, entry: *entry })
     }
 
     /// The instance is at its beginning.
     pub(super) fn begin(&mut self, now: u64) {
-        self.open.clear();
+        self.unaccepted.clear();
         self.accepted.clear();
         self.retries.resume();
         self.had_longest_wait = self.retries.is_last();
@@ -120,52 +120,54 @@ impl Replay {
     }
 
     /// The instance has executed all records before a position without a difference.
-    pub(super) fn reached(&mut self, next: u64) {
+    pub(super) fn note_progress(&mut self, next: u64) {
         if next > self.failed_at {
             self.retries.reset();
         }
     }
 
     /// Asks whether the first open difference is accepted, if it is time to.
-    pub(super) fn ask(&mut self, now: u64, out: &mut Vec<Effect>) {
-        if let Some((entry, _)) = self.open.first_key_value().filter(|_| now >= self.ask_after) {
+    pub(super) fn ask_acceptance(&mut self, now: u64, out: &mut Vec<Effect>) {
+        if let Some((entry, _)) =
+            self.unaccepted.first_key_value().filter(|_| now >= self.ask_after)
+        {
             self.ask_after = u64::MAX;
-            out.push(Effect::AskAccepted(*entry));
+            out.push(Effect::ReadAcceptance(*entry));
         }
     }
 }
 
-impl Member {
+impl Sequencer {
     /// The base layer's log says whether operators accept a difference in an entry.
-    pub(super) fn accepted(&mut self, entry: Index, is_accepted: bool, out: &mut Vec<Effect>) {
+    pub(super) fn on_acceptance(&mut self, entry: Index, is_accepted: bool, out: &mut Vec<Effect>) {
         let replay = &mut self.instance.replay;
         replay.ask_after = 0;
-        let Some(&place) = replay.open.get(&entry) else { return };
+        let Some(&position) = replay.unaccepted.get(&entry) else { return };
         // A shorter wait may be the cause, and then more may differ than was accepted.
         if is_accepted && replay.had_longest_wait {
             replay.retries.resume();
-            replay.open.remove(&entry);
+            replay.unaccepted.remove(&entry);
             replay.accepted.insert(entry);
             return out
-                .push(Effect::Note(format!("operators accept a difference in entry {entry}")));
+                .push(Effect::Log(format!("operators accept a difference in entry {entry}")));
         }
-        let was_stopped = replay.stopped().is_some();
-        replay.failed_at = place;
+        let was_stopped = replay.fatal_difference().is_some();
+        replay.failed_at = position;
         if is_accepted {
             replay.retries.skip_to_last();
         } else {
             replay.retries.fail();
         }
-        match replay.stopped() {
+        match replay.fatal_difference() {
             Some(difference) => {
-                replay.ask_after = self.now + ASK_EVERY_MS;
-                out.extend((!was_stopped).then(|| Effect::Note(difference.reason())));
+                replay.ask_after = self.now + ASK_INTERVAL_MS;
+                out.extend((!was_stopped).then(|| Effect::Log(difference.reason())));
             }
             None => {
-                replay.open.clear();
+                replay.unaccepted.clear();
                 self.instance.restore();
-                out.push(Effect::Note(format!(
-                    "the instance's answer at position {place} is not the quorum's: restarting it"
+                out.push(Effect::Log(format!(
+                    "the instance's answer at position {position} is not the quorum's: restarting it"
                 )));
             }
         }

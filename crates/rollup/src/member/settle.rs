@@ -1,36 +1,44 @@
 //! What the quorum executed: it is the truth, whatever was ordered here.
 
-use super::{Checkpoint, Kept, Member, Role, order::root};
+use super::{Checkpoint, Role, Sequencer, WalRecord, order::merkle_root};
 use crate::{
-    chain::{Link, Point},
-    execute::At,
+    chain::{ChainPoint, ExecutedRecord},
+    execute::Placement,
     layer::AHEAD_MS_MAX,
-    message::Answer,
-    port::{Derived, Effect},
-    record::chained,
+    message::BaseAnswer,
+    port::{DerivedRecords, Effect},
+    record::chain_digest,
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
 use quorate_types::{Digest, Salt, UnixMillis};
 
-impl Member {
+impl Sequencer {
     /// The replicas executed a batch. Where that is not what comes next here, the log tells more.
-    pub(super) fn proven(&mut self, answer: &Answer, proof: BatchProof, out: &mut Vec<Effect>) {
+    pub(super) fn settle_or_read(
+        &mut self,
+        answer: &BaseAnswer,
+        proof: BatchProof,
+        out: &mut Vec<Effect>,
+    ) {
         let (next, chain) = (answer.layer.next, answer.layer.chain);
         if next <= self.settled {
             return;
         }
-        if answer.first > self.settled || self.chain.point(next).is_none_or(|it| it.chain != chain)
+        if answer.first > self.settled
+            || self.chain.point(next).is_none_or(|point| point.chain != chain)
         {
             return self.read_base(out);
         }
         self.cursor = self.cursor.max(proof.facts.index.next());
-        self.settle((answer.first, answer.count, answer.outcomes), proof, out);
+        self.settle(answer.first, answer.count, answer.outcomes, proof, out);
     }
 
     /// A batch is final: (the first place, how many, the root over their outcomes).
     pub(super) fn settle(
         &mut self,
-        (first, count, outcomes): (u64, u64, Digest),
+        first: u64,
+        count: u64,
+        outcomes: Digest,
         proof: BatchProof,
         out: &mut Vec<Effect>,
     ) {
@@ -41,47 +49,48 @@ impl Member {
         if first < self.chain.start().0.next {
             // The checkpoint lies inside this batch, so its first outcomes are gone. They were
             // compared with the quorum's before the checkpoint was written.
-            return self.settled_through(next, out);
+            return self.settle_through(next, out);
         }
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let unconfirmed =
-            Answer::parse(&proof.answer).and_then(|it| it.unconfirmed).unwrap_or_default();
-        let leaf = |place, link: &Link| match unconfirmed.binary_search(&place) {
-            Ok(_) => At { place, time: link.after.time }.outcome(Digest::ZERO).leaf(),
-            Err(_) => link.leaf,
+        let unconfirmed = BaseAnswer::parse(&proof.answer)
+            .and_then(|answer| answer.unconfirmed)
+            .unwrap_or_default();
+        let leaf = |position, record: &ExecutedRecord| match unconfirmed.binary_search(&position) {
+            Ok(_) => Placement { position, time: record.after.time }.outcome(Digest::ZERO).leaf(),
+            Err(_) => record.leaf,
         };
         let facts: Vec<(Digest, UnixMillis, Salt)> = self
             .chain
-            .links_from(first)
+            .records_from(first)
             .take(count)
-            .map(|link| (leaf(link.after.next - 1, link), link.after.time, link.salt))
+            .map(|record| (leaf(record.after.next - 1, record), record.after.time, record.salt))
             .collect();
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
-        if leaves.len() != count || root(&leaves) != outcomes {
-            let places = format!("places {first} to {}", next.saturating_sub(1));
-            out.push(Effect::Note(format!(
-                "the quorum computed something else than this member at {places}: it answers \
+        if leaves.len() != count || merkle_root(&leaves) != outcomes {
+            let positions = format!("places {first} to {}", next.saturating_sub(1));
+            out.push(Effect::Log(format!(
+                "the quorum computed something else than this member at {positions}: it answers \
                  nothing any more"
             )));
             self.step_down(out);
             self.role = Role::Broken;
             return;
         }
-        self.persist(&Kept::Settled(Box::new(proof.clone()), self.cursor), out);
+        self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.cursor), out);
         let entry = proof.facts.index;
         self.answers.settle(first, facts.into_iter(), proof);
-        self.answers.unconfirm(unconfirmed);
-        self.judge_instance(first..next, entry, out);
-        self.settled_through(next, out);
+        self.answers.mark_unconfirmed(unconfirmed);
+        self.check_instance(first..next, entry, out);
+        self.settle_through(next, out);
     }
 
     /// Everything before a place is final.
-    pub(super) fn settled_through(&mut self, next: u64, out: &mut Vec<Effect>) {
+    pub(super) fn settle_through(&mut self, next: u64, out: &mut Vec<Effect>) {
         self.settled = self.settled.max(next);
         let settled = self.settled;
         self.seals.retain(|sealed| sealed.seal.next > settled);
-        while self.ages.front().is_some_and(|(place, _)| *place <= settled) {
-            self.ages.pop_front();
+        while self.ordered_at.front().is_some_and(|(position, _)| *position <= settled) {
+            self.ordered_at.pop_front();
         }
         if self.chain.settle(settled, &self.settings.thresholds) {
             out.push(Effect::Checkpoint(Box::new(self.checkpoint())));
@@ -92,19 +101,24 @@ impl Member {
     /// What a restart goes on from.
     #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
-        let (at, state) = self.chain.start().clone();
+        let (point, state) = self.chain.start().clone();
         let keys = self.chain.keys();
-        let blocks = keys.first_block()..at.next.div_ceil(keys.window().block());
+        let blocks = keys.first_block()..point.next.div_ceil(keys.window().block_size());
         let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
-        let (batches, upgrade) = (self.answers.to_save(at.next), self.chain.upgrade());
-        let signed = self.chain.keys().signed.within(0..at.next);
-        Checkpoint { at, state, keys, cursor: self.cursor, batches, upgrade, signed }
+        let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade());
+        let signed = self.chain.keys().signed.within(0..point.next);
+        Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
     }
 
     /// Takes over what the base layer executed, and gives up what it never will.
-    pub(super) fn adopt(&mut self, derived: Vec<Derived>, answer: &Answer, out: &mut Vec<Effect>) {
-        self.take_version(&answer.layer, out);
-        let asked = self.reading.take();
+    pub(super) fn on_base_read(
+        &mut self,
+        derived: Vec<DerivedRecords>,
+        answer: &BaseAnswer,
+        out: &mut Vec<Effect>,
+    ) {
+        self.adopt_version(&answer.layer, out);
+        let asked_at = self.reading_since.take();
         let tip = self.chain.tip();
         for derived in derived {
             if !self.adopt_entry(derived, out) {
@@ -112,24 +126,26 @@ impl Member {
             }
         }
         if self.role == Role::Leading && self.chain.tip() != tip {
-            self.reopen();
+            self.ungroup();
         }
-        self.learn(answer, (asked, None), out);
+        self.adopt_state(answer, asked_at, None, out);
         // Before this start it may have sealed what its disk does not hold.
-        self.spent.get_or_insert(self.layer.epoch);
+        self.closed_term.get_or_insert(self.layer.term);
         let (next, chain) = (answer.layer.next, answer.layer.chain);
         match self.chain.point(next) {
-            Some(point) if point.chain == chain => self.settled_through(next, out),
+            Some(point) if point.chain == chain => self.settle_through(next, out),
             _ if next <= self.settled => {}
             // It went on since it was read.
             _ => return self.read_base(out),
         }
         if self.is_void() {
-            self.take_back(self.settled, out);
+            self.roll_back(self.settled, out);
         }
         match self.role {
-            Role::Looking(_) => (self.role, self.peer.wanted) = (Role::Looking(self.now), false),
-            Role::Following => self.want(out),
+            Role::Looking(_) => {
+                (self.role, self.peer.is_tail_requested) = (Role::Looking(self.now), false)
+            }
+            Role::Following => self.request_records(out),
             _ => {}
         }
     }
@@ -140,50 +156,51 @@ impl Member {
     }
 
     /// Whether reading can go on.
-    fn adopt_entry(&mut self, derived: Derived, out: &mut Vec<Effect>) -> bool {
-        let Derived { entry, records, first, proof } = derived;
+    fn adopt_entry(&mut self, derived: DerivedRecords, out: &mut Vec<Effect>) -> bool {
+        let DerivedRecords { entry, records, first, proof } = derived;
         let count = records.len() as u64;
-        let latest =
-            proof.as_ref().map_or(u64::MAX, |it| it.facts.time.0.saturating_add(AHEAD_MS_MAX));
-        for (place, (bytes, forced)) in (first..).zip(records) {
-            if place < self.chain.start().0.next {
+        let latest = proof
+            .as_ref()
+            .map_or(u64::MAX, |proof| proof.facts.time.0.saturating_add(AHEAD_MS_MAX));
+        for (position, (bytes, forced)) in (first..).zip(records) {
+            if position < self.chain.start().0.next {
                 continue;
             }
-            let Some(before) = self.chain.point(place) else {
-                out.push(Effect::Note(format!("the base layer's place {place} comes too soon")));
+            let Some(before) = self.chain.point(position) else {
+                out.push(Effect::Log(format!("the base layer's place {position} comes too soon")));
                 return false;
             };
-            let after = chained(&before.chain, &bytes);
-            let has = |point: Point| point.chain == after;
-            if self.chain.point(place + 1).is_some_and(has) {
+            let after = chain_digest(&before.chain, &bytes);
+            let matches = |point: ChainPoint| point.chain == after;
+            if self.chain.point(position + 1).is_some_and(matches) {
                 continue;
             }
-            self.take_back(place, out);
+            self.roll_back(position, out);
             if self
                 .chain
                 .executor()
                 .decode(&bytes)
                 .is_some_and(|(record, _)| record.time.0 > latest)
             {
-                self.persist(&Kept::Passed(before, bytes.clone()), out);
-                self.chain.pass(bytes);
+                self.persist(&WalRecord::Skipped(before, bytes.clone()), out);
+                self.chain.push_skipped(bytes);
                 continue;
             }
             let forced = forced.filter(|(entry, _)| !self.chain.has_forced(*entry));
-            self.persist(&Kept::Base(before, bytes.clone(), forced.clone()), out);
+            self.persist(&WalRecord::Base(before, bytes.clone(), forced.clone()), out);
             self.chain.push(bytes, forced);
         }
         self.cursor = self.cursor.max(entry.next());
         match proof {
             Some(proof) if count > 0 => match BatchAnswer::parse(&proof.answer) {
-                Some(answer) => self.settle((first, count, answer.outcomes), proof, out),
+                Some(answer) => self.settle(first, count, answer.outcomes, proof, out),
                 None => {
-                    self.persist(&Kept::Disputed(first, first + count), out);
-                    self.answers.unconfirm(first..first + count);
-                    self.settled_through(first + count, out);
+                    self.persist(&WalRecord::Disputed(first, first + count), out);
+                    self.answers.mark_unconfirmed(first..first + count);
+                    self.settle_through(first + count, out);
                 }
             },
-            _ => self.settled_through(self.settled.max(first + count), out),
+            _ => self.settle_through(self.settled.max(first + count), out),
         }
         self.role != Role::Broken
     }

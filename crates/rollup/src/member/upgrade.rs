@@ -4,47 +4,47 @@
 //! for the notice period, and posts the step. Replicas of an older build cannot read the step; the
 //! leader then goes on under their version, and tries again when it next begins to lead.
 
-use super::{Kept, Member, Role};
+use super::{Role, Sequencer, WalRecord};
 use crate::{
-    layer::{Layer, Skip, Step, Upgrade, VERSION},
+    layer::{LayerState, SkipReason, Step, Upgrade, VERSION},
     port::Effect,
 };
 
 /// What the leader has learned about the replicas' build.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) enum Progress {
+pub(super) enum UpgradeProgress {
     /// Nothing yet. The pair is not ended for a step that may be unknown.
     #[default]
     Untried,
     /// They know the step, and a pair or its notice period is in the way.
     Early,
     /// They do not know the step.
-    Unknown,
+    Unsupported,
 }
 
-impl Member {
+impl Sequencer {
     /// Whether it leads, and has yet to raise the version.
     pub(super) fn is_upgrading(&self) -> bool {
         let is_old = self.layer.version() < VERSION;
-        self.role == Role::Leading && is_old && self.upgrade != Progress::Unknown
+        self.role == Role::Leading && is_old && self.upgrade != UpgradeProgress::Unsupported
     }
 
     /// The next step of a leader whose tail is posted; none while it waits for the notice period.
     pub(super) fn upgrade_step(&self) -> Option<Step> {
         match self.upgrade {
-            Progress::Early if self.is_paired() => Some(Step::Drop),
-            Progress::Early if self.layer.clock < self.layer.notice => None,
+            UpgradeProgress::Early if self.is_paired() => Some(Step::Drop),
+            UpgradeProgress::Early if self.layer.clock < self.layer.notice_end => None,
             _ => Some(Step::Upgrade(VERSION)),
         }
     }
 
     /// The base layer skipped the step.
-    pub(super) fn upgrade_skipped(&mut self, skip: Skip, out: &mut Vec<Effect>) {
+    pub(super) fn on_upgrade_skipped(&mut self, skip: SkipReason, out: &mut Vec<Effect>) {
         match skip {
-            Skip::Early => self.upgrade = Progress::Early,
-            Skip::Malformed => {
-                self.upgrade = Progress::Unknown;
-                out.push(Effect::Note(format!(
+            SkipReason::Early => self.upgrade = UpgradeProgress::Early,
+            SkipReason::Malformed => {
+                self.upgrade = UpgradeProgress::Unsupported;
+                out.push(Effect::Log(format!(
                     "the replicas do not know version {VERSION} of layer 2: upgrade them, then \
                      restart this sequencer"
                 )));
@@ -54,24 +54,24 @@ impl Member {
     }
 
     /// Takes over the version of a state of the base layer, if that is new here.
-    pub(super) fn take_version(&mut self, layer: &Layer, out: &mut Vec<Effect>) {
-        let Some(upgrade) = layer.upgraded.map(|it| it.upgrade) else { return };
+    pub(super) fn adopt_version(&mut self, layer: &LayerState, out: &mut Vec<Effect>) {
+        let Some(upgrade) = layer.upgraded.map(|state| state.upgrade) else { return };
         if self.chain.upgrade() == Some(upgrade) {
             return;
         }
         let tip = self.chain.tip();
         self.switch_version(upgrade, out);
-        self.persist(&Kept::Upgraded(upgrade), out);
+        self.persist(&WalRecord::Upgraded(upgrade), out);
         let Upgrade { version, since } = upgrade;
-        out.push(Effect::Note(format!("version {version} of layer 2 holds from position {since}")));
+        out.push(Effect::Log(format!("version {version} of layer 2 holds from position {since}")));
         if self.role == Role::Following && self.chain.tip() != tip {
-            self.want(out);
+            self.request_records(out);
         }
     }
 
     /// Records from the upgrade's position on were executed under the wrong version.
     pub(super) fn switch_version(&mut self, upgrade: Upgrade, out: &mut Vec<Effect>) {
-        self.take_back(upgrade.since.max(self.settled), out);
+        self.roll_back(upgrade.since.max(self.settled), out);
         self.chain.set_upgrade(upgrade);
     }
 }

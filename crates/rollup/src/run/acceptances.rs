@@ -15,36 +15,38 @@ use std::{
 
 /// What was read so far. A clone is a handle to the same.
 #[derive(Clone, Debug)]
-pub(super) struct Accepted(Arc<Mutex<Read>>);
+pub(super) struct AcceptanceReader(Arc<Mutex<Progress>>);
 
 #[derive(Debug)]
-struct Read {
+struct Progress {
     acceptances: Acceptances,
     /// The entries that were read at each gateway.
     entries: BTreeMap<String, Range<u64>>,
 }
 
-impl Accepted {
+impl AcceptanceReader {
     pub(super) fn new(policy: Policy) -> Self {
-        let read = Read { acceptances: Acceptances::new(policy), entries: BTreeMap::new() };
+        let read = Progress { acceptances: Acceptances::new(policy), entries: BTreeMap::new() };
         Self(Arc::new(Mutex::new(read)))
     }
 
     /// Whether a quorum accepts that the answer to the batch in an entry differs.
-    pub(super) async fn has(&self, base: &Base, entry: Index) -> bool {
+    pub(super) async fn is_accepted(&self, base: &Base, entry: Index) -> bool {
         let read = |base: Base, endpoint: quorate_client::Endpoint| {
             let this = self.clone();
             async move {
                 let name = endpoint.to_string();
                 let known = this.lock().entries.get(&name).cloned();
-                let mut read = known.filter(|it| it.start <= entry.0).unwrap_or(entry.0..entry.0);
+                let mut range =
+                    known.filter(|range| range.start <= entry.0).unwrap_or(entry.0..entry.0);
                 let size = base.size_of(&endpoint).await?;
-                while read.end < size {
-                    let exchange = base.exchange_if_any(&endpoint, read.end).await?;
+                while range.end < size {
+                    let exchange = base.exchange_if_any(&endpoint, range.end).await?;
                     let mut this = this.lock();
-                    exchange.inspect(|it| _ = this.acceptances.read(Index(read.end), it));
-                    read.end += 1;
-                    this.entries.insert(name.clone(), read.clone());
+                    exchange
+                        .inspect(|exchange| _ = this.acceptances.read(Index(range.end), exchange));
+                    range.end += 1;
+                    this.entries.insert(name.clone(), range.clone());
                 }
                 Ok(())
             }
@@ -56,7 +58,7 @@ impl Accepted {
         self.lock().acceptances.is_accepted(entry, &batch, Parts::BODY)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Read> {
+    fn lock(&self) -> MutexGuard<'_, Progress> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,11 @@
 //! The file of a sequencer's checkpoint: a format line, a hash, and what the hash covers.
 //!
-//! Format 1 has [`Stored`]. Format 2 has [`Added`] behind it.
+//! Format 1 has [`Format1`]. Format 2 has [`Format2Extra`] behind it.
 
 use super::disk::DiskFailure;
-use crate::{answers::Settled, chain::Point, keys::SignedKey, layer::Upgrade, member::Checkpoint};
+use crate::{
+    answers::FinalBatch, chain::ChainPoint, keys::SignedKey, layer::Upgrade, member::Checkpoint,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_ledger::{Disk as _, DiskError, FileDisk};
@@ -18,8 +20,8 @@ const FORMAT_1: &[u8; 24] = b"quorate-layer2-state/1\n\0";
 const FORMAT_2: &[u8; 24] = b"quorate-layer2-state/2\n\0";
 
 #[derive(BorshDeserialize, BorshSerialize)]
-struct Stored {
-    at: Point,
+struct Format1 {
+    point: ChainPoint,
     cursor: Index,
     first_block: u64,
     blocks: Vec<Bytes>,
@@ -27,18 +29,18 @@ struct Stored {
 }
 
 #[derive(BorshDeserialize, BorshSerialize, Default)]
-struct Added {
-    batches: Vec<Settled>,
+struct Format2Extra {
+    batches: Vec<FinalBatch>,
     upgrade: Option<Upgrade>,
     signed: Vec<SignedKey>,
 }
 
 /// Replaces the folder's checkpoint, whole or not at all.
 pub(super) fn save(disk: &FileDisk, checkpoint: Checkpoint) -> Result<(), DiskFailure> {
-    let Checkpoint { at, state, keys, cursor, batches, upgrade, signed } = checkpoint;
-    let ((first_block, blocks), added) = (keys, Added { batches, upgrade, signed });
+    let Checkpoint { point, state, keys, cursor, batches, upgrade, signed } = checkpoint;
+    let ((first_block, blocks), extra) = (keys, Format2Extra { batches, upgrade, signed });
     let state = state.iter().map(|(key, value)| (key.to_vec(), value.clone())).collect();
-    let stored = (Stored { at, cursor, first_block, blocks, state }, added).to_wire();
+    let stored = (Format1 { point, cursor, first_block, blocks, state }, extra).to_wire();
     disk.truncate(UNFINISHED, 0).or_else(|error| match error {
         DiskError::Missing { .. } => Ok(()),
         error => Err(error),
@@ -74,15 +76,15 @@ fn parse(bytes: &[u8]) -> Option<Checkpoint> {
     if sha256(stored).0 != *digest {
         return None;
     }
-    let (stored, added) = match format {
-        FORMAT_1 => (Stored::from_wire(stored, usize::MAX).ok()?, Added::default()),
-        FORMAT_2 => <(Stored, Added)>::from_wire(stored, usize::MAX).ok()?,
+    let (stored, extra) = match format {
+        FORMAT_1 => (Format1::from_wire(stored, usize::MAX).ok()?, Format2Extra::default()),
+        FORMAT_2 => <(Format1, Format2Extra)>::from_wire(stored, usize::MAX).ok()?,
         _ => return None,
     };
-    let Stored { at, cursor, first_block, blocks, state } = stored;
-    let Added { batches, upgrade, signed } = added;
+    let Format1 { point, cursor, first_block, blocks, state } = stored;
+    let Format2Extra { batches, upgrade, signed } = extra;
     let (state, keys) = (state.into_iter().collect(), (first_block, blocks));
-    Some(Checkpoint { at, state, keys, cursor, batches, upgrade, signed })
+    Some(Checkpoint { point, state, keys, cursor, batches, upgrade, signed })
 }
 
 #[cfg(test)]
@@ -90,21 +92,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_formats_are_read_and_any_damage_is_noticed() {
-        let (at, cursor) = (Point { next: 7, ..Point::START }, Index(3));
+    fn both_formats_are_read_and_any_damage_is_detected() {
+        let (point, cursor) = (ChainPoint { next: 7, ..ChainPoint::START }, Index(3));
         let (blocks, state) = (vec![Bytes::from(vec![1; 32])], vec![(vec![2], Bytes::new())]);
-        let stored = Stored { at, cursor, first_block: 0, blocks, state }.to_wire();
+        let stored = Format1 { point, cursor, first_block: 0, blocks, state }.to_wire();
         let first = [&FORMAT_1[..], &sha256(&stored).0, &stored].concat();
         let folder = tempfile::tempdir().unwrap();
         save(&FileDisk::open(folder.path()).unwrap(), parse(&first).unwrap()).unwrap();
         let second = std::fs::read(folder.path().join(CHECKPOINT)).unwrap();
         for bytes in [first, second] {
             let read = parse(&bytes).unwrap();
-            assert_eq!((read.at, read.cursor, read.state.len()), (at, cursor, 1));
-            for at in 0..bytes.len() {
+            assert_eq!((read.point, read.cursor, read.state.len()), (point, cursor, 1));
+            for index in 0..bytes.len() {
                 let mut changed = bytes.clone();
-                changed[at] ^= 3;
-                assert!(parse(&changed).is_none() && parse(&bytes[..at]).is_none(), "byte {at}");
+                changed[index] ^= 3;
+                assert!(
+                    parse(&changed).is_none() && parse(&bytes[..index]).is_none(),
+                    "byte {index}"
+                );
             }
         }
     }

@@ -1,8 +1,8 @@
 //! A member's disk: writes in order, one sync for all that wait, and checkpoints.
 
-use super::{Event, checkpoint, warn_of};
+use super::{Event, checkpoint, log_warning};
 use crate::{
-    member::{Checkpoint, Kept, Settings},
+    member::{Checkpoint, Settings, WalRecord},
     port::Input,
 };
 use bytes::Bytes;
@@ -56,17 +56,17 @@ pub(super) fn owner(settings: &Settings) -> Owner {
 struct Folder {
     files: FileDisk,
     /// Files that are still to be synced; none where syncs do not wait.
-    later: Option<Arc<Mutex<BTreeSet<String>>>>,
+    deferred: Option<Arc<Mutex<BTreeSet<String>>>>,
 }
 
 impl Folder {
-    fn sync_later(&self) -> Result<(), DiskError> {
-        let Some(later) = &self.later else { return Ok(()) };
-        let files = std::mem::take(&mut *later.lock().unwrap_or_else(PoisonError::into_inner));
+    fn sync_deferred(&self) -> Result<(), DiskError> {
+        let Some(deferred) = &self.deferred else { return Ok(()) };
+        let files = std::mem::take(&mut *deferred.lock().unwrap_or_else(PoisonError::into_inner));
         // One that was removed since holds nothing that is needed.
-        let kept = self.files.list()?;
-        let kept = |file: &&String| kept.iter().any(|(name, _)| name == *file);
-        files.iter().filter(kept).try_for_each(|file| self.files.sync(file))
+        let existing = self.files.list()?;
+        let existing = |file: &&String| existing.iter().any(|(name, _)| name == *file);
+        files.iter().filter(existing).try_for_each(|file| self.files.sync(file))
     }
 }
 
@@ -76,11 +76,11 @@ impl quorate_ledger::Disk for Folder {
     }
 
     fn sync(&self, file: &str) -> Result<(), DiskError> {
-        match &self.later {
+        match &self.deferred {
             None => self.files.sync(file),
-            Some(later) => {
-                let mut later = later.lock().unwrap_or_else(PoisonError::into_inner);
-                later.insert(file.to_owned());
+            Some(deferred) => {
+                let mut deferred = deferred.lock().unwrap_or_else(PoisonError::into_inner);
+                deferred.insert(file.to_owned());
                 Ok(())
             }
         }
@@ -119,7 +119,7 @@ pub(super) struct Write {
     /// What the member is told once it is there.
     pub(super) number: u64,
     /// It is needed until a checkpoint lies behind this place.
-    pub(super) place: u64,
+    pub(super) position: u64,
     /// Whether somebody waits for it.
     pub(super) urgent: bool,
     /// The bytes.
@@ -138,7 +138,7 @@ pub(super) struct Disk(threads::Sender<Job>);
 pub(super) struct Opened {
     pub(super) disk: Disk,
     pub(super) checkpoint: Checkpoint,
-    pub(super) kept: Vec<Kept>,
+    pub(super) records: Vec<WalRecord>,
 }
 
 impl Disk {
@@ -149,25 +149,25 @@ impl Disk {
         synced: bool,
         inbox: mpsc::Sender<Event>,
     ) -> Result<Opened, DiskFailure> {
-        let later = (!synced).then(Arc::default);
-        let folder = Folder { files: FileDisk::open(path)?, later };
+        let deferred = (!synced).then(Arc::default);
+        let folder = Folder { files: FileDisk::open(path)?, deferred };
         let checkpoint = checkpoint::load(&folder.files)?;
         let recovered = Wal::open(folder.clone(), owner)?;
-        let kept = recovered.records.iter().map(|record| {
-            Kept::from_wire(&record.bytes, usize::MAX).map_err(|error| DiskFailure {
+        let records = recovered.records.iter().map(|record| {
+            WalRecord::from_wire(&record.bytes, usize::MAX).map_err(|error| DiskFailure {
                 code: "corrupt-log",
                 message: format!("a record of {} is malformed: {error}", path.display()),
             })
         });
-        let kept = kept.collect::<Result<_, _>>()?;
+        let records = records.collect::<Result<_, _>>()?;
         let (sender, jobs) = threads::channel();
         let wal = recovered.wal;
-        let later = folder.later.is_some().then(|| sync_behind(folder.clone(), inbox.clone()));
-        let later = later.transpose()?;
-        let writer = Writer { folder, wal, inbox, later, last: 0 };
+        let syncer = folder.deferred.is_some().then(|| spawn_syncer(folder.clone(), inbox.clone()));
+        let syncer = syncer.transpose()?;
+        let writer = Writer { folder, wal, inbox, syncer, last_write: 0 };
         let spawned = thread::Builder::new().name("disk".to_owned()).spawn(|| writer.run(jobs));
         spawned.map_err(|error| DiskFailure { code: "runtime", message: error.to_string() })?;
-        Ok(Opened { disk: Self(sender), checkpoint, kept })
+        Ok(Opened { disk: Self(sender), checkpoint, records })
     }
 
     /// Writes; the member is told when it is there.
@@ -182,14 +182,14 @@ impl Disk {
 }
 
 /// Syncs what was answered before it was synced, whenever it is told to.
-fn sync_behind(
+fn spawn_syncer(
     folder: Folder,
     inbox: mpsc::Sender<Event>,
 ) -> Result<threads::SyncSender<()>, DiskFailure> {
-    let (sender, asked) = threads::sync_channel::<()>(1);
+    let (sender, requests) = threads::sync_channel::<()>(1);
     let syncing = move || {
-        while asked.recv().is_ok() {
-            if let Err(error) = folder.sync_later() {
+        while requests.recv().is_ok() {
+            if let Err(error) = folder.sync_deferred() {
                 let _ = inbox.blocking_send(Event::Failed(error.into()));
                 return;
             }
@@ -205,9 +205,9 @@ struct Writer {
     wal: Wal<Folder>,
     inbox: mpsc::Sender<Event>,
     /// Who syncs what does not hold up answers.
-    later: Option<threads::SyncSender<()>>,
+    syncer: Option<threads::SyncSender<()>>,
     /// The last write.
-    last: u64,
+    last_write: u64,
 }
 
 impl Writer {
@@ -218,23 +218,23 @@ impl Writer {
                 Err(threads::RecvTimeoutError::Timeout) => Vec::new(),
                 Err(threads::RecvTimeoutError::Disconnected) => return,
             };
-            if let Err(failure) = self.carry_out(waiting) {
-                warn_of("the disk refuses", &failure);
+            if let Err(failure) = self.run_jobs(waiting) {
+                log_warning("the disk refuses", &failure);
                 let _ = self.inbox.blocking_send(Event::Failed(failure));
                 return;
             }
         }
     }
 
-    fn carry_out(&mut self, jobs: Vec<Job>) -> Result<(), DiskFailure> {
+    fn run_jobs(&mut self, jobs: Vec<Job>) -> Result<(), DiskFailure> {
         // Nothing came for a while: what waits need not wait any longer.
         let mut urgent = jobs.is_empty();
         let mut checkpoints = Vec::new();
         for job in jobs {
             match job {
                 Job::Write(write) => {
-                    self.wal.append(Some(Slot(write.place)), &write.bytes)?;
-                    self.last = write.number;
+                    self.wal.append(Some(Slot(write.position)), &write.bytes)?;
+                    self.last_write = write.number;
                     urgent |= write.urgent;
                 }
                 Job::Save(checkpoint) => checkpoints.push(checkpoint),
@@ -244,10 +244,10 @@ impl Writer {
             self.sync()?;
         }
         if let Some(checkpoint) = checkpoints.pop() {
-            let below = Slot(checkpoint.at.next);
+            let below = Slot(checkpoint.point.next);
             // The checkpoint's cursor lies behind records that only the log has.
             self.sync()?;
-            self.folder.sync_later()?;
+            self.folder.sync_deferred()?;
             checkpoint::save(&self.folder.files, *checkpoint)?;
             self.wal.rotate(below)?;
         }
@@ -257,10 +257,10 @@ impl Writer {
     fn sync(&mut self) -> Result<(), DiskFailure> {
         if self.wal.has_unsynced() {
             self.wal.sync()?;
-            let _ = self.inbox.blocking_send(Event::Input(Input::Persisted(self.last)));
-            if let Some(later) = &self.later {
+            let _ = self.inbox.blocking_send(Event::Input(Input::Persisted(self.last_write)));
+            if let Some(syncer) = &self.syncer {
                 // One that is on its way already looks at everything.
-                let _ = later.try_send(());
+                let _ = syncer.try_send(());
             }
         }
         Ok(())

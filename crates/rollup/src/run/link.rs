@@ -2,7 +2,7 @@
 //!
 //! It is not encrypted: both ends belong on one machine or in one private network.
 
-use super::{Event, warn_of};
+use super::{Event, log_warning};
 use crate::{
     member::Settings,
     port::{Input, PeerMessage},
@@ -28,7 +28,7 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 const WAITING_MAX: usize = 8_192;
 
 /// How long the two may take to greet each other, and the pause after a failure.
-const GREETING_MAX: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 
 type Sender = Arc<Mutex<Option<mpsc::Sender<PeerMessage>>>>;
@@ -46,7 +46,7 @@ impl Link {
         inbox: mpsc::Sender<Event>,
     ) -> Self {
         let link = Self(Sender::default());
-        let (own, settings) = (link.clone(), settings.clone());
+        let (task_link, settings) = (link.clone(), settings.clone());
         tokio::spawn(async move {
             loop {
                 let socket = match settings.me {
@@ -54,9 +54,9 @@ impl Link {
                     _ => TcpStream::connect(&peer).await,
                 };
                 if let Ok(socket) = socket
-                    && let Err(error) = own.serve(socket, &settings, &inbox).await
+                    && let Err(error) = task_link.serve(socket, &settings, &inbox).await
                 {
-                    warn_of("the link between the members broke", &error);
+                    log_warning("the link between the members broke", &error);
                 }
                 tokio::time::sleep(PAUSE).await;
             }
@@ -65,7 +65,7 @@ impl Link {
     }
 
     /// Sends a message, if there is a connection.
-    pub(super) fn tell(&self, message: PeerMessage) {
+    pub(super) fn send(&self, message: PeerMessage) {
         let mut sender = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if sender.as_ref().is_some_and(|sender| sender.try_send(message).is_err()) {
             *sender = None;
@@ -79,46 +79,46 @@ impl Link {
         inbox: &mpsc::Sender<Event>,
     ) -> io::Result<()> {
         socket.set_nodelay(true)?;
-        timeout(GREETING_MAX, greet(&mut socket, settings)).await??;
+        timeout(HANDSHAKE_TIMEOUT, handshake(&mut socket, settings)).await??;
         let (reader, writer) = socket.into_split();
         let (sender, messages) = mpsc::channel(WAITING_MAX);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
-        let tell = |input| inbox.send(Event::Input(input));
-        let _ = tell(Input::Link(true)).await;
+        let send = |input| inbox.send(Event::Input(input));
+        let _ = send(Input::Link(true)).await;
         let writing = tokio::spawn(write(writer, messages));
         let mut reader = BufReader::new(reader);
-        let ended = loop {
+        let error = loop {
             match read(&mut reader).await {
-                Ok(message) => _ = tell(Input::Heard(message)).await,
+                Ok(message) => _ = send(Input::Message(message)).await,
                 Err(error) => break error,
             }
         };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
         writing.abort();
-        let _ = tell(Input::Link(false)).await;
-        Err(ended)
+        let _ = send(Input::Link(false)).await;
+        Err(error)
     }
 }
 
 /// Each end signs what the other drew.
-async fn greet(socket: &mut TcpStream, settings: &Settings) -> io::Result<()> {
-    let mut drawn = [0; 32];
-    getrandom::fill(&mut drawn).map_err(|error| io::Error::other(error.to_string()))?;
-    socket.write_all(&drawn).await?;
-    let mut theirs = [0; 32];
-    socket.read_exact(&mut theirs).await?;
+async fn handshake(socket: &mut TcpStream, settings: &Settings) -> io::Result<()> {
+    let mut own_nonce = [0; 32];
+    getrandom::fill(&mut own_nonce).map_err(|error| io::Error::other(error.to_string()))?;
+    socket.write_all(&own_nonce).await?;
+    let mut peer_nonce = [0; 32];
+    socket.read_exact(&mut peer_nonce).await?;
     let origin = settings.policy.origin_text();
     let text = |nonce: &[u8; 32], from: u8| {
         [b"quorate-layer2-link/1\n", origin.as_bytes(), &[b'\n', from], nonce].concat()
     };
-    let signature = settings.key.sign(&text(&theirs, settings.me));
+    let signature = settings.key.sign(&text(&peer_nonce, settings.me));
     socket.write_all(&signature.0).await?;
     let mut signature = [0; Signature::SIZE];
     socket.read_exact(&mut signature).await?;
     let other = u8::from(settings.me == 0);
-    let key = settings.members.get(usize::from(other)).map(|member| member.key);
-    let holds = |key| Strict.check(&key, &text(&drawn, other), &Signature(signature));
-    match key.is_some_and(holds) {
+    let key = settings.members.get(usize::from(other)).map(|sequencer| sequencer.key);
+    let is_valid = |key| Strict.check(&key, &text(&own_nonce, other), &Signature(signature));
+    match key.is_some_and(is_valid) {
         true => Ok(()),
         false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is not the other member")),
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     base::{ORIGIN, key},
-    net::{Net, exchange},
+    net::{Network, exchange},
     rules::pair,
 };
 use bytes::Bytes;
@@ -13,33 +13,35 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     accusation::{Accusation, Contradiction, Statement, Tie, Unfounded},
-    chain::{Chain, Point},
+    chain::{Chain, ChainPoint},
     execute::Executor,
-    keys::Keys,
-    layer::WINDOW_MS,
-    member::Role as Doing,
+    keys::KeyTable,
+    layer::FINALITY_MS,
+    member::Role as SequencerRole,
     message::Batch,
-    port::{Copied, Input, PeerMessage, SoftAnswer},
-    record::{Asked, Record, chained},
+    port::{Input, PeerMessage, Piece, SoftAnswer},
+    record::{Asked, Record, chain_digest},
 };
 use quorate_service::{Kv, State, drive};
 use quorate_types::{Digest, Index, Request, Signature, UnixMillis, Wire as _};
 
-fn statements(net: &Net, request: &Request, answer: &SoftAnswer) -> Vec<(u8, Statement)> {
+fn statements(net: &Network, request: &Request, answer: &SoftAnswer) -> Vec<(u8, Statement)> {
     let (sent, received) = exchange(request, answer);
     Statement::of_answer(&net.base.policy, &sent, &received).unwrap()
 }
 
 /// What a client makes of its answer and of the quorum's outcome at that place.
-pub(crate) fn accuse(net: &Net, request: &Request, answer: &SoftAnswer) -> Vec<Accusation> {
-    let Some(computed) = net.member(1).computed(answer.receipt.place) else { return Vec::new() };
-    let batch = net.base.batch(&computed.batch);
-    let accuse = |(member, statement)| {
-        let tie = Tie::in_batch(&batch, member, &statement, &net.base.policy);
+pub(crate) fn accuse(net: &Network, request: &Request, answer: &SoftAnswer) -> Vec<Accusation> {
+    let Some(quorum) = net.sequencer(1).quorum_outcome(answer.receipt.place) else {
+        return Vec::new();
+    };
+    let batch = net.base.batch(&quorum.batch);
+    let accuse = |(sequencer, statement)| {
+        let order = Tie::in_batch(&batch, sequencer, &statement, &net.base.policy);
         Accusation {
-            member,
+            member: sequencer,
             statement,
-            contradiction: Contradiction::Quorum(computed.clone(), tie),
+            contradiction: Contradiction::Quorum(quorum.clone(), order),
         }
     };
     statements(net, request, answer).into_iter().map(accuse).collect()
@@ -50,7 +52,7 @@ fn signed(seal: &Seal, word: Word) -> Signature {
 }
 
 /// A pair that s0 leads, and an answer from the middle of a batch.
-fn answered() -> (Net, Request, SoftAnswer) {
+fn answered() -> (Network, Request, SoftAnswer) {
     let mut net = pair(20);
     net.base_up = false;
     for _ in 0..4 {
@@ -60,12 +62,12 @@ fn answered() -> (Net, Request, SoftAnswer) {
     net.base_up = true;
     net.run(1_000);
     let (request, answer) =
-        net.soft().nth(1).map(|(it, answer)| (it.request.clone(), answer.clone())).unwrap();
+        net.soft().nth(1).map(|(sent, answer)| (sent.request.clone(), answer.clone())).unwrap();
     (net, request, answer)
 }
 
 /// The answer with another status, as s0 would promise it.
-fn falsified(net: &Net, request: &Request, mut answer: SoftAnswer) -> SoftAnswer {
+fn falsified(net: &Network, request: &Request, mut answer: SoftAnswer) -> SoftAnswer {
     answer.response.status = 403;
     let (sent, received) = exchange(request, &answer);
     let receipt = &mut answer.receipt;
@@ -79,74 +81,80 @@ fn falsified(net: &Net, request: &Request, mut answer: SoftAnswer) -> SoftAnswer
 }
 
 #[test]
-fn a_false_answer_convicts_by_its_epoch_or_by_its_order_and_a_void_one_does_not() {
+fn a_false_answer_convicts_if_its_term_or_order_matches_and_a_void_one_does_not() {
     let (net, request, answer) = answered();
     let check = |answer: &SoftAnswer| accuse(&net, &request, answer)[0].check(&net.base.policy);
-    assert_eq!(check(&answer), Err(Unfounded::Same));
-    let Seal { epoch, chain, .. } = answer.receipt.seal;
-    for (epoch, chain, verdict) in [
-        (epoch, chain, Ok(())),
-        (epoch, Digest::ZERO, Ok(())),
-        (epoch - 1, chain, Ok(())),
-        (epoch - 1, Digest::ZERO, Err(Unfounded::Untied)),
+    assert_eq!(check(&answer), Err(Unfounded::SameOutcome));
+    let Seal { epoch: term, chain, .. } = answer.receipt.seal;
+    for (term, chain, verdict) in [
+        (term, chain, Ok(())),
+        (term, Digest::ZERO, Ok(())),
+        (term - 1, chain, Ok(())),
+        (term - 1, Digest::ZERO, Err(Unfounded::Untied)),
     ] {
         let mut answer = answer.clone();
-        answer.receipt.seal = Seal { epoch, chain, ..answer.receipt.seal };
+        answer.receipt.seal = Seal { epoch: term, chain, ..answer.receipt.seal };
         assert_eq!(check(&falsified(&net, &request, answer)), verdict);
     }
 }
 
 #[test]
-fn an_accusation_of_which_any_byte_was_changed_convicts_nobody() {
+fn an_accusation_with_any_changed_byte_convicts_nobody() {
     let (net, request, answer) = answered();
     let bytes = accuse(&net, &request, &falsified(&net, &request, answer))[0].to_wire();
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
         let changed = Accusation::from_wire(&changed, usize::MAX);
-        assert!(!changed.is_ok_and(|it| it.check(&net.base.policy).is_ok()), "byte {at}");
+        assert!(
+            !changed.is_ok_and(|accusation| accusation.check(&net.base.policy).is_ok()),
+            "byte {at}"
+        );
     }
 }
 
 #[test]
-fn rule_10_two_receipts_for_one_place_end_the_lease() {
+fn two_receipts_for_one_position_end_the_lease() {
     let (mut net, request, answer) = answered();
     let against = |other: SoftAnswer| {
-        let (member, statement) = statements(&net, &request, &answer).remove(0);
+        let (sequencer, statement) = statements(&net, &request, &answer).remove(0);
         let contradiction = Contradiction::Own(statements(&net, &request, &other).remove(0).1);
-        Accusation { member, statement, contradiction }
+        Accusation { member: sequencer, statement, contradiction }
     };
     let mut later = answer.clone();
     later.receipt.seal.epoch += 1;
     let later = against(falsified(&net, &request, later));
-    let (same, lie) = (against(answer.clone()), against(falsified(&net, &request, answer.clone())));
-    for (accusation, verdict) in
-        [(same, Err(Unfounded::Same)), (later, Err(Unfounded::Apart)), (lie, Ok(()))]
-    {
+    let (same, conflicting) =
+        (against(answer.clone()), against(falsified(&net, &request, answer.clone())));
+    for (accusation, verdict) in [
+        (same, Err(Unfounded::SameOutcome)),
+        (later, Err(Unfounded::Unrelated)),
+        (conflicting, Ok(())),
+    ] {
         assert_eq!(accusation.check(&net.base.policy), verdict);
-        let (told, _) = net.base.post(net.now, "convict", &accusation.to_wire());
-        assert_eq!(told.layer.leader.is_none(), verdict.is_ok());
+        let (reply, _) = net.base.post(net.now, "convict", &accusation.to_wire());
+        assert_eq!(reply.layer.leader.is_none(), verdict.is_ok());
     }
     net.until("the standby leads", |net| net.leader() == Some(1));
 }
 
 /// The first record of a chain as a leader sends it, with the outcome that follows from its word.
-fn copy_of(epoch: u64, record: &Record, forced: Option<(Index, Request)>) -> Input {
+fn piece_of(term: u64, record: &Record, forced: Option<(Index, Request)>) -> Input {
     let executor = Executor::new(Box::new(Kv), "dev.localhost");
-    let mut chain = Chain::new(executor, Point::START, State::new(), Keys::default());
-    let outcomes = chain.push(record.encoded(), forced.clone()).outcome.leaf();
-    let records = vec![record.encoded()];
-    let (clock, end) = (record.end - WINDOW_MS, record.end);
-    let seal = Seal { outcomes, clock, end, hold: end, ..seal_of(epoch, &records) };
+    let mut chain = Chain::new(executor, ChainPoint::START, State::new(), KeyTable::default());
+    let outcomes = chain.push(record.encode(), forced.clone()).outcome.leaf();
+    let records = vec![record.encode()];
+    let (clock, end) = (record.deadline - FINALITY_MS, record.deadline);
+    let seal = Seal { outcomes, clock, end, hold: end, ..seal_of(term, &records) };
     let (forced, signature) = (forced.into_iter().collect(), signed(&seal, Word::Seal));
     let before = Digest::ZERO;
-    Input::Heard(PeerMessage::Copy(Copied { before, first: 0, records, forced, seal, signature }))
+    Input::Message(PeerMessage::Piece(Piece { before, first: 0, records, forced, seal, signature }))
 }
 
-fn seal_of(epoch: u64, records: &[Bytes]) -> Seal {
-    let chain = records.iter().fold(Digest::ZERO, |chain, it| chained(&chain, it));
+fn seal_of(term: u64, records: &[Bytes]) -> Seal {
+    let chain = records.iter().fold(Digest::ZERO, |chain, record| chain_digest(&chain, record));
     let (next, outcomes, end) = (records.len() as u64, Digest::ZERO, u64::MAX);
-    Seal { epoch, first: 0, next, chain, outcomes, clock: 0, end, hold: end, synced: true }
+    Seal { epoch: term, first: 0, next, chain, outcomes, clock: 0, end, hold: end, synced: true }
 }
 
 #[test]
@@ -158,27 +166,27 @@ fn a_standby_seals_nothing_that_could_convict_it_later() {
         if case == "other text" {
             net.force("/kv/a");
         }
-        let epoch = net.member(0).status().epoch + u64::from(case == "epoch");
+        let term = net.sequencer(0).status().epoch + u64::from(case == "epoch");
         let time = UnixMillis(net.base.time.0 + if case == "time" { 60_000 } else { 0 });
         let forced = case.contains(' ').then(|| (entry, request.clone()));
         let asked =
             if forced.is_some() { Asked::Forced(entry) } else { Asked::Here(request.clone()) };
-        let record = Record { asked, time, end: net.base.layer.clock + WINDOW_MS };
+        let record = Record { asked, time, deadline: net.base.layer.clock + FINALITY_MS };
         for _ in 0..3 {
-            net.handle(1, copy_of(epoch, &record, forced.clone()));
+            net.handle(1, piece_of(term, &record, forced.clone()));
             net.run(60);
         }
-        let chain = chained(&Digest::ZERO, &record.encoded());
-        assert_eq!(net.sealed.get(&(1, epoch, 1)) == Some(&chain), case == "honest", "{case}");
+        let chain = chain_digest(&Digest::ZERO, &record.encode());
+        assert_eq!(net.sealed.get(&(1, term, 1)) == Some(&chain), case == "honest", "{case}");
     }
 }
 
 #[test]
-fn rule_7_a_sequencer_that_posts_garbage_wedges_no_successor() {
+fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     let mut net = pair(22);
     net.kill(1);
     net.run(500);
-    let epoch = net.member(0).status().epoch;
+    let term = net.sequencer(0).status().epoch;
     net.kill(0);
     for _ in 0..20 {
         net.run(250);
@@ -186,22 +194,23 @@ fn rule_7_a_sequencer_that_posts_garbage_wedges_no_successor() {
     }
     let (entry, now) = (Index(net.base.size()), net.base.time.0);
     net.force("/kv/a");
-    let record = |asked, time| Record { asked, time: UnixMillis(time), end: u64::MAX }.encoded();
+    let record =
+        |asked, time| Record { asked, time: UnixMillis(time), deadline: u64::MAX }.encode();
     let mut records = vec![Bytes::from_static(b"garbage")];
     let entries = [entry, entry, Index(0), Index(1), Index(u64::MAX)];
     records.extend(entries.map(|entry| record(Asked::Forced(entry), now)));
     records.extend(
         [0, u64::MAX].map(|at| record(Asked::Here(drive::request("PUT", "/kv/b", "")), at)),
     );
-    let seal = seal_of(epoch, &records);
+    let seal = seal_of(term, &records);
     let signatures = vec![(0, signed(&seal, Word::Seal))];
     let batch = Batch { first: 0, before: Digest::ZERO, seal, signatures, records };
     assert_eq!(net.base.post(net.now, "batch", &batch.to_wire()).0.count, 8);
     for settled in [9, 10] {
         net.boot(1);
-        net.until("it leads", |net| net.member(1).status().role == Doing::Leading);
+        net.until("it leads", |net| net.sequencer(1).status().role == SequencerRole::Leading);
         net.put(1);
-        net.until("it is final", |net| net.member(1).status().settled == settled);
+        net.until("it is final", |net| net.sequencer(1).status().settled == settled);
         net.kill(1);
     }
 }

@@ -1,6 +1,6 @@
 //! A base layer in one value: one slot a request, real signatures of three replicas out of four.
 
-use crate::outside::Program;
+use crate::programs::Program;
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{
     ChainRules, Coverage, Entry, EntryKind, FieldRules, Frontier, Policy, checkpoint_text,
@@ -12,11 +12,11 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     Layered,
-    derive::{derive, executed, is_disputed, queued, resolved},
-    layer::{Layer, Step},
+    derive::{derive, executed, is_disputed, queued_request, resolve_dispute},
+    layer::{LayerState, Step},
     layered::Hosted,
-    message::{Answer, BATCH_BYTES_MAX, Batch, PREFIX, Signed},
-    port::Derived,
+    message::{BATCH_BYTES_MAX, BaseAnswer, Batch, PREFIX, SignedStep},
+    port::DerivedRecords,
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{
@@ -57,15 +57,15 @@ pub(crate) fn signed(mut request: Request, client: u8, time: UnixMillis) -> Requ
 }
 
 /// The members of layer 2.
-pub(crate) fn members() -> Vec<LayerMember> {
-    let member = |number| LayerMember {
+pub(crate) fn sequencers() -> Vec<LayerMember> {
+    let sequencer = |number| LayerMember {
         name: format!("s{number}"),
         key: key(Role::Client, number).public(),
     };
-    (0..2).map(member).collect()
+    (0..2).map(sequencer).collect()
 }
 
-/// The key window of [`Base::with_small_window`].
+/// The key window of [`TestBase::with_small_window`].
 pub(crate) const SMALL_WINDOW: u64 = 24;
 
 /// The policy of four replicas and two members.
@@ -81,21 +81,21 @@ fn policy_with(line: &str) -> Policy {
         })
         .collect();
     let text = flat_policy(&Origin::parse(ORIGIN).unwrap(), &keys, 3);
-    let comments = ChainRules::NEWEST.policy_line().to_owned() + &layer_lines(&members());
+    let comments = ChainRules::NEWEST.policy_line().to_owned() + &layer_lines(&sequencers());
     Policy::parse(&(comments + line + &text)).unwrap()
 }
 
 /// See the module.
-pub(crate) struct Base {
+pub(crate) struct TestBase {
     service: Layered,
     /// Where the service runs outside: layer 2, and the instance behind it.
     pub(crate) hosted: Option<(Hosted, Program)>,
     /// Whether the instances agree on no answer to the next batch.
     pub(crate) disputes: bool,
     /// Whether the replicas run a build that cannot read the step `Upgrade`.
-    pub(crate) is_old: bool,
+    pub(crate) is_old_build: bool,
     /// The state in the last answer to a message.
-    pub(crate) layer: Layer,
+    pub(crate) layer: LayerState,
     pub(crate) state: State,
     pub(crate) policy: Arc<Policy>,
     pub(crate) time: UnixMillis,
@@ -103,32 +103,32 @@ pub(crate) struct Base {
     exchanges: BTreeMap<u64, (Exchange, BatchProof)>,
 }
 
-impl Base {
-    pub(crate) fn new(is_outside: bool) -> Self {
+impl TestBase {
+    pub(crate) fn new(is_program: bool) -> Self {
         static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(policy()));
-        Self::of(&POLICY, is_outside)
+        Self::with_policy(&POLICY, is_program)
     }
 
     /// A chain that remembers keys for [`SMALL_WINDOW`] positions, and as many signed ones.
-    pub(crate) fn with_small_window(is_outside: bool) -> Self {
+    pub(crate) fn with_small_window(is_program: bool) -> Self {
         static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| {
             let line = format!("# quorate-replay-table/1 {SMALL_WINDOW} {SMALL_WINDOW}\n");
             Arc::new(policy_with(&line))
         });
-        Self::of(&POLICY, is_outside)
+        Self::with_policy(&POLICY, is_program)
     }
 
-    fn of(policy: &Arc<Policy>, is_outside: bool) -> Self {
+    fn with_policy(policy: &Arc<Policy>, is_program: bool) -> Self {
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Self {
-            service: Layered::new(Box::new(Kv), members(), policy.clone()),
-            hosted: is_outside.then(|| {
-                (Hosted::new(Coverage::default(), members(), policy.clone()), Program::new(2))
+            service: Layered::new(Box::new(Kv), sequencers(), policy.clone()),
+            hosted: is_program.then(|| {
+                (Hosted::new(Coverage::default(), sequencers(), policy.clone()), Program::new(2))
             }),
             disputes: false,
-            is_old: false,
-            layer: Layer::default(),
+            is_old_build: false,
+            layer: LayerState::default(),
             state: State::new(),
             policy: policy.clone(),
             time: UnixMillis(GENESIS),
@@ -142,7 +142,7 @@ impl Base {
         self.time = UnixMillis((GENESIS + now).max(self.time.0 + 1));
         if self.log.size().is_multiple_of(3) {
             // A replica that was started again has nothing but the state.
-            self.service = Layered::new(Box::new(Kv), members(), self.policy.clone());
+            self.service = Layered::new(Box::new(Kv), sequencers(), self.policy.clone());
         }
         let index = Index(self.log.size());
         let seed = Digest::ZERO;
@@ -172,8 +172,8 @@ impl Base {
         let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
         let answer = String::from_utf8_lossy(&response.body).into_owned();
         let proof = BatchProof { facts, exchange, answer, proof };
-        let kept = Exchange { request: Arc::new(request), response: response.clone() };
-        self.exchanges.insert(index.0, (kept, proof.clone()));
+        let logged = Exchange { request: Arc::new(request), response: response.clone() };
+        self.exchanges.insert(index.0, (logged, proof.clone()));
         (response, proof)
     }
 
@@ -203,10 +203,11 @@ impl Base {
     }
 
     /// Orders a message of layer 2.
-    pub(crate) fn post(&mut self, now: u64, path: &str, body: &[u8]) -> (Answer, BatchProof) {
+    pub(crate) fn post(&mut self, now: u64, path: &str, body: &[u8]) -> (BaseAnswer, BatchProof) {
         assert!(body.len() <= BATCH_BYTES_MAX, "a gateway refuses {} bytes for ever", body.len());
-        let is_upgrade = |it: Signed| matches!(it.step, Step::Upgrade(_));
-        let is_unknown = self.is_old && Signed::from_wire(body, 4096).is_ok_and(is_upgrade);
+        let is_upgrade = |signed: SignedStep| matches!(signed.step, Step::Upgrade(_));
+        let is_unknown =
+            self.is_old_build && SignedStep::from_wire(body, 4096).is_ok_and(is_upgrade);
         let body = if is_unknown { &[] } else { body };
         let mut request = drive::request("POST", &format!("{PREFIX}{path}"), body.to_vec());
         request.salt = Salt(std::array::from_fn(|at| sha256(body).0[at]));
@@ -216,17 +217,17 @@ impl Base {
         }
         assert_eq!(response.status, 200, "every message has an answer");
         let text = std::str::from_utf8(&response.body).unwrap();
-        let answer = Answer::parse(text).expect("an answer has one form");
+        let answer = BaseAnswer::parse(text).expect("an answer has one form");
         self.layer = answer.layer.clone();
         (answer, proof)
     }
 
     /// Orders a step that one sequencer signed in the current term.
-    pub(crate) fn step(&mut self, now: u64, member: u8, step: Step, next: u64) -> Answer {
-        let (epoch, chain) = (self.layer.epoch, self.layer.chain);
-        let mut signed = Signed { step, member, epoch, next, chain, signatures: Vec::new() };
-        let signature = key(Role::Client, member).sign(signed.text(ORIGIN).as_bytes());
-        signed.signatures.push((member, signature));
+    pub(crate) fn step(&mut self, now: u64, sequencer: u8, step: Step, next: u64) -> BaseAnswer {
+        let (term, chain) = (self.layer.term, self.layer.chain);
+        let mut signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
+        let signature = key(Role::Client, sequencer).sign(signed.text(ORIGIN).as_bytes());
+        signed.signatures.push((sequencer, signature));
         self.post(now, "step", &signed.to_wire()).0
     }
 
@@ -247,17 +248,22 @@ impl Base {
     }
 
     /// What was executed from an entry on.
-    pub(crate) fn read(&mut self, from: Index) -> Vec<Derived> {
-        let mut entries: Vec<_> =
-            self.exchanges.range(from.0..).map(|(index, it)| (*index, it.clone())).collect();
-        for (index, (exchange, _)) in entries.iter_mut().filter(|(_, it)| is_disputed(&it.0)) {
-            let (told, _) =
+    pub(crate) fn read(&mut self, from: Index) -> Vec<DerivedRecords> {
+        let mut entries: Vec<_> = self
+            .exchanges
+            .range(from.0..)
+            .map(|(index, logged)| (*index, logged.clone()))
+            .collect();
+        for (index, (exchange, _)) in
+            entries.iter_mut().filter(|(_, logged)| is_disputed(&logged.0))
+        {
+            let (reply, _) =
                 self.order(0, drive::request("GET", &format!("{PREFIX}entry/{index}"), ""));
-            *exchange = resolved(exchange, &String::from_utf8_lossy(&told.body));
+            *exchange = resolve_dispute(exchange, &String::from_utf8_lossy(&reply.body));
         }
         let forced = |entry: Index| {
             let (exchange, _) = self.exchanges.get(&entry.0)?;
-            queued(exchange)
+            queued_request(exchange)
         };
         let derived = entries.iter().flat_map(|(index, (exchange, proof))| {
             derive(Index(*index), exchange, forced, Some(proof.clone()))

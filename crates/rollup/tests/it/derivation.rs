@@ -1,8 +1,8 @@
 //! Rule 7: any bytes on the base layer have a defined meaning.
 
-use crate::base::Base;
+use crate::base::TestBase;
 use proptest::prelude::*;
-use quorate_rollup::{layer::Skip, message::PREFIX};
+use quorate_rollup::{layer::SkipReason, message::PREFIX};
 use quorate_service::drive;
 
 fn posts() -> impl Strategy<Value = Vec<(&'static str, Vec<u8>)>> {
@@ -19,8 +19,8 @@ proptest! {
     #![proptest_config(settings())]
 
     #[test]
-    fn rule_7_any_bytes_on_the_base_layer_are_skipped_with_a_reason(posts in posts()) {
-        let mut base = Base::new(false);
+    fn any_bytes_on_the_base_layer_are_skipped_with_a_reason(posts in posts()) {
+        let mut base = TestBase::new(false);
         for (path, body) in posts {
             let before = base.state.clone();
             let (answer, _) = base.post(0, path, &body);
@@ -32,12 +32,12 @@ proptest! {
 }
 
 #[test]
-fn what_is_no_message_of_layer_2_is_answered_too() {
-    let mut base = Base::new(false);
+fn unknown_routes_and_empty_batches_get_an_answer() {
+    let mut base = TestBase::new(false);
     for (method, path) in [("GET", "batch"), ("POST", "other"), ("PUT", "forced/1"), ("GET", "")] {
         let request = drive::request(method, &format!("{PREFIX}{path}"), "");
         assert_eq!(base.order(0, request).0.status, 404, "{method} {path}");
     }
     let (answer, _) = base.post(0, "batch", b"");
-    assert_eq!(answer.skipped, Some(Skip::Malformed));
+    assert_eq!(answer.skipped, Some(SkipReason::Malformed));
 }

@@ -1,6 +1,6 @@
 //! Replicas order ticks while forced requests wait, and only then.
 
-use crate::base::Base;
+use crate::base::TestBase;
 use quorate_rollup::{
     layer::FORCED_MS,
     ticker::{Ticker, tick},
@@ -10,7 +10,7 @@ use quorate_types::{ReplicaId, Salt};
 use std::ops::Range;
 
 /// Runs the tickers of some replicas, which have just started.
-fn run(base: &mut Base, replicas: Range<u16>, times: Range<u64>) {
+fn run(base: &mut TestBase, replicas: Range<u16>, times: Range<u64>) {
     let mut tickers: Vec<_> = replicas.map(|id| (Ticker::new(ReplicaId(id)), 0)).collect();
     for now in times.step_by(10) {
         for (ticker, at) in tickers.iter_mut().filter(|(_, at)| *at <= now) {
@@ -27,7 +27,7 @@ fn a_forced_request_is_executed_with_no_sequencer_and_no_client_asking() {
     for (replicas, asked_between, within) in
         [(0..4, 0, 1_000), (1..4, 100, 4_000), (2..4, 0, 4_000)]
     {
-        let mut base = Base::new(false);
+        let mut base = TestBase::new(false);
         run(&mut base, replicas.clone(), 0..5_000);
         assert_eq!(base.size(), 1, "an idle chain gets no tick");
         base.order(5_000, drive::request("PUT", "/kv/a", "forced"));

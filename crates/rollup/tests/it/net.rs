@@ -1,8 +1,8 @@
 //! Two members, their disks, their link, and clients, on virtual time that a seed drives.
 
 use crate::{
-    base::{Base, key, members},
-    outside::Program,
+    base::{TestBase, key, sequencers},
+    programs::Program,
 };
 use quorate_crypto::Role;
 use quorate_proof::{Coverage, ReceivedResponse, SentRequest, content_digest};
@@ -13,8 +13,8 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     execute::Executor,
-    member::{Checkpoint, Fate, Kept, Member, Role as Doing, Settings},
-    message::Signed,
+    member::{Checkpoint, Fate, Role as SequencerRole, Sequencer, Settings, WalRecord},
+    message::SignedStep,
     port::{Effect, Input, PeerMessage, SoftAnswer, Ticket},
     thresholds::Thresholds,
 };
@@ -24,13 +24,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A member's machine.
 struct Machine {
-    member: Option<Member>,
+    sequencer: Option<Sequencer>,
     /// What survives, and what a crash may take.
-    kept: Vec<Kept>,
-    unsynced: VecDeque<(u64, Kept)>,
+    wal: Vec<WalRecord>,
+    unsynced: VecDeque<(u64, WalRecord)>,
     checkpoint: Checkpoint,
     /// Grows with every start: what was on its way to the process before does not reach it.
-    start: u64,
+    incarnation: u64,
 }
 
 enum Event {
@@ -42,16 +42,16 @@ enum Event {
 }
 
 /// A request, and what became of it.
-pub(crate) struct Asked {
+pub(crate) struct ClientRequest {
     pub(crate) request: Request,
     pub(crate) answer: Option<Result<Box<SoftAnswer>, Refusal>>,
     pub(crate) at: u64,
-    pub(crate) answered: u64,
+    pub(crate) answered_at: u64,
 }
 
-pub(crate) struct Net {
+pub(crate) struct Network {
     pub(crate) now: u64,
-    pub(crate) base: Base,
+    pub(crate) base: TestBase,
     /// Whether the base layer answers.
     pub(crate) base_up: bool,
     pub(crate) link_up: bool,
@@ -70,38 +70,38 @@ pub(crate) struct Net {
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
     pub(crate) rng: Rng,
-    pub(crate) asked: BTreeMap<Ticket, Asked>,
-    pub(crate) notes: Vec<String>,
+    pub(crate) requests: BTreeMap<Ticket, ClientRequest>,
+    pub(crate) logs: Vec<String>,
     /// The entries in which operators accept a difference.
     pub(crate) accepted: Vec<quorate_types::Index>,
     /// How often evidence held.
     pub(crate) convicted: usize,
     /// Messages between the members that are lost.
-    pub(crate) loses: fn(&PeerMessage) -> bool,
+    pub(crate) drops: fn(&PeerMessage) -> bool,
     /// The order that each member sealed in each epoch: the digest at each place.
     pub(crate) sealed: BTreeMap<(usize, u64, u64), Digest>,
 }
 
-impl Net {
+impl Network {
     pub(crate) fn new(seed: u64) -> Self {
         Self::with(seed, false)
     }
 
     /// The same with a service that runs outside, or not.
-    pub(crate) fn with(seed: u64, is_outside: bool) -> Self {
-        Self::on(seed, Base::new(is_outside), Thresholds::MAX)
+    pub(crate) fn with(seed: u64, is_program: bool) -> Self {
+        Self::on(seed, TestBase::new(is_program), Thresholds::MAX)
     }
 
     /// The same on this base layer, with these thresholds.
-    pub(crate) fn on(seed: u64, base: Base, thresholds: Thresholds) -> Self {
+    pub(crate) fn on(seed: u64, base: TestBase, thresholds: Thresholds) -> Self {
         let mut digest = Digest::ZERO;
         digest.0[..8].copy_from_slice(&seed.to_be_bytes());
         let machine = || Machine {
-            member: None,
-            kept: Vec::new(),
+            sequencer: None,
+            wal: Vec::new(),
             unsynced: VecDeque::new(),
             checkpoint: Checkpoint::start(),
-            start: 0,
+            incarnation: 0,
         };
         let mut net = Self {
             now: 0,
@@ -116,13 +116,13 @@ impl Net {
             events: BTreeMap::new(),
             sequence: 0,
             rng: Rng::new(digest),
-            asked: BTreeMap::new(),
-            notes: Vec::new(),
+            requests: BTreeMap::new(),
+            logs: Vec::new(),
             accepted: Vec::new(),
             convicted: 0,
             post_ms_max: 20,
             answer_ms: 10,
-            loses: |_| false,
+            drops: |_| false,
             sealed: BTreeMap::new(),
         };
         net.boot(0);
@@ -130,29 +130,29 @@ impl Net {
         net
     }
 
-    pub(crate) fn member(&self, number: usize) -> &Member {
-        self.machines[number].member.as_ref().expect("it runs")
+    pub(crate) fn sequencer(&self, number: usize) -> &Sequencer {
+        self.machines[number].sequencer.as_ref().expect("it runs")
     }
 
-    pub(crate) fn runs(&self, number: usize) -> bool {
-        self.machines[number].member.is_some()
+    pub(crate) fn is_running(&self, number: usize) -> bool {
+        self.machines[number].sequencer.is_some()
     }
 
     /// The position of a sequencer's checkpoint.
     pub(crate) fn checkpoint(&self, number: usize) -> u64 {
-        self.machines[number].checkpoint.at.next
+        self.machines[number].checkpoint.point.next
     }
 
     /// What is on a sequencer's disk.
-    pub(crate) fn disk(&mut self, number: usize) -> &mut Vec<Kept> {
-        &mut self.machines[number].kept
+    pub(crate) fn disk(&mut self, number: usize) -> &mut Vec<WalRecord> {
+        &mut self.machines[number].wal
     }
 
     /// Starts a member from its disk.
     pub(crate) fn boot(&mut self, number: usize) {
         let settings = Settings {
             me: u8::try_from(number).unwrap(),
-            members: members(),
+            members: sequencers(),
             policy: self.base.policy.clone(),
             key: key(Role::Client, u8::try_from(number).unwrap()),
             synced: self.synced[number],
@@ -160,17 +160,17 @@ impl Net {
             start_timeout: std::time::Duration::from_secs(8),
         };
         let machine = &mut self.machines[number];
-        machine.start += 1;
-        let (checkpoint, kept) = (machine.checkpoint.clone(), machine.kept.clone());
+        machine.incarnation += 1;
+        let (checkpoint, wal) = (machine.checkpoint.clone(), machine.wal.clone());
         let executor = match self.base.hosted {
             Some(_) => Executor::outside(Coverage::default(), "dev.localhost"),
             None => Executor::new(Box::new(Kv), "dev.localhost"),
         };
-        let mut member = Member::new(settings, executor, checkpoint, kept);
+        let mut sequencer = Sequencer::new(settings, executor, checkpoint, wal);
         let mut out = Vec::new();
-        member.start(self.now, &mut out);
-        machine.member = Some(member);
-        self.carry_out(number, out);
+        sequencer.start(self.now, &mut out);
+        machine.sequencer = Some(sequencer);
+        self.apply(number, out);
         self.connect();
     }
 
@@ -178,17 +178,17 @@ impl Net {
     pub(crate) fn kill(&mut self, number: usize) {
         let survives = self.rng.below(3);
         let machine = &mut self.machines[number];
-        machine.member = None;
-        machine.start += 1;
+        machine.sequencer = None;
+        machine.incarnation += 1;
         let survives = usize::try_from(survives).unwrap().min(machine.unsynced.len());
-        machine.kept.extend(machine.unsynced.drain(..survives).map(|(_, kept)| kept));
+        machine.wal.extend(machine.unsynced.drain(..survives).map(|(_, record)| record));
         machine.unsynced.clear();
         self.connect();
     }
 
     /// Tells both ends of the link whether there is one.
     pub(crate) fn connect(&mut self) {
-        let both = self.machines.iter().all(|machine| machine.member.is_some());
+        let both = self.machines.iter().all(|machine| machine.sequencer.is_some());
         for number in 0..2 {
             self.input(number, 1, Input::Link(both && self.link_up));
         }
@@ -200,13 +200,13 @@ impl Net {
     }
 
     fn input(&mut self, number: usize, after: u64, input: Input) {
-        let start = self.machines[number].start;
+        let start = self.machines[number].incarnation;
         self.schedule(after, Event::Input(number, start, Box::new(input)));
     }
 
     /// Sends a `PUT` of a fresh key to a member; the ticket names it.
     pub(crate) fn put(&mut self, number: usize) -> Ticket {
-        let request = self.request((self.asked.len() + 1).to_string().into());
+        let request = self.request((self.requests.len() + 1).to_string().into());
         self.send(number, request)
     }
 
@@ -234,30 +234,32 @@ impl Net {
 
     /// Lets time pass until something holds, a minute at most.
     #[track_caller]
-    pub(crate) fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
+    pub(crate) fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let began = self.now;
-        while !holds(self) {
-            let statuses = || [0, 1].map(|it| self.runs(it).then(|| self.member(it).status()));
-            assert!(self.now - began < 60_000, "never {what}: {:?} {:#?}", statuses(), self.notes);
+        while !condition(self) {
+            let statuses =
+                || [0, 1].map(|id| self.is_running(id).then(|| self.sequencer(id).status()));
+            assert!(self.now - began < 60_000, "never {what}: {:?} {:#?}", statuses(), self.logs);
             self.run(200);
         }
     }
 
     /// Whether a pair stands, and all that it ordered is final.
-    pub(crate) fn is_calm(&mut self) -> bool {
+    pub(crate) fn is_settled(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let [one, other] = [leader, 1 - leader].map(|it| self.member(it).status());
+        let [one, other] = [leader, 1 - leader].map(|id| self.sequencer(id).status());
         one.paired
-            && other.role == Doing::Following
+            && other.role == SequencerRole::Following
             && one.epoch == other.epoch
             && [one.settled, other.soft, other.settled] == [one.soft; 3]
     }
 
     pub(crate) fn send(&mut self, number: usize, request: Request) -> Ticket {
-        let ticket = self.asked.len() as u64 + 1;
-        let asked = Asked { request: request.clone(), answer: None, at: self.now, answered: 0 };
-        self.asked.insert(ticket, asked);
-        self.input(number, 0, Input::Ask { ticket, request });
+        let ticket = self.requests.len() as u64 + 1;
+        let asked =
+            ClientRequest { request: request.clone(), answer: None, at: self.now, answered_at: 0 };
+        self.requests.insert(ticket, asked);
+        self.input(number, 0, Input::Request { ticket, request });
         ticket
     }
 
@@ -272,46 +274,46 @@ impl Net {
                 }
                 let ((at, _), event) = entry.remove_entry();
                 self.now = self.now.max(at);
-                self.happen(event);
+                self.dispatch(event);
             }
             self.now = next.min(until);
             for number in 0..2 {
-                self.handle(number, Input::Time);
+                self.handle(number, Input::Timer);
             }
         }
     }
 
     /// Lets time pass for one sequencer, while the other one is paused and still seems to lead.
     pub(crate) fn run_only(&mut self, number: usize, for_ms: u64) {
-        let paused = self.machines[1 - number].member.take();
+        let paused = self.machines[1 - number].sequencer.take();
         let status = paused.as_ref().expect("it runs").status();
-        let hello = PeerMessage::Hello { epoch: status.epoch, leading: true, next: status.soft };
-        self.handle(number, Input::Heard(hello));
+        let hello = PeerMessage::Hello { term: status.epoch, leading: true, next: status.soft };
+        self.handle(number, Input::Message(hello));
         self.run(for_ms);
-        self.machines[1 - number].member = paused;
+        self.machines[1 - number].sequencer = paused;
     }
 
     pub(crate) fn handle(&mut self, number: usize, input: Input) {
-        let Some(member) = &mut self.machines[number].member else { return };
+        let Some(sequencer) = &mut self.machines[number].sequencer else { return };
         let mut out = Vec::new();
-        member.handle(self.now, input, &mut out);
-        self.carry_out(number, out);
+        sequencer.handle(self.now, input, &mut out);
+        self.apply(number, out);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Input(number, start, input) => {
-                if self.machines[number].start == start {
+                if self.machines[number].incarnation == start {
                     self.handle(number, *input);
                 }
             }
             Event::Synced(number, start, written) => {
                 let machine = &mut self.machines[number];
-                if machine.start != start {
+                if machine.incarnation != start {
                     return;
                 }
                 while machine.unsynced.front().is_some_and(|(at, _)| *at <= written) {
-                    machine.kept.extend(machine.unsynced.pop_front().map(|(_, kept)| kept));
+                    machine.wal.extend(machine.unsynced.pop_front().map(|(_, record)| record));
                 }
                 self.handle(number, Input::Persisted(written));
             }
@@ -319,55 +321,55 @@ impl Net {
             event if !self.base_up => self.schedule(50, event),
             Event::Post { from, start, post, path, body } => {
                 let (answer, proof) = self.base.post(self.now, path, &body);
-                if self.machines[from].start == start {
+                if self.machines[from].incarnation == start {
                     let (answer, proof) = (Box::new(answer), Box::new(proof));
-                    self.input(from, self.answer_ms, Input::Based { post, answer, proof });
+                    self.input(from, self.answer_ms, Input::PostAnswered { post, answer, proof });
                 }
             }
             Event::Read { from, start, entry } => {
-                let tick = Signed::anonymous_tick();
+                let tick = SignedStep::anonymous_tick();
                 let (answer, _) = self.base.post(self.now, "step", &tick.to_wire());
-                if self.machines[from].start == start {
+                if self.machines[from].incarnation == start {
                     let derived = self.base.read(entry);
                     self.input(from, 10, Input::BaseRead(derived, Box::new(answer)));
                 }
             }
             Event::Fetch { from, start, entry } => {
                 let request = self.base.forced(self.now, entry);
-                if self.machines[from].start == start {
+                if self.machines[from].incarnation == start {
                     self.input(from, 10, Input::Fetched(entry, request));
                 }
             }
         }
     }
 
-    fn carry_out(&mut self, number: usize, effects: Vec<Effect>) {
-        let start = self.machines[number].start;
+    fn apply(&mut self, number: usize, effects: Vec<Effect>) {
+        let start = self.machines[number].incarnation;
         for effect in effects {
             self.check_seal(number, &effect);
             match effect {
                 Effect::Answer(ticket, answer) => {
-                    let asked = self.asked.get_mut(&ticket).expect("it was asked");
+                    let asked = self.requests.get_mut(&ticket).expect("it was asked");
                     assert!(asked.answer.is_none(), "a request is answered once");
-                    (asked.answer, asked.answered) = (Some(answer), self.now);
+                    (asked.answer, asked.answered_at) = (Some(answer), self.now);
                 }
                 Effect::Persist { number: written, bytes, urgent, .. } => {
-                    let kept = Kept::from_wire(&bytes, usize::MAX).unwrap();
-                    self.machines[number].unsynced.push_back((written, kept));
+                    let record = WalRecord::from_wire(&bytes, usize::MAX).unwrap();
+                    self.machines[number].unsynced.push_back((written, record));
                     let after = if urgent { 1 + self.rng.below(4) } else { 200 };
                     self.schedule(after, Event::Synced(number, start, written));
                 }
-                Effect::Tell(message) => self.tell(1 - number, message),
+                Effect::Send(message) => self.deliver(1 - number, message),
                 Effect::Post { post, path, body } => {
                     let after = 5 + self.rng.below(self.post_ms_max);
                     let body = body.to_vec();
                     self.schedule(after, Event::Post { from: number, start, post, path, body });
                 }
-                Effect::Look => {
+                Effect::ReadLogSize => {
                     let size = self.base_up.then(|| self.base.size());
-                    self.input(number, 10, Input::Looked(size));
+                    self.input(number, 10, Input::LogSize(size));
                 }
-                Effect::Fetch(entry) => {
+                Effect::FetchForced(entry) => {
                     self.schedule(10, Event::Fetch { from: number, start, entry });
                 }
                 Effect::ReadBase(entry) => {
@@ -377,10 +379,10 @@ impl Net {
                     let (answer, _) = self.base.post(self.now, "convict", &evidence.to_wire());
                     self.convicted += usize::from(answer.skipped.is_none());
                 }
-                Effect::Note(note) => self.notes.push(format!("{} s{number}: {note}", self.now)),
+                Effect::Log(line) => self.logs.push(format!("{} s{number}: {line}", self.now)),
                 Effect::Checkpoint(checkpoint) => {
                     let machine = &mut self.machines[number];
-                    machine.kept.extend(machine.unsynced.drain(..).map(|(_, kept)| kept));
+                    machine.wal.extend(machine.unsynced.drain(..).map(|(_, record)| record));
                     machine.checkpoint = *checkpoint;
                 }
                 Effect::Restart => {
@@ -392,10 +394,14 @@ impl Net {
                 Effect::Call(call) => {
                     let answer = self.programs[number].call_at(self.now, &call);
                     let after = self.rng.below(5);
-                    self.input(number, after, Input::Called(answer));
+                    self.input(number, after, Input::CallAnswered(answer));
                 }
-                Effect::AskAccepted(entry) => {
-                    self.input(number, 10, Input::Accepted(entry, self.accepted.contains(&entry)));
+                Effect::ReadAcceptance(entry) => {
+                    self.input(
+                        number,
+                        10,
+                        Input::Acceptance(entry, self.accepted.contains(&entry)),
+                    );
                 }
                 Effect::Final(_) => {}
             }
@@ -406,21 +412,21 @@ impl Net {
     fn check_seal(&mut self, number: usize, effect: &Effect) {
         let seal = match effect {
             Effect::Answer(_, Ok(answer)) => answer.receipt.seal,
-            Effect::Tell(PeerMessage::Ack { seal, .. }) => *seal,
-            Effect::Tell(PeerMessage::Copy(copied)) if self.leads(number) => copied.seal,
+            Effect::Send(PeerMessage::Ack { seal, .. }) => *seal,
+            Effect::Send(PeerMessage::Piece(copied)) if self.leads(number) => copied.seal,
             _ => return,
         };
         let first = self.sealed.entry((number, seal.epoch, seal.next)).or_insert(seal.chain);
-        assert_eq!(*first, seal.chain, "s{number} sealed two orders: {:#?}", self.notes);
+        assert_eq!(*first, seal.chain, "s{number} sealed two orders: {:#?}", self.logs);
     }
 
     fn leads(&self, number: usize) -> bool {
-        self.runs(number) && self.member(number).status().role == Doing::Leading
+        self.is_running(number) && self.sequencer(number).status().role == SequencerRole::Leading
     }
 
-    fn tell(&mut self, to: usize, message: PeerMessage) {
-        if self.link_up && self.runs(0) && self.runs(1) && !(self.loses)(&message) {
-            self.input(to, 1, Input::Heard(message));
+    fn deliver(&mut self, to: usize, message: PeerMessage) {
+        if self.link_up && self.is_running(0) && self.is_running(1) && !(self.drops)(&message) {
+            self.input(to, 1, Input::Message(message));
         }
     }
 
@@ -430,8 +436,8 @@ impl Net {
     }
 
     /// The soft answers that were given.
-    pub(crate) fn soft(&self) -> impl Iterator<Item = (&Asked, &SoftAnswer)> {
-        self.asked.values().filter_map(|asked| match &asked.answer {
+    pub(crate) fn soft(&self) -> impl Iterator<Item = (&ClientRequest, &SoftAnswer)> {
+        self.requests.values().filter_map(|asked| match &asked.answer {
             Some(Ok(answer)) => Some((asked, &**answer)),
             _ => None,
         })
@@ -440,16 +446,16 @@ impl Net {
     /// Every soft answer of a pair is final, at its place, and what was promised.
     pub(crate) fn check_promises(&self) -> usize {
         let leader = self.leader().expect("somebody leads");
-        let (mut kept, mut verified) = (0, None);
+        let (mut count, mut verified) = (0, None);
         for (asked, answer) in self.soft() {
             if answer.receipt.second.is_none() {
                 continue;
             }
-            let fate = self.member(leader).fate(&answer.id);
+            let fate = self.sequencer(leader).request_status(&answer.id);
             let Fate::Final(receipt) = fate else {
-                panic!("{} at {} is {fate:?}\n{:#?}", answer.id, asked.answered, self.notes);
+                panic!("{} at {} is {fate:?}\n{:#?}", answer.id, asked.answered_at, self.logs);
             };
-            assert_eq!(receipt.place, answer.receipt.place, "it moved: {:#?}", self.notes);
+            assert_eq!(receipt.place, answer.receipt.place, "it moved: {:#?}", self.logs);
             let exchange = exchange(&asked.request, answer);
             // The signatures of one batch are checked, and the way to the root of each.
             let exchange = (&exchange.0, &exchange.1);
@@ -463,9 +469,9 @@ impl Net {
             let batch = BatchAnswer::parse(&receipt.batch.answer).unwrap();
             let root = root_from_path(&leaf, at.0 - batch.first, batch.count, &receipt.path);
             assert_eq!(root, Some(batch.outcomes));
-            kept += 1;
+            count += 1;
         }
-        kept
+        count
     }
 }
 

@@ -1,30 +1,32 @@
 //! A tail that is sealed again is sealed in pieces, so that every batch fits into a request.
 
 use crate::{
-    base::{Base, ORIGIN, key},
-    net::Net,
+    base::{ORIGIN, TestBase, key},
+    net::Network,
     rules::pair,
 };
 use quorate_crypto::Role;
 use quorate_proof::receipt::{Seal, Word};
 use quorate_rollup::{
-    member::{Fate, Kept},
+    member::{Fate, WalRecord},
     thresholds::{BODY_BYTES_MAX, Thresholds},
 };
 
-fn write(net: &mut Net, sizes: &[usize]) {
+fn write(net: &mut Network, sizes: &[usize]) {
     for size in sizes {
         let request = net.request(vec![7; *size]);
         net.send(0, request);
     }
     net.run(100);
-    assert_eq!(net.soft().count(), sizes.len(), "{:#?}", net.notes);
+    assert_eq!(net.soft().count(), sizes.len(), "{:#?}", net.logs);
 }
 
 /// Every soft answer is final as it was given, also those of a sequencer alone.
-fn check_all(net: &Net) {
+fn check_all(net: &Network) {
     for (_, answer) in net.soft() {
-        let Fate::Final(receipt) = net.member(0).fate(&answer.id) else { panic!("not final") };
+        let Fate::Final(receipt) = net.sequencer(0).request_status(&answer.id) else {
+            panic!("not final")
+        };
         assert_eq!((receipt.place, receipt.time), (answer.receipt.place, answer.receipt.time));
     }
 }
@@ -33,10 +35,10 @@ fn check_all(net: &Net) {
 fn a_large_tail_becomes_final_after_the_standby_returns() {
     let mut net = pair(30);
     net.kill(1);
-    net.until("alone", |net| !net.member(0).status().paired);
+    net.until("alone", |net| !net.sequencer(0).status().paired);
     write(&mut net, &[1_000_000, 1_000_000, BODY_BYTES_MAX, 10, 1_000_000, 1_500_000]);
     net.boot(1);
-    net.until("all final", Net::is_calm);
+    net.until("all final", Network::is_settled);
     check_all(&net);
 }
 
@@ -44,38 +46,41 @@ fn a_large_tail_becomes_final_after_the_standby_returns() {
 fn a_tail_of_more_records_than_a_batch_holds_becomes_final_after_a_change_of_term() {
     let mut net = pair(31);
     net.kill(1);
-    net.until("alone", |net| !net.member(0).status().paired);
+    net.until("alone", |net| !net.sequencer(0).status().paired);
     write(&mut net, &[1; 16_400]);
     net.kill(0);
     net.boot(0);
-    net.until("all final", |net| net.member(0).status().settled == 16_400);
+    net.until("all final", |net| net.sequencer(0).status().settled == 16_400);
 }
 
 /// Older builds wrote no seal at the standby, and one seal for the whole tail at the leader.
 #[test]
 fn disks_with_one_seal_for_a_large_tail_recover_an_hour_later() {
-    let mut base = Base::new(false);
-    base.is_old = true;
-    let mut net = Net::on(32, base, Thresholds::MAX);
-    net.until("a pair", Net::is_calm);
+    let mut base = TestBase::new(false);
+    base.is_old_build = true;
+    let mut net = Network::on(32, base, Thresholds::MAX);
+    net.until("a pair", Network::is_settled);
     net.base_up = false;
     write(&mut net, &[1_000_000; 12]);
     let last = net.soft().last().unwrap().1.receipt.seal;
     let seal = Seal { first: last.next, ..last };
-    let sign = |by| (by, key(Role::Client, by).sign(seal.text(Word::Seal, ORIGIN).as_bytes()));
+    let sign =
+        |signer| (signer, key(Role::Client, signer).sign(seal.text(Word::Seal, ORIGIN).as_bytes()));
     for number in 0..2 {
         net.kill(number);
-        let kept = std::mem::take(net.disk(number)).into_iter();
-        net.disk(number).extend(kept.filter_map(|kept| match kept {
-            Kept::Taken(copied) | Kept::Group(copied) => Some(Kept::Group(copied)),
+        let record = std::mem::take(net.disk(number)).into_iter();
+        net.disk(number).extend(record.filter_map(|record| match record {
+            WalRecord::Received(copied) | WalRecord::Group(copied) => {
+                Some(WalRecord::Group(copied))
+            }
             _ => None,
         }));
     }
-    net.disk(0).push(Kept::Seal(seal, vec![sign(0), sign(1)]));
+    net.disk(0).push(WalRecord::Seal(seal, vec![sign(0), sign(1)]));
     net.now += 3_600_000;
-    (net.base_up, net.base.is_old) = (true, false);
+    (net.base_up, net.base.is_old_build) = (true, false);
     net.boot(0);
     net.boot(1);
-    net.until("the upgrade", |net| net.is_calm() && net.member(1).status().version == 2);
+    net.until("the upgrade", |net| net.is_settled() && net.sequencer(1).status().version == 2);
     check_all(&net);
 }

@@ -2,39 +2,41 @@
 
 use crate::{
     base::key,
-    net::{Net, exchange},
+    net::{Network, exchange},
 };
 use quorate_crypto::Role;
 use quorate_proof::{
     Policy, ReceivedResponse, SentRequest, Strict, parse_request, parse_response,
     receipt::{FinalReceipt, Seal, Word, final_receipt, verify_final, verify_soft},
 };
-use quorate_rollup::{layer::Skip, member::Fate, message::Evidence};
+use quorate_rollup::{layer::SkipReason, member::Fate, message::Evidence};
 use quorate_types::{Digest, Wire as _};
 
 /// An answer of a pair, with both receipts.
-fn answered() -> (Net, SentRequest, ReceivedResponse, FinalReceipt) {
-    let mut net = Net::new(70);
+fn answered() -> (Network, SentRequest, ReceivedResponse, FinalReceipt) {
+    let mut net = Network::new(70);
     net.run(3_000);
     let leader = net.leader().unwrap();
     let tickets: Vec<_> = (0..5).map(|_| net.put(leader)).collect();
     net.run(1_000);
-    let asked = &net.asked[&tickets[2]];
-    let Some(Ok(answer)) = &asked.answer else { panic!("no answer: {:#?}", net.notes) };
+    let asked = &net.requests[&tickets[2]];
+    let Some(Ok(answer)) = &asked.answer else { panic!("no answer: {:#?}", net.logs) };
     let (sent, received) = exchange(&asked.request, answer);
-    let Fate::Final(receipt) = net.member(leader).fate(&answer.id) else { panic!("not final") };
+    let Fate::Final(receipt) = net.sequencer(leader).request_status(&answer.id) else {
+        panic!("not final")
+    };
     (net, sent, received, *receipt)
 }
 
 fn soft(policy: &Policy, sent: &SentRequest, value: &str, received: &ReceivedResponse) -> bool {
     let mut received = received.clone();
-    let field = received.fields.iter_mut().find(|(name, _)| name == "quorate-soft").unwrap();
-    field.1 = value.to_owned();
+    let header = received.fields.iter_mut().find(|(name, _)| name == "quorate-soft").unwrap();
+    header.1 = value.to_owned();
     verify_soft(policy, &Strict, sent, &received).is_ok()
 }
 
 #[test]
-fn a_soft_receipt_of_which_any_byte_was_changed_does_not_hold() {
+fn a_soft_receipt_with_any_changed_byte_is_invalid() {
     let (net, sent, received, _) = answered();
     let value = received.fields.iter().find(|(name, _)| name == "quorate-soft").unwrap().1.clone();
     assert!(soft(&net.base.policy, &sent, &value, &received), "{value}");
@@ -53,26 +55,26 @@ fn a_soft_receipt_of_which_any_byte_was_changed_does_not_hold() {
 }
 
 #[test]
-fn a_final_receipt_of_which_any_byte_was_changed_does_not_hold() {
+fn a_final_receipt_with_any_changed_byte_is_invalid() {
     let (net, sent, received, receipt) = answered();
     let text = receipt.text();
-    let holds = |text: &str| {
+    let is_valid = |text: &str| {
         FinalReceipt::parse(text).is_ok_and(|receipt| {
             verify_final(&net.base.policy, &Strict, (&sent, &received), &receipt).is_ok()
         })
     };
-    assert!(holds(&text), "{text}");
+    assert!(is_valid(&text), "{text}");
     for at in 0..text.len() {
         let mut changed = text.clone().into_bytes();
         changed[at] ^= 1;
         let Ok(changed) = String::from_utf8(changed) else { continue };
-        assert!(!holds(&changed), "byte {at} of\n{text}");
+        assert!(!is_valid(&changed), "byte {at} of\n{text}");
     }
-    assert!(!holds(&format!("{text}\n")) && !holds(&text[1..]));
+    assert!(!is_valid(&format!("{text}\n")) && !is_valid(&text[1..]));
 }
 
 #[test]
-fn receipts_that_were_saved_hold_for_ever() {
+fn saved_receipts_stay_valid() {
     let file = |name: &str| {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../proof/testdata/layer2/");
         std::fs::read(format!("{folder}{name}")).unwrap()
@@ -101,7 +103,7 @@ fn a_receipt_is_about_one_request_and_one_response() {
     let without: String = policy
         .text()
         .lines()
-        .filter(|it| !it.contains("layer2"))
+        .filter(|line| !line.contains("layer2"))
         .fold(String::new(), |text, line| text + line + "\n");
     let plain = Policy::parse(&without).unwrap();
     let error = verify_soft(&plain, &Strict, &sent, &received).unwrap_err();
@@ -111,12 +113,12 @@ fn a_receipt_is_about_one_request_and_one_response() {
 }
 
 #[test]
-fn rule_10_two_signed_orders_for_one_place_convict_their_signer() {
+fn two_signed_orders_for_one_position_convict_their_signer() {
     let (mut net, ..) = answered();
     let leader = net.leader().unwrap();
-    let member = u8::try_from(leader).unwrap();
+    let sequencer = u8::try_from(leader).unwrap();
     let origin = net.base.policy.origin_text().to_owned();
-    let signed = |chain: u8, word| {
+    let signed = |chain: u8, kind| {
         let seal = Seal {
             epoch: 3,
             first: 9,
@@ -128,23 +130,23 @@ fn rule_10_two_signed_orders_for_one_place_convict_their_signer() {
             hold: 2,
             synced: true,
         };
-        let signature = key(Role::Client, member).sign(seal.text(word, &origin).as_bytes());
-        (seal, word, signature)
+        let signature = key(Role::Client, sequencer).sign(seal.text(kind, &origin).as_bytes());
+        (seal, kind, signature)
     };
-    let evidence = |a, b| Evidence { member, seals: [a, b] }.to_wire();
+    let evidence = |a, b| Evidence { member: sequencer, seals: [a, b] }.to_wire();
     let same = evidence(signed(1, Word::Seal), signed(1, Word::Promise));
     let (answer, _) = net.base.post(net.now, "convict", &same);
-    assert_eq!(answer.skipped, Some(Skip::Unsigned), "the same order twice is no lie");
+    assert_eq!(answer.skipped, Some(SkipReason::Unsigned), "the same order twice is no lie");
     let mut forged = signed(2, Word::Seal);
     forged.0.chain = Digest([3; 32]);
     let (answer, _) = net.base.post(net.now, "convict", &evidence(signed(1, Word::Seal), forged));
-    assert_eq!(answer.skipped, Some(Skip::Unsigned));
+    assert_eq!(answer.skipped, Some(SkipReason::Unsigned));
     let both = evidence(signed(1, Word::Seal), signed(2, Word::Promise));
     let (answer, _) = net.base.post(net.now, "convict", &both);
     assert_eq!(answer.skipped, None);
     // Its lease is over: the other one takes over, and what it orders counts.
     net.run(10_000);
-    assert_eq!(net.leader(), Some(1 - leader), "{:#?}", net.notes);
+    assert_eq!(net.leader(), Some(1 - leader), "{:#?}", net.logs);
     let before = net.soft().count();
     net.put(1 - leader);
     net.run(5_000);

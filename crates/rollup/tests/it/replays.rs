@@ -1,13 +1,13 @@
 //! A sequencer's instance that replays the records differently does not serve.
 
 use crate::{
-    net::Net,
-    outside::{ask, pair},
+    net::Network,
+    programs::{ask, pair},
 };
 
 /// Restarts both sequencers, whose instances lose what they get for so long after a start.
-fn restart(net: &mut Net, starting_ms: [u64; 2]) {
-    net.until("all final", Net::is_calm);
+fn restart(net: &mut Network, starting_ms: [u64; 2]) {
+    net.until("all final", Network::is_settled);
     net.starting_ms = starting_ms;
     for number in 0..2 {
         net.kill(number);
@@ -24,17 +24,17 @@ fn an_instance_that_listens_early_gets_more_time_and_loses_no_write() {
 }
 
 #[test]
-fn a_leader_whose_instance_always_differs_gives_way_and_says_why() {
+fn a_leader_whose_instance_always_differs_steps_down_and_reports_why() {
     let mut net = pair(81);
     restart(&mut net, [3_600_000, 0]);
     net.until("the other one leads", |net| net.leader() == Some(1));
-    let difference = net.member(0).status().difference.expect("it names the difference");
+    let difference = net.sequencer(0).status().difference.expect("it names the difference");
     assert_eq!(difference.place, 0);
     assert!(net.base.exchange(difference.entry).unwrap().request.path.ends_with("/batch"));
     assert_eq!(ask(&mut net, "GET", "/kv/a"), Err("replay-differs".into()));
     let ticket = net.put(1);
-    net.until("an answer", |net| net.asked[&ticket].answer.is_some());
-    let answer = net.asked[&ticket].answer.clone().unwrap().unwrap();
+    net.until("an answer", |net| net.requests[&ticket].answer.is_some());
+    let answer = net.requests[&ticket].answer.clone().unwrap().unwrap();
     assert_eq!(answer.receipt.second, None, "its instance confirms nothing");
 }
 
@@ -42,27 +42,27 @@ fn a_leader_whose_instance_always_differs_gives_way_and_says_why() {
 fn sequencers_serve_again_once_operators_accept_the_difference() {
     let mut net = pair(82);
     restart(&mut net, [3_600_000; 2]);
-    net.until("both stop", |net| (0..2).all(|it| net.member(it).status().difference.is_some()));
+    net.until("both stop", |net| (0..2).all(|id| net.sequencer(id).status().difference.is_some()));
     net.run(5_000);
     assert_eq!(net.leader(), None);
-    net.accepted.push(net.member(0).status().difference.unwrap().entry);
+    net.accepted.push(net.sequencer(0).status().difference.unwrap().entry);
     net.programs.iter_mut().for_each(|program| program.ready_at = 0);
     net.run(3_000);
-    net.until("a pair", Net::is_calm);
+    net.until("a pair", Network::is_settled);
     net.put(net.leader().unwrap());
     net.run(1_000);
     assert_eq!(net.check_promises(), 2);
 }
 
 #[test]
-fn several_accepted_differences_cost_one_further_start() {
+fn several_accepted_differences_cost_one_more_restart() {
     let mut net = pair(83);
-    net.until("all final", Net::is_calm);
+    net.until("all final", Network::is_settled);
     assert_eq!(ask(&mut net, "PUT", "/kv/b"), Ok(201));
     net.accepted = (0..1_000).map(quorate_types::Index).collect();
-    net.notes.clear();
+    net.logs.clear();
     restart(&mut net, [3_600_000; 2]);
     net.run(60_000);
-    let count = |words| net.notes.iter().filter(|note| note.contains(words)).count();
-    assert_eq!((count("restarting it"), count("operators accept")), (2, 4), "{:?}", net.notes);
+    let count = |words| net.logs.iter().filter(|note| note.contains(words)).count();
+    assert_eq!((count("restarting it"), count("operators accept")), (2, 4), "{:?}", net.logs);
 }

@@ -1,22 +1,22 @@
 //! The ten rules of layer 2, and what a client may rely on. `tests/it/net.rs` has the network.
 
-use crate::{base::key, net::Net};
+use crate::{base::key, net::Network};
 use quorate_crypto::Role;
 use quorate_proof::receipt::{Seal, Word};
 use quorate_rollup::{
-    member::Role as Doing,
-    port::{Copied, Input, PeerMessage},
-    record::{Asked, Record, chained},
+    member::Role as SequencerRole,
+    port::{Input, PeerMessage, Piece},
+    record::{Asked, Record, chain_digest},
 };
 use quorate_service::drive;
 use quorate_types::Digest;
 
 /// A pair that answers.
-pub(crate) fn pair(seed: u64) -> Net {
-    let mut net = Net::new(seed);
+pub(crate) fn pair(seed: u64) -> Network {
+    let mut net = Network::new(seed);
     net.run(3_000);
-    let leader = net.leader().unwrap_or_else(|| panic!("nobody leads: {:#?}", net.notes));
-    assert!(net.member(leader).status().paired, "{:#?}", net.notes);
+    let leader = net.leader().unwrap_or_else(|| panic!("nobody leads: {:#?}", net.logs));
+    assert!(net.sequencer(leader).status().paired, "{:#?}", net.logs);
     net
 }
 
@@ -30,7 +30,7 @@ fn a_soft_answer_comes_at_once_and_is_final_soon_after() {
     }
     net.run(500);
     assert_eq!(net.check_promises(), 50);
-    let slowest = net.soft().map(|(asked, _)| asked.answered - asked.at).max();
+    let slowest = net.soft().map(|(asked, _)| asked.answered_at - asked.at).max();
     assert!(slowest < Some(30), "{slowest:?} ms");
 }
 
@@ -58,11 +58,11 @@ fn an_idle_sequencer_adds_nothing_to_the_log_and_still_keeps_its_promises() {
     net.run(12_000);
     let late = net.put(leader);
     net.run(100);
-    assert!(matches!(net.asked[&late].answer, Some(Err(_))));
+    assert!(matches!(net.requests[&late].answer, Some(Err(_))));
 }
 
 #[test]
-fn rule_1_only_who_has_the_newest_certified_state_may_lead() {
+fn only_a_sequencer_with_the_newest_certified_state_may_lead() {
     let mut net = pair(2);
     let (old, new) = (net.leader().unwrap(), 1 - net.leader().unwrap());
     net.put(old);
@@ -78,13 +78,13 @@ fn rule_1_only_who_has_the_newest_certified_state_may_lead() {
     net.kill(old);
     net.boot(new);
     net.run(4_000);
-    assert_eq!(net.leader(), Some(new), "{:#?}", net.notes);
-    let status = net.member(new).status();
-    assert_eq!(status.soft, 21, "it leads with all that was certified: {:#?}", net.notes);
+    assert_eq!(net.leader(), Some(new), "{:#?}", net.logs);
+    let status = net.sequencer(new).status();
+    assert_eq!(status.soft, 21, "it leads with all that was certified: {:#?}", net.logs);
 }
 
 #[test]
-fn rule_2_a_record_is_durable_before_it_is_answered() {
+fn a_record_is_durable_before_it_is_answered() {
     for seed in 0..20 {
         let mut net = pair(100 + seed);
         let leader = net.leader().unwrap();
@@ -105,7 +105,7 @@ fn rule_2_a_record_is_durable_before_it_is_answered() {
 }
 
 #[test]
-fn rule_3_health_is_progress_and_not_age() {
+fn a_standby_that_lags_far_behind_catches_up_and_pairs_again() {
     let mut net = pair(3);
     let (leader, standby) = (net.leader().unwrap(), 1 - net.leader().unwrap());
     net.kill(standby);
@@ -117,13 +117,13 @@ fn rule_3_health_is_progress_and_not_age() {
     net.boot(standby);
     net.run(6_000);
     // It lagged far behind, was left alone until it had caught up, and is the standby again.
-    assert_eq!(net.member(standby).status().role, Doing::Following);
-    assert_eq!(net.member(standby).status().soft, 300, "{:#?}", net.notes);
-    assert!(net.member(leader).status().paired);
+    assert_eq!(net.sequencer(standby).status().role, SequencerRole::Following);
+    assert_eq!(net.sequencer(standby).status().soft, 300, "{:#?}", net.logs);
+    assert!(net.sequencer(leader).status().paired);
 }
 
 #[test]
-fn rule_4_errors_of_the_base_layer_delay_posts_and_nothing_else() {
+fn errors_of_the_base_layer_delay_only_posts() {
     let mut net = pair(4);
     let leader = net.leader().unwrap();
     net.base_up = false;
@@ -131,14 +131,14 @@ fn rule_4_errors_of_the_base_layer_delay_posts_and_nothing_else() {
         net.put(leader);
         net.run(20);
     }
-    assert_eq!(net.soft().count(), 100, "{:#?}", net.notes);
+    assert_eq!(net.soft().count(), 100, "{:#?}", net.logs);
     net.base_up = true;
     net.run(1_000);
     assert_eq!(net.check_promises(), 100);
 }
 
 #[test]
-fn rule_5_intake_stops_before_a_promise_is_at_risk() {
+fn intake_stops_before_a_promise_is_at_risk() {
     let mut net = pair(5);
     let leader = net.leader().unwrap();
     net.base_up = false;
@@ -148,10 +148,14 @@ fn rule_5_intake_stops_before_a_promise_is_at_risk() {
     }
     // A minute in all.
     net.run(40_000);
-    let refused = net.asked.values().filter_map(|asked| asked.answer.as_ref()?.as_ref().err());
+    let refused = net.requests.values().filter_map(|asked| asked.answer.as_ref()?.as_ref().err());
     let refused: Vec<_> = refused.collect();
     assert!(!refused.is_empty());
-    assert!(refused.iter().all(|it| it.code == "layer2-behind" && it.retry_after_s.is_some()));
+    assert!(
+        refused
+            .iter()
+            .all(|refusal| refusal.code == "layer2-behind" && refusal.retry_after_s.is_some())
+    );
     net.base_up = true;
     net.run(3_000);
     // The clock of the layer stood while the base layer did, so that no promise is broken.
@@ -159,7 +163,7 @@ fn rule_5_intake_stops_before_a_promise_is_at_risk() {
 }
 
 #[test]
-fn rule_6_after_a_restart_the_base_layer_says_what_is_posted() {
+fn after_a_restart_the_base_layer_determines_what_was_posted() {
     let mut net = pair(6);
     let leader = net.leader().unwrap();
     for _ in 0..50 {
@@ -177,24 +181,24 @@ fn rule_6_after_a_restart_the_base_layer_says_what_is_posted() {
 }
 
 #[test]
-fn rule_8_who_is_ignored_is_served_by_the_base_layer() {
+fn the_base_layer_serves_a_client_that_the_sequencers_ignore() {
     let mut net = pair(8);
     let mut request = drive::request("PUT", "/kv/forced", "now");
     request.fields.push(("idempotency-key".to_owned(), format!("\"{:032}\"", 7)));
-    let (told, _) = net.base.order(net.now, request);
-    assert_eq!(told.status, 202);
-    let path = told.field("location").unwrap().to_owned();
+    let (reply, _) = net.base.order(net.now, request);
+    assert_eq!(reply.status, 202);
+    let path = reply.field("location").unwrap().to_owned();
     // An honest sequencer takes it at the next look.
     net.run(5_000);
     let (answer, _) = net.base.order(net.now, drive::request("GET", &path, ""));
-    assert_eq!(answer.status, 201, "{:?}\n{:#?}", answer, net.notes);
+    assert_eq!(answer.status, 201, "{:?}\n{:#?}", answer, net.logs);
     // Without any sequencer, the replicas execute it themselves.
     net.kill(0);
     net.kill(1);
     let mut request = drive::request("PUT", "/kv/forced", "again");
     request.fields.push(("idempotency-key".to_owned(), format!("\"{:032}\"", 8)));
-    let (told, _) = net.base.order(net.now, request);
-    let path = told.field("location").unwrap().to_owned();
+    let (reply, _) = net.base.order(net.now, request);
+    let path = reply.field("location").unwrap().to_owned();
     let mut answers = (0..100).map(|_| {
         net.run(200);
         net.base.order(net.now, drive::request("GET", &path, "")).0.status
@@ -211,7 +215,7 @@ fn rule_8_who_is_ignored_is_served_by_the_base_layer() {
 }
 
 #[test]
-fn rule_9_requests_that_became_void_are_offered_again() {
+fn requests_that_became_void_are_offered_again() {
     let mut net = pair(9);
     let (old, new) = (net.leader().unwrap(), 1 - net.leader().unwrap());
     net.link_up = false;
@@ -224,44 +228,44 @@ fn rule_9_requests_that_became_void_are_offered_again() {
     net.kill(old);
     net.base_up = true;
     net.run(8_000);
-    assert_eq!(net.leader(), Some(new), "{:#?}", net.notes);
+    assert_eq!(net.leader(), Some(new), "{:#?}", net.logs);
     net.put(new);
     net.run(200);
     net.link_up = true;
     net.boot(old);
     net.run(8_000);
-    let asked = &net.asked[&ticket];
+    let asked = &net.requests[&ticket];
     let id = quorate_rollup::record::RequestId::of(&asked.request);
-    let fate = net.member(net.leader().unwrap()).fate(&id);
+    let fate = net.sequencer(net.leader().unwrap()).request_status(&id);
     assert!(
         matches!(fate, quorate_rollup::member::Fate::Final(_)),
         "{fate:?} of {:?}\n{:#?}",
         asked.answer.is_some(),
-        net.notes
+        net.logs
     );
 }
 
 #[test]
-fn a_standby_convicts_a_sequencer_that_orders_two_things_at_one_place() {
+fn a_standby_convicts_a_leader_that_orders_two_records_at_one_position() {
     let mut net = pair(10);
-    let (liar, standby) = (net.leader().unwrap(), 1 - net.leader().unwrap());
-    net.put(liar);
+    let (byzantine, standby) = (net.leader().unwrap(), 1 - net.leader().unwrap());
+    net.put(byzantine);
     net.run(7);
-    let Some(Ok(answer)) = &net.asked[&1].answer else { panic!("{:#?}", net.notes) };
+    let Some(Ok(answer)) = &net.requests[&1].answer else { panic!("{:#?}", net.logs) };
     // Another record at the same place, sealed as if the first had never been.
     let request = drive::request("PUT", "/kv/other", "");
-    let (time, end) = (answer.receipt.time, answer.receipt.seal.end);
-    let record = Record { asked: Asked::Here(request), time, end }.encoded();
-    let chain = chained(&Digest::ZERO, &record);
+    let (time, deadline) = (answer.receipt.time, answer.receipt.seal.end);
+    let record = Record { asked: Asked::Here(request), time, deadline }.encode();
+    let chain = chain_digest(&Digest::ZERO, &record);
     let seal = Seal { chain, ..answer.receipt.seal };
     let text = seal.text(Word::Seal, net.base.policy.origin_text());
-    let signature = key(Role::Client, u8::try_from(liar).unwrap()).sign(text.as_bytes());
+    let signature = key(Role::Client, u8::try_from(byzantine).unwrap()).sign(text.as_bytes());
     let (before, records, forced) = (Digest::ZERO, vec![record], Vec::new());
-    let copied = Copied { before, first: 0, records, forced, seal, signature };
-    net.handle(standby, Input::Heard(PeerMessage::Copy(copied)));
+    let piece = Piece { before, first: 0, records, forced, seal, signature };
+    net.handle(standby, Input::Message(PeerMessage::Piece(piece)));
     assert_eq!(net.convicted, 1);
     net.run(5_000);
-    assert_eq!(net.leader(), Some(standby), "{:#?}", net.notes);
+    assert_eq!(net.leader(), Some(standby), "{:#?}", net.logs);
 }
 
 #[test]
@@ -276,23 +280,24 @@ fn a_sequencer_that_dies_under_load_breaks_no_promise_and_is_replaced_within_two
         net.kill(old);
         let died = net.now;
         let unanswered: Vec<_> = net
-            .asked
+            .requests
             .values()
-            .filter(|it| it.answer.is_none())
-            .map(|it| it.request.clone())
+            .filter(|sent| sent.answer.is_none())
+            .map(|sent| sent.request.clone())
             .collect();
         while net.leader() != Some(new) {
             net.run(20);
-            assert!(net.now - died < 2_000, "seed {seed}: {:#?}", net.notes);
+            assert!(net.now - died < 2_000, "seed {seed}: {:#?}", net.logs);
         }
         // Clients that got no answer send the same again, and learn it.
-        let retries: Vec<_> = unanswered.into_iter().map(|it| net.send(new, it)).collect();
+        let retries: Vec<_> =
+            unanswered.into_iter().map(|request| net.send(new, request)).collect();
         net.put(new);
         net.run(100);
         assert!(net.now - died < 2_100);
         for ticket in retries {
-            let answer = &net.asked[&ticket].answer;
-            assert!(matches!(answer, Some(Ok(_))), "seed {seed}: {answer:?} {:#?}", net.notes);
+            let answer = &net.requests[&ticket].answer;
+            assert!(matches!(answer, Some(Ok(_))), "seed {seed}: {answer:?} {:#?}", net.logs);
         }
         net.run(6_000);
         net.boot(old);
@@ -305,25 +310,25 @@ fn a_sequencer_that_dies_under_load_breaks_no_promise_and_is_replaced_within_two
 #[test]
 fn a_standby_that_withholds_its_seals_is_dropped() {
     let mut net = pair(11);
-    net.loses = |message| matches!(message, PeerMessage::Ack { .. });
+    net.drops = |message| matches!(message, PeerMessage::Ack { .. });
     net.put(0);
-    net.until("an answer", |net| net.soft().count() == 1 && !net.member(0).status().paired);
-    net.loses = |_| false;
+    net.until("an answer", |net| net.soft().count() == 1 && !net.sequencer(0).status().paired);
+    net.drops = |_| false;
     net.put(0);
-    net.until("a pair again", Net::is_calm);
-    assert_eq!(net.member(0).status().settled, 2);
+    net.until("a pair again", Network::is_settled);
+    assert_eq!(net.sequencer(0).status().settled, 2);
 }
 
 #[test]
 fn a_successor_does_not_take_a_forced_request_a_second_time() {
     let mut net = pair(12);
     let path = net.force("/kv/forced");
-    while net.member(1).status().soft == 0 {
+    while net.sequencer(1).status().soft == 0 {
         net.run(1);
     }
     net.kill(0);
     net.until("its answer", |net| net.base_status(&path) == 201);
     net.boot(0);
-    net.until("a pair again", Net::is_calm);
-    assert_eq!(net.member(1).status().settled, 1);
+    net.until("a pair again", Network::is_settled);
+    assert_eq!(net.sequencer(1).status().settled, 1);
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     base::{ORIGIN, key},
-    net::Net,
+    net::Network,
     rules::pair,
 };
 use quorate_crypto::Role;
@@ -11,12 +11,12 @@ use quorate_proof::{
     receipt::{Seal, Word},
 };
 use quorate_rollup::{
-    chain::{Chain, Point},
+    chain::{Chain, ChainPoint},
     execute::Executor,
-    keys::Keys,
-    layer::{FORCED_MS, Step, WINDOW_MS},
-    message::{Batch, Signed},
-    port::{Copied, Input, PeerMessage},
+    keys::KeyTable,
+    layer::{FINALITY_MS, FORCED_MS, Step},
+    message::{Batch, SignedStep},
+    port::{Input, PeerMessage, Piece},
     record::{Asked, Record},
     thresholds::RECORD_BYTES_MAX,
 };
@@ -24,55 +24,59 @@ use quorate_service::{Kv, State};
 use quorate_types::{Digest, UnixMillis, Wire as _};
 
 /// A pair whose standby gets its records from the test, under the leader's key.
-struct Byzantine {
-    net: Net,
+struct ByzantineLeader {
+    net: Network,
     chain: Chain,
 }
 
-impl Byzantine {
+impl ByzantineLeader {
     fn new() -> Self {
         let executor = Executor::new(Box::new(Kv), "dev.localhost");
         Self {
             net: pair(40),
-            chain: Chain::new(executor, Point::START, State::new(), Keys::default()),
+            chain: Chain::new(executor, ChainPoint::START, State::new(), KeyTable::default()),
         }
     }
 
     /// A record as an honest leader makes it.
     fn record(&mut self, bytes: usize) -> Record {
         let asked = Asked::Here(self.net.request(vec![1; bytes]));
-        Record { asked, time: self.net.base.time, end: self.net.base.layer.clock + WINDOW_MS }
+        Record {
+            asked,
+            time: self.net.base.time,
+            deadline: self.net.base.layer.clock + FINALITY_MS,
+        }
     }
 
-    fn copy(&mut self, records: &[Record], change: fn(&mut Seal)) -> Copied {
+    fn piece(&mut self, records: &[Record], change: fn(&mut Seal)) -> Piece {
         let (before, mut outcomes) = (self.chain.tip(), Frontier::new());
-        let end = records.iter().map(|record| record.end).min().unwrap();
-        let records: Vec<_> = records.iter().map(Record::encoded).collect();
+        let end = records.iter().map(|record| record.deadline).min().unwrap();
+        let records: Vec<_> = records.iter().map(Record::encode).collect();
         for record in &records {
             outcomes.push(self.chain.push(record.clone(), None).outcome.leaf());
         }
         let mut seal = Seal {
-            epoch: self.net.base.layer.epoch,
+            epoch: self.net.base.layer.term,
             first: before.next,
             next: self.chain.tip().next,
             chain: self.chain.tip().chain,
             outcomes: outcomes.root(),
-            clock: end.saturating_sub(WINDOW_MS),
+            clock: end.saturating_sub(FINALITY_MS),
             end,
-            hold: self.chain.link(0).unwrap().end,
+            hold: self.chain.record(0).unwrap().deadline,
             synced: true,
         };
         change(&mut seal);
         let signature = key(Role::Client, 0).sign(seal.text(Word::Seal, ORIGIN).as_bytes());
         let forced = Vec::new();
-        Copied { before: before.chain, first: before.next, records, forced, seal, signature }
+        Piece { before: before.chain, first: before.next, records, forced, seal, signature }
     }
 
     /// Whether the standby seals these records.
     fn gets_sealed(&mut self, records: &[Record], change: fn(&mut Seal)) -> bool {
-        let copied = self.copy(records, change);
-        let seal = copied.seal;
-        self.net.handle(1, Input::Heard(PeerMessage::Copy(copied)));
+        let piece = self.piece(records, change);
+        let seal = piece.seal;
+        self.net.handle(1, Input::Message(PeerMessage::Piece(piece)));
         self.net.run(250);
         self.net.sealed.get(&(1, seal.epoch, seal.next)) == Some(&seal.chain)
     }
@@ -80,7 +84,7 @@ impl Byzantine {
     fn tick(&mut self, count: usize) {
         for _ in 0..count {
             self.net.now += 250;
-            self.net.base.post(self.net.now, "step", &Signed::anonymous_tick().to_wire());
+            self.net.base.post(self.net.now, "step", &SignedStep::anonymous_tick().to_wire());
         }
     }
 }
@@ -98,88 +102,88 @@ fn a_standby_refuses_a_seal_with_any_false_field() {
         |seal| seal.outcomes = Digest::ZERO,
     ];
     for (case, change) in changes.into_iter().enumerate() {
-        let mut leader = Byzantine::new();
+        let mut leader = ByzantineLeader::new();
         let record = leader.record(1);
         assert_eq!(leader.gets_sealed(&[record], change), case == 0, "case {case}");
     }
 }
 
 #[test]
-fn a_standby_refuses_a_record_with_a_false_deadline_or_an_old_time_and_all_behind_it() {
+fn a_standby_refuses_a_record_with_a_false_deadline_or_an_old_time_and_all_later_ones() {
     let changes: [fn(&mut Record); 5] = [
         |_| {},
-        |record| record.end = 0,
-        |record| record.end -= 6_100,
-        |record| record.end += 60_000,
-        |record| record.time = UnixMillis(record.time.0 - WINDOW_MS - 100),
+        |record| record.deadline = 0,
+        |record| record.deadline -= 6_100,
+        |record| record.deadline += 60_000,
+        |record| record.time = UnixMillis(record.time.0 - FINALITY_MS - 100),
     ];
     for (case, change) in changes.into_iter().enumerate() {
-        let mut leader = Byzantine::new();
+        let mut leader = ByzantineLeader::new();
         leader.tick(8);
-        let (mut record, behind) = (leader.record(1), leader.record(1));
+        let (mut record, later) = (leader.record(1), leader.record(1));
         change(&mut record);
         assert_eq!(leader.gets_sealed(&[record], |_| {}), case == 0, "case {case}");
         leader.net.kill(1);
         leader.net.boot(1);
         leader.net.run(600);
-        let sealed = leader.gets_sealed(&[behind], |_| {});
+        let sealed = leader.gets_sealed(&[later], |_| {});
         assert!(case == 0 || !sealed, "behind case {case}");
     }
 }
 
 #[test]
-fn a_standby_refuses_what_fits_in_no_batch() {
+fn a_standby_refuses_records_that_fit_in_no_batch() {
     for (sizes, is_sealed) in [
         (vec![1 << 21], true),
         (vec![600_000; 2], false),
         (vec![1; 4_097], false),
         (vec![RECORD_BYTES_MAX], false),
     ] {
-        let mut leader = Byzantine::new();
+        let mut leader = ByzantineLeader::new();
         let records: Vec<_> = sizes.iter().map(|size| leader.record(*size)).collect();
         assert_eq!(leader.gets_sealed(&records, |_| {}), is_sealed, "{} records", sizes.len());
     }
     // A small piece is far from the last seal when the one before it was refused.
-    let mut leader = Byzantine::new();
+    let mut leader = ByzantineLeader::new();
     let (large, small) = (leader.record(1 << 21), leader.record(1));
     assert!(!leader.gets_sealed(&[large], |seal| seal.hold = 0));
     assert!(!leader.gets_sealed(&[small], |_| {}));
 }
 
 #[test]
-fn a_standby_refuses_a_deadline_behind_a_forced_request() {
-    for (behind, is_sealed) in [(0, true), (1, false)] {
-        let mut leader = Byzantine::new();
+fn a_standby_refuses_a_deadline_after_a_forced_request_is_due() {
+    for (excess, is_sealed) in [(0, true), (1, false)] {
+        let mut leader = ByzantineLeader::new();
         leader.net.force("/kv/forced");
         leader.tick(9);
         // Only the standby gets the time to learn of it.
         leader.net.run_only(1, 200);
         let due = leader.net.base.layer.waiting[0].due;
-        let record = Record { end: due + behind, ..leader.record(1) };
-        let copied = leader.copy(&[record], |_| {});
-        leader.net.handle(1, Input::Heard(PeerMessage::Copy(copied.clone())));
+        let record = Record { deadline: due + excess, ..leader.record(1) };
+        let piece = leader.piece(&[record], |_| {});
+        leader.net.handle(1, Input::Message(PeerMessage::Piece(piece.clone())));
         leader.net.run_only(1, 200);
         assert!(due <= leader.net.base.layer.clock + FORCED_MS - 2_000);
-        assert_eq!(leader.net.sealed.contains_key(&(1, copied.seal.epoch, 1)), is_sealed);
+        assert_eq!(leader.net.sealed.contains_key(&(1, piece.seal.epoch, 1)), is_sealed);
     }
 }
 
 #[test]
 fn a_standby_refuses_records_that_do_not_continue_the_base_layer() {
-    let mut leader = Byzantine::new();
+    let mut leader = ByzantineLeader::new();
     leader.net.kill(1);
     leader.net.run(200);
     leader.tick(17);
     // The leader posts one record alone, and shows its next standby another one.
-    let (mut other, record) = (Byzantine::new(), leader.record(1));
+    let (mut other, record) = (ByzantineLeader::new(), leader.record(1));
     other.net.base.layer = leader.net.base.layer.clone();
-    let Copied { before, records, seal, signature, .. } = other.copy(&[record], |_| {});
+    let Piece { before, records, seal, signature, .. } = other.piece(&[record], |_| {});
     let batch = Batch { first: 0, before, seal, signatures: vec![(0, signature)], records };
     leader.net.boot(1);
-    leader.net.loses = |message| matches!(message, PeerMessage::Agree { .. });
+    leader.net.drops = |message| matches!(message, PeerMessage::Consent { .. });
     leader.net.run(300);
     assert_eq!(leader.net.base.post(leader.net.now, "batch", &batch.to_wire()).0.count, 1);
-    leader.net.loses = |_| false;
+    leader.net.drops = |_| false;
     while leader.net.base.layer.pair.is_none() {
         leader.net.run(1);
     }
@@ -189,30 +193,30 @@ fn a_standby_refuses_records_that_do_not_continue_the_base_layer() {
 
 #[test]
 fn a_receipt_says_synced_only_if_both_disks_are() {
-    let mut leader = Byzantine::new();
+    let mut leader = ByzantineLeader::new();
     leader.net.synced[1] = false;
     leader.net.kill(1);
     leader.net.boot(1);
     leader.net.run(1_000);
-    leader.net.until("a pair", Net::is_calm);
+    leader.net.until("a pair", Network::is_settled);
     let ticket = leader.net.put(0);
-    leader.net.until("all final", |net| net.member(1).status().settled == 1);
-    let receipt = &leader.net.asked[&ticket].answer.as_ref().unwrap().as_ref().unwrap().receipt;
+    leader.net.until("all final", |net| net.sequencer(1).status().settled == 1);
+    let receipt = &leader.net.requests[&ticket].answer.as_ref().unwrap().as_ref().unwrap().receipt;
     assert!(receipt.second.is_some() && !receipt.seal.synced);
-    let link = leader.net.disk(0).iter().find_map(|kept| match kept {
-        quorate_rollup::member::Kept::Group(copied) => copied.records.first().cloned(),
+    let first = leader.net.disk(0).iter().find_map(|record| match record {
+        quorate_rollup::member::WalRecord::Group(piece) => piece.records.first().cloned(),
         _ => None,
     });
-    leader.chain.push(link.unwrap(), None);
+    leader.chain.push(first.unwrap(), None);
     let record = leader.record(1);
     assert!(!leader.gets_sealed(&[record], |seal| seal.hold = seal.end));
-    assert!(leader.net.notes.last().unwrap().contains("`synced`"), "{:#?}", leader.net.notes);
+    assert!(leader.net.logs.last().unwrap().contains("`synced`"), "{:#?}", leader.net.logs);
 }
 
 #[test]
 fn a_standby_that_restarts_posts_what_it_sealed_within_the_notice_period() {
     for restarts in [false, true] {
-        let mut leader = Byzantine::new();
+        let mut leader = ByzantineLeader::new();
         let record = leader.record(1);
         assert!(leader.gets_sealed(&[record], |_| {}));
         // The leader ends the pair, says nothing more to the standby, and keeps its lease.
@@ -221,12 +225,12 @@ fn a_standby_that_restarts_posts_what_it_sealed_within_the_notice_period() {
         if restarts {
             net.kill(1);
         }
-        let notice = net.base.step(net.now, 0, Step::Drop, 0).layer.notice;
+        let notice = net.base.step(net.now, 0, Step::Drop, 0).layer.notice_end;
         if restarts {
             net.boot(1);
         }
         while net.base.layer.next == 0 {
-            assert!(net.base.layer.clock < notice - 3_000, "{:#?}", net.notes);
+            assert!(net.base.layer.clock < notice - 3_000, "{:#?}", net.logs);
             net.run(100);
             net.base.step(net.now, 0, Step::Tick, net.base.size() - 1);
         }
@@ -236,20 +240,21 @@ fn a_standby_that_restarts_posts_what_it_sealed_within_the_notice_period() {
 
 #[test]
 fn a_leader_that_posts_one_record_at_a_time_does_not_make_the_standbys_batch_stale() {
-    let mut leader = Byzantine::new();
+    let mut leader = ByzantineLeader::new();
     for _ in 0..4 {
         let record = leader.record(1);
         assert!(leader.gets_sealed(&[record], |_| {}));
     }
     let net = &mut leader.net;
     net.kill(0);
-    let seals = net.disk(1).clone().into_iter().filter_map(|kept| match kept {
-        quorate_rollup::member::Kept::Seal(seal, by) => Some((seal, by)),
+    let seals = net.disk(1).clone().into_iter().filter_map(|record| match record {
+        quorate_rollup::member::WalRecord::Seal(seal, signatures) => Some((seal, signatures)),
         _ => None,
     });
     let batches: Vec<_> = seals
         .map(|(seal, signatures)| {
-            let records = leader.chain.links_between(0, seal.next).map(|it| it.bytes.clone());
+            let records =
+                leader.chain.records_between(0, seal.next).map(|record| record.bytes.clone());
             Batch { first: 0, before: Digest::ZERO, seal, signatures, records: records.collect() }
         })
         .collect();
@@ -257,6 +262,6 @@ fn a_leader_that_posts_one_record_at_a_time_does_not_make_the_standbys_batch_sta
         let answer = net.base.post(net.now, "batch", &batches[at].to_wire()).0;
         assert_eq!((answer.first, answer.count), executed);
     }
-    net.until("it has read them", |net| net.member(1).status().settled == 4);
-    assert!(net.member(1).computed(3).is_some());
+    net.until("it has read them", |net| net.sequencer(1).status().settled == 4);
+    assert!(net.sequencer(1).quorum_outcome(3).is_some());
 }

@@ -3,8 +3,8 @@
 
 use crate::{
     accusations::accuse,
-    base::{Base, SMALL_WINDOW},
-    net::Net,
+    base::{SMALL_WINDOW, TestBase},
+    net::Network,
 };
 use quorate_rollup::{
     member::Fate,
@@ -16,7 +16,7 @@ use quorate_service::Rng;
 use std::panic::catch_unwind;
 
 #[test]
-fn a_thousand_plans_of_faults_break_no_promise_and_convict_nobody() {
+fn a_thousand_fault_plans_break_no_promise_and_convict_nobody() {
     let seeds = std::env::var("QUORATE_LAYER2_SEEDS").unwrap_or_else(|_| "0..1000".to_owned());
     let (first, end) = seeds.split_once("..").expect("FIRST..END");
     let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
@@ -27,20 +27,20 @@ fn a_thousand_plans_of_faults_break_no_promise_and_convict_nobody() {
 
 /// The leader dies before its disk has a record that the standby sealed.
 #[test]
-fn a_standby_that_held_on_to_a_record_pairs_again() {
+fn a_standby_that_kept_a_record_which_the_leader_lost_pairs_again() {
     let mut net = crate::rules::pair(90);
-    net.loses = |message| matches!(message, PeerMessage::Ack { .. });
+    net.drops = |message| matches!(message, PeerMessage::Ack { .. });
     let (before, ticket) = (net.disk(0).len(), net.put(0));
     net.run(20);
     net.kill(0);
     net.disk(0).truncate(before);
-    net.loses = |message| matches!(message, PeerMessage::Copy(_));
+    net.drops = |message| matches!(message, PeerMessage::Piece(_));
     net.boot(0);
     net.run(1_000);
-    net.loses = |_| false;
-    net.until("a pair again", Net::is_calm);
-    let id = RequestId::of(&net.asked[&ticket].request);
-    assert!(matches!(net.member(0).fate(&id), Fate::Final(_)));
+    net.drops = |_| false;
+    net.until("a pair again", Network::is_settled);
+    let id = RequestId::of(&net.requests[&ticket].request);
+    assert!(matches!(net.sequencer(0).request_status(&id), Fate::Final(_)));
 }
 
 /// Half of the seeds draw thresholds that a few requests cross.
@@ -65,19 +65,20 @@ fn draw_thresholds(seed: u64) -> Thresholds {
 }
 
 /// A pair. For some seeds its table of keys is small, and about to forget the oldest ones.
-fn start(seed: u64) -> Net {
-    let (is_outside, is_small) = (seed.is_multiple_of(3), seed.is_multiple_of(10));
-    let base = if is_small { Base::with_small_window(is_outside) } else { Base::new(is_outside) };
-    let mut net = Net::on(seed, base, draw_thresholds(seed));
+fn start(seed: u64) -> Network {
+    let (is_program, is_small) = (seed.is_multiple_of(3), seed.is_multiple_of(10));
+    let base =
+        if is_small { TestBase::with_small_window(is_program) } else { TestBase::new(is_program) };
+    let mut net = Network::on(seed, base, draw_thresholds(seed));
     net.post_ms_max = 250;
-    net.until("a pair", Net::is_calm);
-    while is_small && net.member(0).status().soft < SMALL_WINDOW + 4 {
+    net.until("a pair", Network::is_settled);
+    while is_small && net.sequencer(0).status().soft < SMALL_WINDOW + 4 {
         for _ in 0..4 {
             net.put(net.leader().unwrap());
         }
-        net.until("answers", |net| net.asked.values().all(|it| it.answer.is_some()));
-        net.until("a pair", Net::is_calm);
-        net.asked.clear();
+        net.until("answers", |net| net.requests.values().all(|sent| sent.answer.is_some()));
+        net.until("a pair", Network::is_settled);
+        net.requests.clear();
     }
     net
 }
@@ -86,19 +87,19 @@ fn run(seed: u64) {
     let mut net = start(seed);
     let mut forced = Vec::new();
     for _ in 0..5 {
-        let anybody = usize::from(net.rng.below(2) == 1);
+        let victim = usize::from(net.rng.below(2) == 1);
         for _ in 0..net.rng.below(3) {
-            net.put(net.leader().unwrap_or(anybody));
+            net.put(net.leader().unwrap_or(victim));
         }
         let pause = net.rng.below(10);
         net.run(pause);
-        fault(&mut net, anybody, &mut forced);
+        inject_fault(&mut net, victim, &mut forced);
         let longest = if net.rng.below(2) == 0 { 300 } else { 2_500 };
         let pause = net.rng.below(longest);
         net.run(pause);
     }
     heal(&mut net);
-    net.until("a pair again", Net::is_calm);
+    net.until("a pair again", Network::is_settled);
     for path in forced {
         net.until("a forced answer", |net| matches!(net.base_status(&path), 201 | 204));
     }
@@ -106,63 +107,71 @@ fn run(seed: u64) {
     // Behind a full tail a void request waits in memory, and is lost if its holder dies.
     let Thresholds { tail_bytes, tail_records, .. } = draw_thresholds(seed);
     let may_wait = tail_bytes <= 1_000 || tail_records <= 6;
-    let is_safe = |it: &SoftAnswer| !may_wait || it.receipt.second.is_some();
-    let unanswered =
-        net.asked.values().filter(|it| !matches!(&it.answer, Some(Ok(it)) if is_safe(it)));
-    let mut again: Vec<_> = unanswered.map(|it| it.request.clone()).collect();
+    let is_safe = |answer: &SoftAnswer| !may_wait || answer.receipt.second.is_some();
+    let unanswered = net
+        .requests
+        .values()
+        .filter(|sent| !matches!(&sent.answer, Some(Ok(answer)) if is_safe(answer)));
+    let mut retries: Vec<_> = unanswered.map(|sent| sent.request.clone()).collect();
     net.until("an answer for all", |net| {
         let leader = net.leader().unwrap_or(0);
-        let tickets: Vec<_> = again.drain(..).map(|it| net.send(leader, it)).collect();
-        net.until("a word", |net| tickets.iter().all(|it| net.asked[it].answer.is_some()));
-        let asked = tickets.iter().map(|it| &net.asked[it]);
-        let refused = asked.filter(|it| matches!(&it.answer, Some(Err(no)) if no.status == 503));
-        again.extend(refused.map(|it| it.request.clone()));
-        again.is_empty()
+        let tickets: Vec<_> = retries.drain(..).map(|request| net.send(leader, request)).collect();
+        net.until("a word", |net| {
+            tickets.iter().all(|ticket| net.requests[ticket].answer.is_some())
+        });
+        let asked = tickets.iter().map(|ticket| &net.requests[ticket]);
+        let refused = asked
+            .filter(|sent| matches!(&sent.answer, Some(Err(refusal)) if refusal.status == 503));
+        retries.extend(refused.map(|sent| sent.request.clone()));
+        retries.is_empty()
     });
     net.until("all final", |net| {
-        let mut ids = net.asked.values().map(|it| RequestId::of(&it.request));
-        ids.all(|id| matches!(net.member(0).fate(&id), Fate::Final(_))) && net.is_calm()
+        let mut ids = net.requests.values().map(|sent| RequestId::of(&sent.request));
+        ids.all(|id| matches!(net.sequencer(0).request_status(&id), Fate::Final(_)))
+            && net.is_settled()
     });
     net.check_promises();
-    for (asked, answer) in net.soft().filter(|(_, it)| it.receipt.second.is_none()) {
-        let fate = net.member(0).fate(&answer.id);
-        if !matches!(fate, Fate::Final(it) if it.time == answer.receipt.time) {
+    for (asked, answer) in net.soft().filter(|(_, answer)| answer.receipt.second.is_none()) {
+        let fate = net.sequencer(0).request_status(&answer.id);
+        if !matches!(fate, Fate::Final(receipt) if receipt.time == answer.receipt.time) {
             let accusations = accuse(&net, &asked.request, answer);
-            assert!(accusations.iter().all(|it| it.check(&net.base.policy).is_err()));
+            assert!(
+                accusations.iter().all(|accusation| accusation.check(&net.base.policy).is_err())
+            );
         }
     }
-    assert_eq!(net.convicted, 0, "{:#?}", net.notes);
+    assert_eq!(net.convicted, 0, "{:#?}", net.logs);
 }
 
-fn fault(net: &mut Net, member: usize, forced: &mut Vec<String>) {
+fn inject_fault(net: &mut Network, sequencer: usize, forced: &mut Vec<String>) {
     let drawn = net.rng.below(8);
-    net.notes.push(format!("{} fault {drawn} at s{member}", net.now));
+    net.logs.push(format!("{} fault {drawn} at s{sequencer}", net.now));
     match drawn {
-        0 | 1 if net.runs(member) => net.kill(member),
+        0 | 1 if net.is_running(sequencer) => net.kill(sequencer),
         0..=2 => {
-            net.kill(member);
-            net.boot(member);
+            net.kill(sequencer);
+            net.boot(sequencer);
         }
         3 => {
             net.link_up = !net.link_up;
             net.connect();
         }
         4 => net.base_up = !net.base_up,
-        5 => net.loses = |message| matches!(message, PeerMessage::Ack { .. }),
+        5 => net.drops = |message| matches!(message, PeerMessage::Ack { .. }),
         6 if net.base_up => forced.push(net.force("/kv/forced")),
         _ => heal(net),
     }
 }
 
-fn heal(net: &mut Net) {
+fn heal(net: &mut Network) {
     net.base_up = true;
-    net.loses = |_| false;
+    net.drops = |_| false;
     if !std::mem::replace(&mut net.link_up, true) {
         net.connect();
     }
-    for member in 0..2 {
-        if !net.runs(member) {
-            net.boot(member);
+    for sequencer in 0..2 {
+        if !net.is_running(sequencer) {
+            net.boot(sequencer);
         }
     }
 }

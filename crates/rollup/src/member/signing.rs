@@ -7,11 +7,11 @@
 //!    forced request waits, and whether a record's time is too far ahead. It has both from the base
 //!    layer, and never from the other member.
 
-use super::{Member, Role};
+use super::{Role, Sequencer};
 use crate::{
     layer::AHEAD_MS_MAX,
     message::signers,
-    port::{Copied, Effect},
+    port::{Effect, Piece},
     record::Asked,
 };
 use quorate_proof::receipt::{Seal, Word};
@@ -21,10 +21,10 @@ use std::collections::BTreeSet;
 /// How many forced requests are asked for, or kept, for records that the other member sent.
 const VOUCHED_MAX: usize = 256;
 
-impl Member {
+impl Sequencer {
     /// Whether it may seal in the newest epoch that it knows.
     pub(super) fn may_seal(&self) -> bool {
-        self.spent.is_some_and(|spent| spent < self.layer.epoch)
+        self.closed_term.is_some_and(|spent| spent < self.layer.term)
     }
 
     /// What a member that does not lead signs for the records that it hands over. It is no seal,
@@ -34,19 +34,25 @@ impl Member {
     }
 
     /// Whether the other member signed a copy in the way that this member's role needs.
-    pub(super) fn is_signed(&self, copied: &Copied) -> bool {
-        let by = [(self.other(), copied.signature)];
-        let holds = |text: String| !signers(&self.settings.members, &text, &by).is_empty();
-        holds(copied.seal.text(Word::Seal, self.origin()))
-            || self.role != Role::Following && holds(self.tail_text(&copied.seal))
+    pub(super) fn is_signed(&self, piece: &Piece) -> bool {
+        let signatures = [(self.other(), piece.signature)];
+        let is_valid =
+            |text: String| !signers(&self.settings.members, &text, &signatures).is_empty();
+        is_valid(piece.seal.text(Word::Seal, self.origin()))
+            || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
 
     /// Whether the replicas will execute the new records of a copy as this member would. Where that
     /// is not known, it asks the base layer, and then for the records again.
-    pub(super) fn vouches(&mut self, copied: &Copied, known: usize, out: &mut Vec<Effect>) -> bool {
+    pub(super) fn can_verify(
+        &mut self,
+        piece: &Piece,
+        known: usize,
+        out: &mut Vec<Effect>,
+    ) -> bool {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
         let (mut named, mut is_known) = (BTreeSet::new(), true);
-        for bytes in copied.records.iter().skip(known) {
+        for bytes in piece.records.iter().skip(known) {
             let Some((record, _)) = self.chain.executor().decode(bytes) else { continue };
             if record.time.0 > latest {
                 self.read_base(out);
@@ -56,33 +62,42 @@ impl Member {
             if !named.insert(entry) || self.chain.has_forced(entry) {
                 return false;
             }
-            let sent = copied.forced.iter().find(|(of, _)| *of == entry).map(|(_, it)| it);
-            match self.vouched.get(&entry) {
+            let sent = piece
+                .forced
+                .iter()
+                .find(|(source, _)| *source == entry)
+                .map(|(_, request)| request);
+            match self.fetched.get(&entry) {
                 Some(request) if sent == Some(request) => {}
                 Some(_) => return false,
                 None => {
                     is_known = false;
-                    if self.vouching.len() < VOUCHED_MAX && self.vouching.insert(entry) {
-                        out.push(Effect::Fetch(entry));
+                    if self.fetching.len() < VOUCHED_MAX && self.fetching.insert(entry) {
+                        out.push(Effect::FetchForced(entry));
                     }
                 }
             }
         }
         if is_known {
-            self.vouched.retain(|entry, _| !named.contains(entry));
+            self.fetched.retain(|entry, _| !named.contains(entry));
         }
         is_known
     }
 
     /// The base layer told a forced request that the other member named, or that it does not wait.
-    pub(super) fn vouch(&mut self, entry: Index, request: Option<Request>, out: &mut Vec<Effect>) {
+    pub(super) fn store_fetched(
+        &mut self,
+        entry: Index,
+        request: Option<Request>,
+        out: &mut Vec<Effect>,
+    ) {
         let Some(request) = request else { return self.read_base(out) };
-        self.vouched.insert(entry, request);
-        if self.vouched.len() > VOUCHED_MAX {
-            self.vouched.pop_first();
+        self.fetched.insert(entry, request);
+        if self.fetched.len() > VOUCHED_MAX {
+            self.fetched.pop_first();
         }
         if matches!(self.role, Role::Following | Role::Looking(_)) {
-            self.want(out);
+            self.request_records(out);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A service that runs outside: its instances take their time, crash, and differ.
 
-use crate::{accusations::accuse, net::Net};
-use quorate_rollup::{accusation::Unfounded, layered::Begun, member::Fate};
+use crate::{accusations::accuse, net::Network};
+use quorate_rollup::{accusation::Unfounded, layered::PendingEntry, member::Fate};
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{Call, Digest, Index, Response, Salt, UnixMillis};
 
@@ -33,30 +33,30 @@ impl Program {
         }
     }
 
-    pub(crate) fn execute(&mut self, mut begun: Begun<'_>) -> Response {
-        while let Some(call) = begun.next_call() {
+    pub(crate) fn execute(&mut self, mut entry: PendingEntry<'_>) -> Response {
+        while let Some(call) = entry.next_call() {
             let answer = self.call(call).expect("no such request is ordered");
-            begun.take(answer);
+            entry.take(answer);
         }
-        begun.finish()
+        entry.finish()
     }
 }
 
-pub(crate) fn pair(seed: u64) -> Net {
-    let mut net = Net::with(seed, true);
-    net.until("a pair", Net::is_calm);
+pub(crate) fn pair(seed: u64) -> Network {
+    let mut net = Network::with(seed, true);
+    net.until("a pair", Network::is_settled);
     assert_eq!(ask(&mut net, "PUT", "/kv/a"), Ok(201));
     net
 }
 
 /// The status of s0's answer, or the code of its refusal.
-pub(crate) fn ask(net: &mut Net, method: &str, path: &str) -> Result<u16, String> {
+pub(crate) fn ask(net: &mut Network, method: &str, path: &str) -> Result<u16, String> {
     let mut request = drive::request(method, path, "");
     request.salt = Salt(net.rng.bytes());
     let ticket = net.send(0, request);
-    net.until("an answer", |net| net.asked[&ticket].answer.is_some());
-    let answer = net.asked[&ticket].answer.clone().unwrap();
-    answer.map(|it| it.response.status).map_err(|it| it.code.to_string())
+    net.until("an answer", |net| net.requests[&ticket].answer.is_some());
+    let answer = net.requests[&ticket].answer.clone().unwrap();
+    answer.map(|answer| answer.response.status).map_err(|refusal| refusal.code.to_string())
 }
 
 #[test]
@@ -64,17 +64,17 @@ fn a_request_that_kills_the_instance_is_never_ordered() {
     let mut net = pair(1);
     assert_eq!(ask(&mut net, "POST", "/crash"), Err("copies-silent".into()));
     assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
-    assert_eq!((net.check_promises(), net.member(0).status().soft), (2, 2));
+    assert_eq!((net.check_promises(), net.sequencer(0).status().soft), (2, 2));
 }
 
 #[test]
 fn an_answer_that_differs_between_instances_is_not_promised_and_spoils_no_other() {
     let mut net = pair(2);
-    let beside = net.put(0);
+    let other = net.put(0);
     assert_eq!(ask(&mut net, "GET", "/who"), Err("copies-disagree".into()));
-    assert!(matches!(net.asked[&beside].answer, Some(Ok(_))));
+    assert!(matches!(net.requests[&other].answer, Some(Ok(_))));
     assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
-    net.until("all final", Net::is_calm);
+    net.until("all final", Network::is_settled);
     net.check_promises();
 }
 
@@ -84,18 +84,18 @@ fn a_sequencer_is_not_convicted_for_what_its_program_answers() {
     net.kill(1);
     assert_eq!(ask(&mut net, "GET", "/who"), Ok(200));
     net.boot(1);
-    net.until("all final", Net::is_calm);
+    net.until("all final", Network::is_settled);
     let (asked, answer) = net.soft().last().unwrap();
-    assert!(matches!(net.member(0).fate(&answer.id), Fate::Unconfirmed));
+    assert!(matches!(net.sequencer(0).request_status(&answer.id), Fate::Unconfirmed));
     let verdict = accuse(&net, &asked.request, answer)[0].check(&net.base.policy);
-    assert_eq!(verdict, Err(Unfounded::Outside));
+    assert_eq!(verdict, Err(Unfounded::Nondeterministic));
 }
 
 #[test]
 fn an_instance_that_lost_its_state_is_restored() {
-    for (member, first) in [(0, Err("copies-disagree".to_owned())), (1, Ok(200))] {
+    for (sequencer, first) in [(0, Err("copies-disagree".to_owned())), (1, Ok(200))] {
         let mut net = pair(4);
-        net.programs[member].state = State::new();
+        net.programs[sequencer].state = State::new();
         assert_eq!(ask(&mut net, "GET", "/kv/a"), first);
         net.run(2_000);
         assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
@@ -104,24 +104,24 @@ fn an_instance_that_lost_its_state_is_restored() {
 }
 
 #[test]
-fn members_go_on_behind_a_batch_on_which_the_instances_disagreed() {
+fn sequencers_continue_after_a_batch_on_which_the_instances_disagreed() {
     let mut net = pair(5);
     net.kill(1);
     net.base.disputes = true;
     assert_eq!(ask(&mut net, "PUT", "/kv/b"), Ok(201));
     let id = net.soft().last().unwrap().1.id;
-    net.until("its fate", |net| matches!(net.member(0).fate(&id), Fate::Unconfirmed));
+    net.until("its fate", |net| matches!(net.sequencer(0).request_status(&id), Fate::Unconfirmed));
     net.boot(1);
-    net.until("a pair", Net::is_calm);
+    net.until("a pair", Network::is_settled);
     net.run(1_000);
     assert_eq!(ask(&mut net, "GET", "/kv/b"), Ok(200));
     assert_eq!(net.check_promises(), 2);
 }
 
 #[test]
-fn an_overdue_request_is_given_up_when_the_instances_fall_silent() {
+fn an_overdue_request_is_abandoned_when_the_instances_stop_answering() {
     for (path, follows_silence, status) in [("/kv/a", false, 201), ("/crash", true, 502)] {
-        let mut net = Net::with(6, true);
+        let mut net = Network::with(6, true);
         let request = drive::request("GET", &net.force(path), "");
         let (hosted, program) = net.base.hosted.as_mut().unwrap();
         let mut statuses = (2..60).map(|entry| {
@@ -130,6 +130,6 @@ fn an_overdue_request_is_given_up_when_the_instances_fall_silent() {
             let call = Call { index: Index(entry), time, seed: Digest::ZERO, request };
             program.execute(hosted.begin(&call, follows_silence)).status
         });
-        assert_eq!(statuses.find(|it| *it != 202), Some(status));
+        assert_eq!(statuses.find(|status| *status != 202), Some(status));
     }
 }

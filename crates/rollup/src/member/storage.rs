@@ -1,0 +1,251 @@
+//! What a member has on its disk, and how it goes on from that.
+
+use super::{
+    Peer, Role, Sequencer, Settings, check::Sealing, freshness::Freshness, instance::Instance,
+    offers::Offers, replay::Replay, upgrade::UpgradeProgress,
+};
+use crate::{
+    answers::{AnswerCache, FinalBatch, SealedRecords},
+    chain::{Chain, ChainPoint},
+    execute::Executor,
+    keys::{KeyTable, KeyWindow, SignedKey},
+    layer::{LayerState, Upgrade},
+    port::{Effect, Piece},
+    record::chain_digest,
+};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
+use quorate_service::State;
+use quorate_types::{Index, Request, Signature, Wire as _};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+/// One write.
+#[expect(clippy::large_enum_variant, reason = "each is written at once")]
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub enum WalRecord {
+    /// Records that this sequencer may have sealed: its own as leader, and all that a build
+    /// without [`WalRecord::Received`] wrote.
+    Group(Box<Piece>),
+    /// Who signed a seal.
+    Seal(Seal, Vec<(u8, Signature)>),
+    /// A batch is final; and the first entry of the base layer that was not read.
+    Settled(Box<BatchProof>, Index),
+    /// A record that the base layer executed behind this point.
+    Base(ChainPoint, Bytes, Option<(Index, Request)>),
+    /// The same, where it executed nothing since the record's time was too far ahead.
+    Skipped(ChainPoint, Bytes),
+    /// The places from one to before another are final, and the instances agreed on no answer.
+    Disputed(u64, u64),
+    /// Records of the other sequencer. They count as checked once a [`WalRecord::Seal`] covers them.
+    Received(Box<Piece>),
+    /// The base layer raised the version.
+    Upgraded(Upgrade),
+}
+
+/// A final state, from which the writes after it lead on.
+#[derive(Clone, Debug)]
+pub struct Checkpoint {
+    /// How far it goes.
+    pub point: ChainPoint,
+    /// The service's state.
+    pub state: State,
+    /// The first block of the table of requests, and all blocks.
+    pub keys: (u64, Vec<Bytes>),
+    /// The first entry of the base layer that was not read, at the latest.
+    pub cursor: Index,
+    /// The newest batches before it, for final receipts.
+    pub batches: Vec<FinalBatch>,
+    /// The upgrade of the layer, if one is known.
+    pub upgrade: Option<Upgrade>,
+    /// The keys of signed requests that are still remembered.
+    pub signed: Vec<SignedKey>,
+}
+
+impl Checkpoint {
+    /// The beginning.
+    #[must_use]
+    pub fn start() -> Self {
+        let (point, state) = (ChainPoint::START, State::new());
+        let (batches, upgrade, signed) = (Vec::new(), None, Vec::new());
+        Self { point, state, keys: (0, Vec::new()), cursor: Index(1), batches, upgrade, signed }
+    }
+}
+
+impl Sequencer {
+    /// A member that goes on from its disk.
+    #[must_use]
+    pub fn new(
+        settings: Settings,
+        executor: Executor,
+        checkpoint: Checkpoint,
+        wal: impl IntoIterator<Item = WalRecord>,
+    ) -> Self {
+        let Checkpoint { point, state, keys: (first, blocks), cursor, batches, upgrade, signed } =
+            checkpoint;
+        let mut keys = KeyTable::starting_at(KeyWindow::of(&settings.policy), first);
+        keys.allow_rewind_to(point.next);
+        blocks.iter().for_each(|block| keys.load(block));
+        keys.rewind(point.next);
+        keys.signed.load(signed);
+        let mut chain = Chain::new(executor, point, state, keys);
+        upgrade.into_iter().for_each(|upgrade| chain.set_upgrade(upgrade));
+        let mut sequencer = Self {
+            answers: AnswerCache::new(settings.thresholds, batches),
+            instance: Instance::new(Replay::new(settings.start_timeout)),
+            settings,
+            role: Role::Looking(0),
+            now: 0,
+            chain,
+            layer: LayerState::default(),
+            freshness: Freshness::default(),
+            upgrade: UpgradeProgress::default(),
+            cursor,
+            settled: point.next,
+            peer: Peer::default(),
+            ungrouped: 0,
+            groups: VecDeque::new(),
+            reading_since: None,
+            has_diverged: false,
+            keeps_sealed_tail: false,
+            tickets: BTreeMap::new(),
+            seals: VecDeque::new(),
+            ordered_at: VecDeque::new(),
+            written: 0,
+            persisted: 0,
+            post: None,
+            post_count: 0,
+            post_after: 0,
+            forced: BTreeSet::new(),
+            offers: Offers::default(),
+            sealing: Sealing::default(),
+            closed_term: None,
+            fetching: BTreeSet::new(),
+            fetched: BTreeMap::new(),
+            unsealed_since: None,
+        };
+        wal.into_iter().for_each(|record| sequencer.recover(record));
+        // Nothing of that was written now.
+        sequencer.written = 0;
+        // Records that were replaced had been offered before the restart.
+        sequencer.offers = Offers::default();
+        sequencer
+    }
+
+    /// Begins: what the base layer executed comes first.
+    pub fn start(&mut self, now: u64, out: &mut Vec<Effect>) {
+        self.now = now;
+        self.read_base(out);
+    }
+
+    fn recover(&mut self, record: WalRecord) {
+        match record {
+            WalRecord::Group(piece) => {
+                let seal = piece.seal;
+                self.recover_records(*piece);
+                self.recover_checked(&seal);
+            }
+            WalRecord::Received(piece) => self.recover_records(*piece),
+            WalRecord::Seal(seal, signatures) => self.recover_seal(seal, signatures),
+            WalRecord::Upgraded(upgrade) => self.switch_version(upgrade, &mut Vec::new()),
+            WalRecord::Settled(proof, cursor) => {
+                self.cursor = self.cursor.max(cursor);
+                if let Some(answer) = BatchAnswer::parse(&proof.answer) {
+                    self.settle(
+                        answer.first,
+                        answer.count,
+                        answer.outcomes,
+                        *proof,
+                        &mut Vec::new(),
+                    );
+                }
+            }
+            WalRecord::Disputed(first, next) => self.answers.mark_unconfirmed(first..next),
+            WalRecord::Skipped(before, bytes) => {
+                self.roll_back(before.next, &mut Vec::new());
+                if self.chain.tip() == before {
+                    self.chain.push_skipped(bytes);
+                }
+            }
+            WalRecord::Base(before, bytes, forced) => {
+                self.roll_back(before.next, &mut Vec::new());
+                if self.chain.tip() == before {
+                    self.chain.push(bytes, forced);
+                }
+            }
+        }
+    }
+
+    fn recover_records(&mut self, piece: Piece) {
+        let Some(piece) = self.after_checkpoint(piece) else { return };
+        // Records that were sealed again do not undo those behind them.
+        if let Some(known) = self.known_outcomes(&piece) {
+            self.execute_piece(&piece, known.len());
+            return;
+        }
+        self.roll_back(piece.first, &mut Vec::new());
+        if self.chain.tip().chain == piece.before {
+            self.execute_piece(&piece, 0);
+        }
+    }
+
+    /// Counts the records under a seal as checked. Whether it has those records.
+    fn recover_checked(&mut self, seal: &Seal) -> bool {
+        let has_records =
+            self.chain.point(seal.next).is_some_and(|point| point.chain == seal.chain);
+        if has_records {
+            self.sealing.checked = self.sealing.checked.max(seal.next);
+        }
+        has_records
+    }
+
+    fn recover_seal(&mut self, seal: Seal, signatures: Vec<(u8, Signature)>) {
+        if !self.recover_checked(&seal) {
+            return;
+        }
+        let leaves = self.chain.records_between(seal.first, seal.next).map(|record| record.leaf);
+        let sealed = Arc::new(SealedRecords { seal, leaves: leaves.collect(), signatures });
+        // Without its first outcomes a seal makes no receipt, but it can still be posted.
+        if seal.first >= self.chain.start().0.next {
+            self.answers.seal(&sealed);
+        }
+        self.seals.push_back(sealed);
+    }
+
+    /// The part of a group that a checkpoint does not hold.
+    fn after_checkpoint(&self, mut piece: Piece) -> Option<Piece> {
+        let start = self.chain.start().0;
+        let covered = usize::try_from(start.next.saturating_sub(piece.first)).ok()?;
+        if covered == 0 {
+            return Some(piece);
+        }
+        if covered >= piece.records.len() {
+            return None;
+        }
+        let reached = piece
+            .records
+            .drain(..covered)
+            .fold(piece.before, |digest, record| chain_digest(&digest, &record));
+        if reached != start.chain {
+            // The group was taken back before the checkpoint was made.
+            return None;
+        }
+        (piece.first, piece.before) = (start.next, start.chain);
+        Some(piece)
+    }
+
+    /// Has something written with the next sync; `self.written` is its number.
+    pub(super) fn persist(&mut self, record: &WalRecord, out: &mut Vec<Effect>) {
+        self.persist_as(record, false, out);
+    }
+
+    /// The same; if it is urgent, the disk is synced at once.
+    pub(super) fn persist_as(&mut self, record: &WalRecord, urgent: bool, out: &mut Vec<Effect>) {
+        self.written += 1;
+        let (number, position) = (self.written, self.chain.tip().next);
+        out.push(Effect::Persist { number, position, urgent, bytes: record.to_wire().into() });
+    }
+}
