@@ -1,12 +1,12 @@
-//! Evidence that a client makes of its soft receipt. The policy alone decides whether it holds.
+//! Evidence that a client builds from its soft receipt. Checking it needs only the policy.
 //!
-//! | charge | a member signed an outcome at a place, and |
+//! | charge | a sequencer signed an outcome at a position, and |
 //! |---|---|
-//! | `two-answers` | another one at that place, in the same epoch |
-//! | `false-answer` | the quorum executed the very order that it signed, with another outcome there |
+//! | `two-answers` | it signed another outcome at that position in the same term |
+//! | `false-answer` | the quorum executed the order that it signed, with another outcome there |
 //!
-//! A receipt that became void is no evidence: places are filled anew in later epochs, and an honest
-//! member may lose its tail. So a false answer needs a [`Tie`] between the receipt and the batch.
+//! A void receipt is no evidence: a later term can fill its position again, and an honest sequencer
+//! may lose its tail. So the charge of a false answer needs an [`OrderProof`].
 
 use crate::{
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, sealers, signers},
@@ -22,70 +22,70 @@ use quorate_proof::{
 };
 use quorate_types::{Digest, Signature, Wire as _};
 
-/// The charge of two outcomes for one place in one epoch.
+/// The charge of signing two outcomes for one position in one term.
 pub const TWO_ANSWERS: &str = "two-answers";
 
-/// The charge of an outcome that is not the quorum's.
+/// The charge of signing an outcome that differs from the quorum's.
 pub const FALSE_ANSWER: &str = "false-answer";
 
-/// A member's word for the outcome at one place. It shows neither request nor response.
+/// A sequencer's signature on the outcome at one position. It reveals neither request nor response.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Statement {
-    /// The place.
+    /// The position.
     pub place: u64,
     /// The outcome's hash.
     pub leaf: Digest,
-    /// From it to the seal's root.
+    /// The Merkle path from the leaf to the seal's root.
     pub path: Vec<Digest>,
-    /// What was signed.
+    /// The seal that was signed.
     pub seal: Seal,
-    /// As what.
+    /// Whether it was signed as a seal or as a promise.
     pub kind: Word,
-    /// The member's signature.
+    /// The sequencer's signature.
     pub signature: Signature,
 }
 
-/// The quorum's outcome at one place. It shows neither request nor response.
+/// The quorum's outcome at one position. It reveals neither request nor response.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Computed {
     /// The outcome's hash.
     pub leaf: Digest,
-    /// From it to the batch's root.
+    /// The Merkle path from the leaf to the batch's root.
     pub path: Vec<Digest>,
-    /// The batch.
+    /// The proof of the batch.
     pub batch: BatchProof,
 }
 
-/// What shows that a batch has the order that a statement is about.
+/// Proves that a batch has the order that a statement refers to.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Tie {
-    /// The accused sealed the batch in the statement's epoch, which has one order.
+    /// The accused sealed the batch in the statement's term, and a term has only one order.
     Seal(Box<Seal>, Signature),
     /// These records lead from the end of the statement's seal to the end of the batch.
     Records(Vec<Bytes>),
 }
 
-/// What contradicts a statement.
+/// The evidence that contradicts a statement.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Contradiction {
-    /// Another one by the same member.
+    /// Another statement by the same sequencer.
     Own(Statement),
-    /// The quorum.
+    /// The quorum's outcome.
     Quorum(Computed, Tie),
 }
 
-/// See the module.
+/// A signed statement, and the proof that it is false.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Accusation {
-    /// The accused, by its position in the policy.
+    /// The index of the accused sequencer in the policy.
     pub member: u8,
-    /// What it said.
+    /// The statement that it signed.
     pub statement: Statement,
-    /// Why that is a lie.
+    /// The proof that the statement is false.
     pub contradiction: Contradiction,
 }
 
-/// Why an accusation convicts nobody.
+/// The reason why an accusation convicts nobody.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Unfounded {
     /// A signature or a path of a statement is wrong.
@@ -94,25 +94,25 @@ pub enum Unfounded {
     /// The proof of the batch, or the path to it, is wrong.
     #[error("no quorum proves this outcome at this place")]
     Unproven,
-    /// Nothing is contradicted.
+    /// The two outcomes are equal.
     #[error("both outcomes are the same")]
     SameOutcome,
-    /// Two statements that do not exclude each other.
+    /// The two statements are about different positions or terms.
     #[error("the receipts are not about the same place in the same epoch")]
     Unrelated,
     /// The batch may have other records.
     #[error("the promise is void, and nothing shows that the quorum executed the promised order")]
     Untied,
-    /// An honest member's instance may answer otherwise than those of the replicas.
+    /// A program may be nondeterministic, so even an honest sequencer's instance can differ.
     #[error("the quorum did not confirm the answer, but a program need not be deterministic")]
     Nondeterministic,
 }
 
 impl Statement {
-    /// What the signers of an answer's soft receipt said, each with its position in the policy.
+    /// Returns each signer of an answer's soft receipt, by index in the policy, with its statement.
     ///
     /// # Errors
-    /// [`ReceiptError`] where the receipt does not hold.
+    /// [`ReceiptError`] if the receipt is invalid.
     pub fn of_answer(
         policy: &Policy,
         sent: &SentRequest,
@@ -147,10 +147,11 @@ impl Statement {
 }
 
 impl Computed {
-    /// What the replicas answered to the batch, if they prove this outcome at this place.
+    /// Checks the proof of this outcome at `position`, and returns the replicas' answer to the
+    /// batch.
     ///
     /// # Errors
-    /// [`Unfounded::Unproven`].
+    /// [`AccusationError::Unproven`].
     pub fn check(&self, position: u64, policy: &Policy) -> Result<BaseAnswer, Unfounded> {
         let (batch, _) = self.batch.verify(policy, &Strict).map_err(|_| Unfounded::Unproven)?;
         let index = position.checked_sub(batch.first).ok_or(Unfounded::Unproven)?;
@@ -161,7 +162,7 @@ impl Computed {
 }
 
 impl Tie {
-    /// The best that a batch offers for a member's statement: a seal shows nobody's requests.
+    /// Builds the proof from a batch. It prefers a seal, which reveals nobody's requests.
     #[must_use]
     pub fn in_batch(batch: &Batch, sequencer: u8, statement: &Statement, policy: &Policy) -> Self {
         let mut signatures = batch.signatures.iter().map(|(_, signature)| *signature);
@@ -181,7 +182,7 @@ fn is_sealed(seal: &Seal, signer: (u8, Signature), policy: &Policy) -> bool {
 }
 
 impl Accusation {
-    /// [`TWO_ANSWERS`] or [`FALSE_ANSWER`].
+    /// Returns [`TWO_ANSWERS`] or [`FALSE_ANSWER`].
     #[must_use]
     pub fn charge(&self) -> &'static str {
         match self.contradiction {
@@ -190,10 +191,10 @@ impl Accusation {
         }
     }
 
-    /// Checks that it proves a lie.
+    /// Checks that the accusation convicts the sequencer.
     ///
     /// # Errors
-    /// [`Unfounded`].
+    /// [`AccusationError`] if it does not.
     pub fn check(&self, policy: &Policy) -> Result<(), Unfounded> {
         let Self { member: sequencer, statement, contradiction } = self;
         statement.check(*sequencer, policy)?;
@@ -234,7 +235,7 @@ impl Accusation {
         }
     }
 
-    /// The form in which `quorate verify --evidence` takes it.
+    /// Returns the JSON that `quorate verify --evidence` reads.
     #[must_use]
     pub fn json(&self) -> String {
         let messages = [self.statement.to_wire(), self.contradiction.to_wire()];
@@ -243,7 +244,8 @@ impl Accusation {
         serde_json::json!({ "id": self.member, "evidence": evidence }).to_string() + "\n"
     }
 
-    /// The accusation of a member by two messages; `None` where they are none.
+    /// Decodes an accusation from the two messages in its JSON. Returns `None` if they are
+    /// malformed.
     #[must_use]
     pub fn of_messages(sequencer: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
         Some(Self {

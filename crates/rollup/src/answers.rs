@@ -1,4 +1,4 @@
-//! What was answered, for retries and for receipts; bounded, the oldest go first.
+//! A bounded cache of answers and final receipts. It drops the oldest first.
 
 use crate::{accusation::Computed, record::RequestId, thresholds::Thresholds};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -22,19 +22,19 @@ const POSITIONS_MAX: u64 = 1 << 20;
 const SAVED_BATCHES_MAX: usize = 1_024;
 const SAVED_POSITIONS_MAX: u64 = 65_536;
 
-/// Records that were sealed together.
+/// A seal with its outcomes and signatures.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SealedRecords {
     /// The seal.
     pub seal: Seal,
-    /// The outcomes below it.
+    /// The hashes of the outcomes that it covers.
     pub leaves: Vec<Digest>,
-    /// Who signed the seal.
+    /// The signers and their signatures.
     pub signatures: Vec<(u8, Signature)>,
 }
 
 impl SealedRecords {
-    /// From the outcome of a place to the seal's root.
+    /// Returns the Merkle path from the outcome at `position` to the seal's root.
     #[must_use]
     pub fn path(&self, position: u64) -> Vec<Digest> {
         path(&self.leaves, position.saturating_sub(self.seal.first))
@@ -47,10 +47,10 @@ fn path(leaves: &[Digest], index: u64) -> Vec<Digest> {
     if index < paths.len() { paths.swap_remove(index) } else { Vec::new() }
 }
 
-/// An answer that was given, or is about to be.
+/// An answer that a client has received, or will receive.
 #[derive(Clone, Debug)]
 pub struct CachedAnswer {
-    /// The request.
+    /// The request's id.
     pub id: RequestId,
     /// The time that the service saw.
     pub time: UnixMillis,
@@ -58,7 +58,7 @@ pub struct CachedAnswer {
     pub salt: Salt,
     /// The response.
     pub response: Response,
-    /// Under which seal it stands, once all signed.
+    /// The seal that covers it, once all required sequencers have signed.
     pub sealed: Option<Arc<SealedRecords>>,
 }
 
@@ -71,7 +71,7 @@ pub struct FinalBatch {
     proof: BatchProof,
 }
 
-/// See the module.
+/// The answers for retries, and the batches for final receipts.
 #[derive(Debug, Default)]
 pub struct AnswerCache {
     thresholds: Thresholds,
@@ -79,20 +79,20 @@ pub struct AnswerCache {
     bytes: usize,
     batches: VecDeque<FinalBatch>,
     position_count: u64,
-    /// Final places at which the instances of the replicas did not agree with the claim.
+    /// Final positions at which the replicas' instances did not confirm the claim.
     unconfirmed: BTreeSet<u64>,
 }
 
 impl AnswerCache {
-    /// A store within these thresholds that begins with the batches of a checkpoint.
+    /// Creates a cache that holds the batches from a checkpoint.
     #[must_use]
     pub fn new(thresholds: Thresholds, saved: Vec<FinalBatch>) -> Self {
         let position_count = saved.iter().map(|batch| batch.leaves.len() as u64).sum();
         Self { thresholds, batches: saved.into(), position_count, ..Self::default() }
     }
 
-    /// The newest batches that begin before a checkpoint. Their clients may not have asked for
-    /// their final receipts yet.
+    /// Returns the newest batches that begin before a checkpoint. Their clients may not have asked
+    /// for their final receipts yet.
     #[must_use]
     pub fn to_save(&self, next: u64) -> Vec<FinalBatch> {
         let end = self.batches.partition_point(|batch| batch.first < next);
@@ -100,13 +100,13 @@ impl AnswerCache {
         recent.filter(|batch| next - batch.first <= SAVED_POSITIONS_MAX).cloned().collect()
     }
 
-    /// The answer at a place.
+    /// Returns the answer at a position.
     #[must_use]
     pub fn get(&self, position: u64) -> Option<&CachedAnswer> {
         self.answer.get(&position)
     }
 
-    /// Keeps an answer.
+    /// Adds an answer, and drops the oldest ones if the cache is full.
     pub fn insert(&mut self, position: u64, answer: CachedAnswer) {
         self.bytes += answer.response.body.len() + 1024;
         self.answer.insert(position, answer);
@@ -118,7 +118,7 @@ impl AnswerCache {
         }
     }
 
-    /// Records are under a seal that all have signed whose word it needs.
+    /// Attaches a fully signed seal to the answers that it covers.
     pub fn seal(&mut self, sealed: &Arc<SealedRecords>) {
         let positions = sealed.seal.first..sealed.seal.next;
         for (_, answer) in self.answer.range_mut(positions) {
@@ -126,14 +126,14 @@ impl AnswerCache {
         }
     }
 
-    /// Forgets what was taken back.
+    /// Drops the answers at `next` and later.
     pub fn rewind(&mut self, next: u64) {
         let undone = self.answer.split_off(&next);
         self.bytes -=
             undone.values().map(|answer| answer.response.body.len() + 1024).sum::<usize>();
     }
 
-    /// Keeps the proof of a batch with its outcomes.
+    /// Stores the proof of a batch with its outcomes.
     pub fn settle(
         &mut self,
         first: u64,
@@ -155,7 +155,7 @@ impl AnswerCache {
         }
     }
 
-    /// Notes final places that have no agreed answer.
+    /// Marks final positions that have no agreed answer.
     pub fn mark_unconfirmed(&mut self, positions: impl IntoIterator<Item = u64>) {
         self.unconfirmed.extend(positions);
         while self.unconfirmed.len() as u64 > POSITIONS_MAX {
@@ -163,7 +163,7 @@ impl AnswerCache {
         }
     }
 
-    /// Whether a place is final, and has no agreed answer.
+    /// Whether a position is final but has no agreed answer.
     #[must_use]
     pub fn is_unconfirmed(&self, position: u64) -> bool {
         self.unconfirmed.contains(&position)
@@ -174,7 +174,7 @@ impl AnswerCache {
         self.batches.get(end.checked_sub(1)?)
     }
 
-    /// The quorum's outcome at a place, as long as its final receipt is kept.
+    /// Returns the quorum's outcome at a position, if its batch is cached.
     #[must_use]
     pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
         let batch = self.batch_of(position)?;
@@ -183,7 +183,7 @@ impl AnswerCache {
         Some(Computed { leaf, path: path(&batch.leaves, index), batch: batch.proof.clone() })
     }
 
-    /// The final receipt of a place; none before the quorum's proof is there, or long after.
+    /// Returns the final receipt for a position, if it is final and its batch is still cached.
     #[must_use]
     pub fn final_receipt(&self, position: u64) -> Option<FinalReceipt> {
         let batch = self.batch_of(position)?;

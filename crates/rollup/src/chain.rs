@@ -1,8 +1,8 @@
-//! The records that a member has, and the state that they lead to.
+//! A sequencer's records, and the state that results from them.
 //!
-//! It can take records back, down to a checkpoint that is final: the state there is kept, and
-//! everything behind it is executed again. Where the service runs outside, no state is here, and
-//! all records are kept for its instance.
+//! The chain can roll back as far as its checkpoint, which is final: it restores that state and
+//! executes the remaining records again. If the service is a program, the chain holds no service
+//! state, and keeps all records so that the program's instance can replay them.
 
 use crate::{
     execute::{Executor, Placement},
@@ -18,67 +18,67 @@ use quorate_service::State;
 use quorate_types::{Call, Digest, Index, Request, Response, Salt, UnixMillis};
 use std::collections::{BTreeMap, VecDeque};
 
-/// How far an order goes.
+/// The end of a prefix of the chain.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ChainPoint {
-    /// The next place.
+    /// The next position.
     pub next: u64,
     /// The digest over all records before it.
     pub chain: Digest,
-    /// The time of the last of them.
+    /// The time of the last record before it.
     pub time: UnixMillis,
 }
 
 impl ChainPoint {
-    /// The beginning.
+    /// The empty chain.
     pub const START: Self = Self { next: 0, chain: Digest::ZERO, time: UnixMillis(0) };
 }
 
-/// A record that the member has, and what came of it.
+/// A record with the result of its execution.
 #[derive(Clone, Debug)]
 pub struct ExecutedRecord {
     /// The record's bytes.
     pub bytes: Bytes,
-    /// The request, where the record only names a forced one.
+    /// The forced request that the record refers to, if any.
     pub forced: Option<(Index, Request)>,
-    /// The order through it.
+    /// The end of the chain after this record.
     pub after: ChainPoint,
-    /// When it becomes void.
+    /// The time after which the record is void, unless it is final.
     pub deadline: u64,
     /// The salt of its exchange.
     pub salt: Salt,
-    /// What came of it.
+    /// The hash of its outcome.
     pub leaf: Digest,
-    /// Whether it is a record at all, and one whose time counts.
+    /// Whether the record is well-formed and its time was accepted.
     pub has_valid_time: bool,
-    /// Whether instances of a service that runs outside are called for it.
+    /// Whether a program's instance must execute it.
     needs_call: bool,
-    /// How many bytes the records before it have, counted from anywhere.
+    /// The total size of the records before it. Only differences are meaningful.
     offset: u64,
 }
 
-/// What an execution gave.
+/// The result of executing a record.
 #[derive(Clone, Debug)]
 pub struct Execution {
     /// The outcome.
     pub outcome: Outcome,
-    /// The request's name.
+    /// The request's id.
     pub id: RequestId,
-    /// The response; none where there was nothing to execute.
+    /// The response. `None` if the record was skipped, or a program must execute it.
     pub response: Option<Response>,
 }
 
-/// See the module.
+/// The records since the checkpoint, and the state after them.
 #[derive(Debug)]
 pub struct Chain {
     executor: Executor,
     start: (ChainPoint, State),
-    /// Becomes the start once it is final.
+    /// The next checkpoint. It replaces `start` once it is final.
     next_start: Option<(ChainPoint, State)>,
     state: State,
     keys: KeyTable,
     records: VecDeque<ExecutedRecord>,
-    /// The positions of the forced requests among the links, by their entries.
+    /// The position of each forced request in `records`, by its log entry.
     forced: BTreeMap<Index, u64>,
     upgrade: Option<Upgrade>,
     tip: ChainPoint,
@@ -86,7 +86,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// A chain that goes on from a checkpoint.
+    /// Creates a chain that continues from a checkpoint.
     #[must_use]
     pub fn new(executor: Executor, point: ChainPoint, state: State, keys: KeyTable) -> Self {
         let start = (point, state.clone());
@@ -106,13 +106,13 @@ impl Chain {
         }
     }
 
-    /// The upgrade that it knows of.
+    /// The newest known upgrade.
     #[must_use]
     pub fn upgrade(&self) -> Option<Upgrade> {
         self.upgrade
     }
 
-    /// Executes further records under the version of their position.
+    /// Sets the upgrade that determines the version for later records.
     pub fn set_upgrade(&mut self, upgrade: Upgrade) {
         self.upgrade = Some(upgrade);
     }
@@ -124,38 +124,38 @@ impl Chain {
             .map_or(1, |upgrade| upgrade.version)
     }
 
-    /// Whether the service would be asked, were this the next record.
+    /// Whether the request would reach the service if it were the next record.
     #[must_use]
     pub fn admits(&self, time: UnixMillis, request: &Request) -> bool {
         let at = Placement { position: self.tip.next, time };
         self.executor.admits(at, self.version(), request, &self.keys)
     }
 
-    /// How far it goes.
+    /// The end of the chain.
     #[must_use]
     pub fn tip(&self) -> ChainPoint {
         self.tip
     }
 
-    /// Where it can be taken back to.
+    /// The checkpoint, which is the limit of a rollback.
     #[must_use]
     pub fn start(&self) -> &(ChainPoint, State) {
         &self.start
     }
 
-    /// The table of requests.
+    /// The table of idempotency keys.
     #[must_use]
     pub fn keys(&self) -> &KeyTable {
         &self.keys
     }
 
-    /// What executes its records.
+    /// The executor of its records.
     #[must_use]
     pub fn executor(&self) -> &Executor {
         &self.executor
     }
 
-    /// What an instance is called for at a place, if anything.
+    /// Returns the call that a program's instance must execute for a position, if any.
     #[must_use]
     pub fn call(&self, position: u64) -> Option<Call> {
         let record = self.record(position).filter(|record| record.needs_call)?;
@@ -166,13 +166,13 @@ impl Chain {
         Some(self.executor.call(Placement { position, time: record.after.time }, request))
     }
 
-    /// What a request asks.
+    /// Returns the hash that tells a retry from another request with the same key.
     #[must_use]
     pub fn fingerprint(&self, request: &Request) -> RequestId {
         self.executor.fingerprint(request)
     }
 
-    /// The order before a place, where that is known.
+    /// Returns the point before position `next`, if the chain has it.
     #[must_use]
     pub fn point(&self, next: u64) -> Option<ChainPoint> {
         let offset = next.checked_sub(self.start.0.next)?;
@@ -182,30 +182,30 @@ impl Chain {
         }
     }
 
-    /// Records from a place on.
+    /// Returns the records at `next` and later.
     pub fn records_from(&self, next: u64) -> impl Iterator<Item = &ExecutedRecord> {
         let offset = next.saturating_sub(self.start.0.next);
         self.records.range(usize::try_from(offset).unwrap_or(usize::MAX).min(self.records.len())..)
     }
 
-    /// Records from one position to before another.
+    /// Returns the records in `first..next`.
     pub fn records_between(&self, first: u64, next: u64) -> impl Iterator<Item = &ExecutedRecord> {
         self.records_from(first).take_while(move |record| record.after.next <= next)
     }
 
-    /// How many bytes the records have from a place on.
+    /// Returns the total size of the records at `next` and later.
     #[must_use]
     pub fn bytes_from(&self, next: u64) -> u64 {
         self.records_from(next).next().map_or(0, |first| self.offset() - first.offset)
     }
 
-    /// How many bytes the records have from one position to before another.
+    /// Returns the total size of the records in `first..next`.
     #[must_use]
     pub fn bytes_between(&self, first: u64, next: u64) -> u64 {
         self.bytes_from(first).saturating_sub(self.bytes_from(next))
     }
 
-    /// Where the piece ends that begins at `first`, at `until` at the latest.
+    /// Returns the end of the longest piece that begins at `first` and ends by `until`.
     #[must_use]
     pub fn piece_end(&self, first: u64, until: u64, thresholds: &Thresholds) -> u64 {
         let fits = |next: &u64| thresholds.is_piece(next - first, self.bytes_between(first, *next));
@@ -216,36 +216,36 @@ impl Chain {
         self.records.back().map_or(0, |last| last.offset + last.bytes.len() as u64)
     }
 
-    /// The record at a place.
+    /// Returns the record at a position.
     #[must_use]
     pub fn record(&self, position: u64) -> Option<&ExecutedRecord> {
         self.records.get(usize::try_from(position.checked_sub(self.start.0.next)?).ok()?)
     }
 
-    /// Whether a record took this forced request already.
+    /// Whether a record refers to this forced request.
     #[must_use]
     pub fn has_forced(&self, entry: Index) -> bool {
         self.forced.contains_key(&entry)
     }
 
-    /// Whether a record before a position took this forced request.
+    /// Whether a record before `position` refers to this forced request.
     #[must_use]
     pub fn has_forced_before(&self, entry: Index, position: u64) -> bool {
         self.forced.get(&entry).is_some_and(|taken| *taken < position)
     }
 
-    /// Fills the next place with a record that the replicas did not execute, for its time.
+    /// Appends a record that the replicas skipped because its time was too far ahead.
     pub fn push_skipped(&mut self, bytes: Bytes) {
         self.push_decoded(bytes, None, None);
     }
 
-    /// Executes the next record. `forced` is the request that it only names.
+    /// Appends and executes a record. `forced` is the request that it refers to, if any.
     pub fn push(&mut self, bytes: Bytes, forced: Option<(Index, Request)>) -> Execution {
         let record = self.executor.decode(&bytes);
         self.push_decoded(bytes, record.as_ref(), forced)
     }
 
-    /// The same for who has just encoded the record.
+    /// Like [`Self::push`], for a caller that already has the decoded record.
     pub fn push_decoded(
         &mut self,
         bytes: Bytes,
@@ -302,8 +302,8 @@ impl Chain {
         executed
     }
 
-    /// Takes back everything from a place on, and gives the requests that this undoes, with their
-    /// deadlines. `None` where the place is not known any more.
+    /// Removes the records at `next` and later, and returns their requests and deadlines. Returns
+    /// `None` if the chain does not have that position.
     pub fn rewind(&mut self, next: u64) -> Option<Vec<(Request, u64)>> {
         self.point(next)?;
         if next == self.tip.next {
@@ -326,13 +326,13 @@ impl Chain {
         let request = |record: ExecutedRecord| match Record::decode_claimed(&record.bytes)?.0.asked
         {
             Asked::Here(request) => Some((request, record.deadline)),
-            // The base layer still has it.
+            // The base layer still has the request.
             Asked::Forced(_) => None,
         };
         Some(undone.into_iter().filter_map(request).collect())
     }
 
-    /// Moves the checkpoint on, as far as records are final. Whether it moved.
+    /// Advances the checkpoint once enough records are final. Returns whether it advanced.
     pub fn settle(&mut self, settled: u64, thresholds: &Thresholds) -> bool {
         if self.executor.is_program() {
             return false;

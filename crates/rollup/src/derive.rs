@@ -1,4 +1,4 @@
-//! From the base layer's log to the order of layer 2: what each entry executed.
+//! Derives the order of layer 2 from the base layer's log.
 
 use crate::{
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, OVERDUE_HEADER, Overdue, PREFIX},
@@ -9,13 +9,13 @@ use quorate_proof::{ChainRules, passing::FIRST_ANSWER, receipt::BatchProof};
 use quorate_replica::was_called;
 use quorate_types::{Exchange, Index, Request, Response, Wire as _};
 
-/// The forced requests that an entry executed, which stand in entries before it.
+/// Returns the earlier entries that hold the overdue requests which this exchange executed.
 #[must_use]
 pub fn overdue_entries(exchange: &Exchange) -> Vec<Index> {
     overdue(exchange).map(|(_, overdue)| overdue.entries).unwrap_or_default()
 }
 
-/// The request of an entry, if it joined the queue of forced requests there.
+/// Returns the request of an exchange if the exchange added it to the forced queue.
 #[must_use]
 pub fn queued_request(exchange: &Exchange) -> Option<Request> {
     let Exchange { request, response } = exchange;
@@ -24,14 +24,14 @@ pub fn queued_request(exchange: &Exchange) -> Option<Request> {
     joined.then(|| Request::clone(request))
 }
 
-/// Whether the instances of a service executed an entry and agreed on no answer.
+/// Whether a program's instances executed an entry but agreed on no answer.
 #[must_use]
 pub fn is_disputed(exchange: &Exchange) -> bool {
     let is_query = exchange.request.path.starts_with(&format!("{PREFIX}entry/"));
     exchange.response.status == 502 && !is_query && was_called(ChainRules::NEWEST, exchange)
 }
 
-/// A disputed exchange with what the replicas told of it later, in the answer to `entry/N`.
+/// Rebuilds a disputed exchange from the replicas' later reply to `entry/N`.
 #[must_use]
 pub fn resolve_dispute(exchange: &Exchange, reply: &str) -> Exchange {
     let mut lines = reply.lines();
@@ -48,8 +48,8 @@ fn overdue(exchange: &Exchange) -> Option<(u64, Overdue)> {
     Overdue::from_header(exchange.response.field(OVERDUE_HEADER)?)
 }
 
-/// What an entry executed: overdue requests first, then a batch. `forced` finds requests by their
-/// entries; `proof` is that of this one.
+/// Returns the records that an entry executed: overdue requests first, then a batch. `forced` looks
+/// up a request by its entry, and `proof` is the proof of this entry.
 #[must_use]
 pub fn derive(
     entry: Index,
@@ -86,7 +86,7 @@ pub fn derive(
     derived
 }
 
-/// The batch of an entry, as far as the replicas executed it there.
+/// Returns the part of an exchange's batch that the replicas executed in that exchange.
 #[must_use]
 pub fn executed(exchange: &Exchange) -> Option<Batch> {
     let Exchange { request, response } = exchange;

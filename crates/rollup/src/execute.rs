@@ -1,4 +1,4 @@
-//! One record's execution: the same function at the replicas, the sequencer and its standby.
+//! Executes one record. The replicas, the leader and the standby all run this code.
 
 use crate::{
     keys::{KeyEntry, KeyTable},
@@ -11,35 +11,35 @@ use quorate_proof::{
 use quorate_service::{Context, Service, State};
 use quorate_types::{Call, Digest, Index, Request, Response, UnixMillis};
 
-/// The largest content of a response.
+/// The largest response body.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// How far a client's signature may lie from the time that the service sees, in seconds.
+/// The largest difference between a signature's creation time and the record's time, in seconds.
 const SIGNED_WINDOW_S: u64 = 300;
 
-/// Why a signed request is refused while the table of keys is full.
+/// The reason for refusing a signed request while the key table is full.
 pub(crate) const TOO_MANY_SIGNED: &str =
     "too many signed requests are remembered whose signatures are still valid; try again later";
 
-/// A service with what layer 2 needs to know of it.
+/// Checks requests and passes them to the service.
 pub struct Executor {
-    /// None where it runs outside.
+    /// `None` if the service is a program.
     service: Option<Box<dyn Service>>,
     authority: String,
     coverage: Coverage,
 }
 
-/// Where and when a record is executed.
+/// The position and time at which a record is executed.
 #[derive(Clone, Copy, Debug)]
 pub struct Placement {
-    /// Its place.
+    /// The position.
     pub position: u64,
     /// The time that the service sees.
     pub time: UnixMillis,
 }
 
 impl Placement {
-    /// The outcome of an exchange here; [`Digest::ZERO`] stands for none.
+    /// Returns the outcome of an exchange here. [`Digest::ZERO`] means that there is no exchange.
     #[must_use]
     pub fn outcome(self, exchange: Digest) -> Outcome {
         Outcome { place: self.position, time: self.time, exchange }
@@ -47,7 +47,7 @@ impl Placement {
 }
 
 impl Executor {
-    /// A service under the public name that all replicas serve.
+    /// Wraps a Rust service. `authority` is the public name that all replicas serve.
     #[must_use]
     pub fn new(service: Box<dyn Service>, authority: &str) -> Self {
         let (request, response) = service.coverage();
@@ -55,26 +55,26 @@ impl Executor {
         Self { service: Some(service), authority: authority.to_owned(), coverage }
     }
 
-    /// A service that runs outside: what is executed is decided here, and an instance is called
-    /// for it afterwards.
+    /// Creates an executor for a program. It decides what to execute; its caller calls the
+    /// instance.
     #[must_use]
     pub fn outside(coverage: Coverage, authority: &str) -> Self {
         Self { service: None, authority: authority.to_owned(), coverage }
     }
 
-    /// Whether the service runs outside.
+    /// Whether the service is a program, which runs in another process.
     #[must_use]
     pub fn is_program(&self) -> bool {
         self.service.is_none()
     }
 
-    /// Reads a record. One with a claim is none where the service does not run outside.
+    /// Decodes a record. A record with a claim is malformed unless the service is a program.
     #[must_use]
     pub fn decode(&self, bytes: &[u8]) -> Option<ClaimedRecord> {
         Record::decode_claimed(bytes).filter(|(_, claim)| claim.is_none() || self.is_program())
     }
 
-    /// The service's extra fields.
+    /// The additional headers that the service's proofs cover.
     #[must_use]
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
@@ -84,14 +84,14 @@ impl Executor {
         FieldRules { chain: ChainRules::NEWEST, coverage: &self.coverage }
     }
 
-    /// What a request asks, whoever sends it again.
+    /// Returns the hash that tells a retry from another request with the same key.
     #[must_use]
     pub fn fingerprint(&self, request: &Request) -> RequestId {
         RequestId::from_digest(&self.header_rules().whole_fingerprint(request))
     }
 
-    /// Executes the next record, or says why not: both fill its place.
-    /// Without a response an instance is to be called, and the outcome is the claimed one.
+    /// Executes or refuses a request; either fills the position. If there is no response, the
+    /// caller must call the program's instance, and the outcome is the claimed one.
     pub fn execute(
         &mut self,
         at: Placement,
@@ -115,27 +115,27 @@ impl Executor {
         }
     }
 
-    /// Whether the service would be asked, were this the next record.
+    /// Whether the request would reach the service if it were the next record.
     #[must_use]
     pub fn admits(&self, at: Placement, version: u32, request: &Request, keys: &KeyTable) -> bool {
         let entry = KeyEntry { id: RequestId::of(request), fingerprint: self.fingerprint(request) };
         self.refusal(at, version, request, entry, keys).is_none()
     }
 
-    /// A request as an instance is called for it.
+    /// Builds the call that passes a request to a program's instance.
     #[must_use]
     pub fn call(&self, at: Placement, request: Request) -> Call {
         let seed = self.seed(at, &request);
         Call { index: Index(at.position), time: at.time, seed, request: request.into() }
     }
 
-    /// What an instance's answer comes to: the response, and the digest of the exchange.
+    /// Converts an instance's answer into the client's response and the digest of the exchange.
     #[must_use]
     pub fn finish_call(&self, request: &Request, answer: Response) -> (Response, Digest) {
         self.exchange(request, sanitize(answer))
     }
 
-    /// Fills a place whose record holds no request that could be executed.
+    /// Fills a position whose record has no executable request.
     #[must_use]
     pub fn skip(at: Placement, keys: &mut KeyTable) -> Outcome {
         keys.push(KeyEntry::default());
@@ -181,7 +181,7 @@ impl Executor {
         }
     }
 
-    /// What is wrong with a client's signature, where it made one.
+    /// Returns the refusal for a client signature that is wrong or outside its time window.
     fn signature_refusal(&self, time: UnixMillis, request: &Request) -> Option<Response> {
         let signature = request.signature.as_ref()?;
         if !is_signature_valid(request, &self.authority) {
@@ -210,8 +210,8 @@ impl Executor {
         Some(sanitize(self.service.as_mut()?.handle(&mut context, request)))
     }
 
-    /// The response as clients get it, and the salted digest of the exchange. What no exchange can
-    /// hold becomes a 500, the same for everybody.
+    /// Returns the client's response and the salted digest of the exchange. A response that no
+    /// proof can cover becomes the same 500 everywhere.
     fn exchange(&self, request: &Request, response: Response) -> (Response, Digest) {
         let fits = response.body.len() <= BODY_BYTES_MAX;
         let rules = self.header_rules();
@@ -232,14 +232,14 @@ impl Executor {
     }
 }
 
-/// The last second in which a request's signature is valid; none if it has no signature.
+/// Returns the last second in which a request's signature is valid, if it is signed.
 pub(crate) fn valid_through_s(request: &Request) -> Option<u64> {
     let signature = request.signature.as_ref()?;
     let end = created_s(signature).unwrap_or(0).saturating_add(SIGNED_WINDOW_S);
     Some(expires_s(signature).map_or(end, |expires| expires.min(end)))
 }
 
-/// A service's answer without what no service may say.
+/// Removes the reserved `First-Answer` header, and a body that the status forbids.
 fn sanitize(mut response: Response) -> Response {
     response.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
     if matches!(response.status, 204 | 304) {
@@ -248,7 +248,7 @@ fn sanitize(mut response: Response) -> Response {
     response
 }
 
-/// Whether a client's signature is over this request, where it made one.
+/// Whether a request is unsigned or has a valid signature.
 pub(crate) fn is_signature_valid(request: &Request, authority: &str) -> bool {
     request.signature.as_ref().is_none_or(|signature| {
         let base = signature_base(request, authority, signature);

@@ -1,6 +1,6 @@
-//! At most once: which requests layer 2 has executed, within a [`KeyWindow`] of positions.
+//! At-most-once execution: the idempotency keys of the requests within a [`KeyWindow`].
 //!
-//! Base layer, sequencer and standby have the same table, since all of them decide by it.
+//! The replicas, the leader and the standby hold the same table, because it determines answers.
 
 mod signed;
 
@@ -14,39 +14,39 @@ use quorate_types::UnixMillis;
 use signed::SignedKeys;
 use std::collections::{HashMap, VecDeque};
 
-/// How many requests a chain remembers.
+/// The number of requests that a chain remembers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct KeyWindow {
-    /// For how many positions a request is remembered at least.
+    /// The minimum number of positions for which a key is remembered.
     reach: u64,
     /// The most signed requests that are remembered until their signatures expire.
     signed_max: usize,
 }
 
 impl KeyWindow {
-    /// That of a chain whose policy names none.
+    /// The window of a chain whose policy states none.
     pub const MAX: Self = Self { reach: 1 << 18, signed_max: 1 << 21 };
 
-    /// A window of at most these sizes.
+    /// Creates a window, with both sizes clamped to their limits.
     #[must_use]
     pub fn new(reach: u64, signed_max: usize) -> Self {
         let Self { reach: reach_max, signed_max: signed_limit } = Self::MAX;
         Self { reach: reach.clamp(1, reach_max), signed_max: signed_max.clamp(1, signed_limit) }
     }
 
-    /// That of the chain with this policy.
+    /// Returns the window that a policy states.
     #[must_use]
     pub fn of(policy: &Policy) -> Self {
         let stated = StatedBounds::parse(policy.text());
         stated.map_or(Self::MAX, |bounds| Self::new(bounds.window, bounds.signed_max))
     }
 
-    /// Positions of one stored block. The table forgets whole blocks.
+    /// The number of positions in one stored block. The table forgets whole blocks.
     pub(crate) fn block_size(self) -> u64 {
         (self.reach / 4).clamp(1, 256)
     }
 
-    /// The first position that is remembered when so many are filled.
+    /// Returns the first position that is remembered once the positions before `next` are filled.
     pub(crate) fn first_at(self, next: u64) -> u64 {
         next.saturating_sub(self.reach) / self.block_size() * self.block_size()
     }
@@ -58,46 +58,46 @@ impl Default for KeyWindow {
     }
 }
 
-/// Bytes of one place in a block.
+/// The size of one stored [`KeyEntry`].
 const ENTRY_BYTES: usize = 32;
 
-/// What is remembered of a place; zeros where nothing was executed under a key.
+/// The request at one position. All zeros if nothing was executed there.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct KeyEntry {
-    /// The request's name.
+    /// The request's id.
     pub id: RequestId,
-    /// What it asked.
+    /// The request's fingerprint.
     pub fingerprint: RequestId,
 }
 
-/// The table, in order of places.
+/// The executed requests, by position.
 #[derive(Clone, Debug, Default)]
 pub struct KeyTable {
     window: KeyWindow,
-    /// The place of the first.
+    /// The position of the first entry.
     first: u64,
     entries: VecDeque<KeyEntry>,
     positions: HashMap<RequestId, u64>,
-    /// What stood before the first, where places may be taken back: it then counts again.
+    /// The entries before `first`, which a rewind restores. `None` if the table never rewinds.
     forgotten: Option<VecDeque<KeyEntry>>,
     /// Empty in version 1 of the layer.
     pub(crate) signed: SignedKeys,
 }
 
 impl KeyTable {
-    /// An empty table in front of a block.
+    /// Creates an empty table that starts at a block.
     #[must_use]
     pub fn starting_at(window: KeyWindow, block: u64) -> Self {
         Self { window, first: block * window.block_size(), ..Self::default() }
     }
 
-    /// How many requests it remembers.
+    /// The number of requests that the table remembers.
     #[must_use]
     pub fn window(&self) -> KeyWindow {
         self.window
     }
 
-    /// From now on it can be taken back as far as this place, and no further.
+    /// Keeps as many forgotten entries as a rewind to `next` needs, and no more.
     pub fn allow_rewind_to(&mut self, next: u64) {
         let needed = self.first.saturating_sub(self.window.first_at(next));
         let needed = usize::try_from(needed).unwrap_or(usize::MAX);
@@ -105,30 +105,30 @@ impl KeyTable {
         forgotten.drain(..forgotten.len().saturating_sub(needed));
     }
 
-    /// The first place that is remembered, or can be again.
+    /// The first position that is remembered, or that a rewind can restore.
     fn oldest(&self) -> u64 {
         self.first - self.forgotten.as_ref().map_or(0, |entries| entries.len() as u64)
     }
 
-    /// The place behind the last.
+    /// The position after the last entry.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.first + self.entries.len() as u64
     }
 
-    /// Where a request was executed and what it asked, as a record of this time finds it.
+    /// Returns a request's position and fingerprint, if it is remembered at `time`.
     #[must_use]
     pub fn find(&self, id: &RequestId, time: UnixMillis) -> Option<(u64, RequestId)> {
         self.lookup(id).or_else(|| self.signed.lookup(id, time))
     }
 
-    /// Whether a further signed request of this time could not be remembered.
+    /// Whether the table has no room for another signed request at `time`.
     #[must_use]
     pub fn is_full(&self, time: UnixMillis) -> bool {
         self.signed.has_at_least(self.window.signed_max, time)
     }
 
-    /// Whether what was executed at a position is still within the window.
+    /// Whether a position is still within the window.
     #[must_use]
     pub fn remembers(&self, position: u64) -> bool {
         position >= self.first
@@ -139,7 +139,7 @@ impl KeyTable {
         Some((position, self.get(position)?.fingerprint))
     }
 
-    /// What stands at a place.
+    /// Returns the entry at a position.
     #[must_use]
     pub fn get(&self, position: u64) -> Option<&KeyEntry> {
         let (part, first) = match position < self.first {
@@ -149,7 +149,7 @@ impl KeyTable {
         part.get(usize::try_from(position.checked_sub(first)?).ok()?)
     }
 
-    /// Adds the next place, and forgets the oldest block once nothing needs it.
+    /// Appends an entry, and forgets the oldest block once it has left the window.
     pub fn push(&mut self, entry: KeyEntry) {
         if entry.id != RequestId::default() {
             self.positions.insert(entry.id, self.next());
@@ -169,7 +169,7 @@ impl KeyTable {
         }
     }
 
-    /// Takes back everything from a place on.
+    /// Removes the entries at `next` and later.
     pub fn rewind(&mut self, next: u64) {
         self.signed.rewind(next);
         while self.first > self.window.first_at(next)
@@ -190,13 +190,13 @@ impl KeyTable {
         }
     }
 
-    /// The first block that is remembered.
+    /// The number of the oldest block that the table holds.
     #[must_use]
     pub fn first_block(&self) -> u64 {
         self.oldest() / self.window.block_size()
     }
 
-    /// A block, as it is stored.
+    /// Encodes a block for storage.
     #[must_use]
     pub fn block(&self, number: u64) -> Bytes {
         let mut bytes = Vec::with_capacity(ENTRY_BYTES * 256);
@@ -208,7 +208,7 @@ impl KeyTable {
         bytes.into()
     }
 
-    /// Reads the next block.
+    /// Appends a stored block.
     pub fn load(&mut self, block: &[u8]) {
         for entry in block.chunks_exact(ENTRY_BYTES) {
             let part = |from: usize| RequestId(std::array::from_fn(|index| entry[from + index]));

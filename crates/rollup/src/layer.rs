@@ -1,10 +1,10 @@
-//! Who may lead, and which batches count: the certified part of layer 2, without its records.
+//! The base layer's rules for who may lead and which batches it accepts.
 //!
-//! An *epoch* is one unbroken run of one leader. A *pair* is a sequencer and its standby: while it
-//! stands, only what both sealed counts, so that neither can break what both promised. A pair ends
-//! with a notice, in which what it sealed can still be posted. All times are of the *layer's
-//! clock*, which every slot moves by at most [`SLOT_MS_MAX`]: a standstill of the replicas ends no
-//! promise.
+//! A *term* is one unbroken period of one leader; formats call it `epoch`. A *pair* is a leader and
+//! its standby. While a pair exists, a batch needs both seals, so neither sequencer can break their
+//! joint promise. After a pair ends, it can still post what it sealed during a *notice period*. All
+//! times are on the *layer clock*, which advances by at most [`SLOT_MS_MAX`] per slot. So no
+//! promise expires while the replicas are stalled.
 //!
 //! # Versions
 //!
@@ -18,26 +18,26 @@
 //! | a batch whose first records are final | is skipped | has its other records executed |
 //! | an `Idempotency-Key` without quotes | is refused | is accepted |
 //!
-//! No record may be promised under one version and executed under another. So the step counts only
-//! when no pair stands and no notice period runs, and it begins a new term: no earlier seal counts
-//! after it. The leader posts its own tail first.
+//! No record may be promised under one version and executed under another. So the leader posts its
+//! tail first, and the step is accepted only when there is no pair and no notice period. The step
+//! begins a new term, which invalidates all earlier seals.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::receipt::Seal;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::fmt;
 
-/// The most that one slot moves the layer's clock.
+/// The most that one slot advances the layer clock.
 pub const SLOT_MS_MAX: u64 = 250;
-/// How long a leader is left alone after its last sign of life.
+/// How long a leader's last step or batch protects it from a takeover.
 pub const LEASE_MS: u64 = 1_000;
-/// How long an ended pair can still post what it sealed.
+/// The notice period, during which a pair that has ended can still post what it sealed.
 pub const NOTICE_MS: u64 = 4_000;
-/// Within which time a soft answer becomes final or void.
+/// The finality window, within which a soft answer becomes final or void.
 pub const FINALITY_MS: u64 = 10_000;
-/// After which the replicas execute a forced request themselves.
+/// The time after which the replicas execute a forced request themselves.
 pub const FORCED_MS: u64 = 12_000;
-/// How much longer than the lease others wait who do not have the pair's records.
+/// How long after the lease a sequencer outside the pair must wait, since it lacks the tail.
 pub const GRACE_MS: u64 = 10_000;
 /// How far the time of a record may be ahead of the agreed time.
 pub const AHEAD_MS_MAX: u64 = 10_000;
@@ -54,71 +54,71 @@ pub struct Upgrade {
     pub since: u64,
 }
 
-/// The state that version 1 does not have. It is stored apart, so version 1 keeps its bytes.
+/// The state that version 2 adds. It is stored separately, so that version 1 keeps its bytes.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct UpgradeState {
     /// The last upgrade.
     pub upgrade: Upgrade,
-    /// The entry that the last tick named which renewed the lease.
+    /// The log entry named by the last tick that renewed the lease.
     pub tick_entry: u64,
-    /// The position from which on keys of signed requests are stored.
+    /// The first position for which keys of signed requests are stored.
     pub signed_from: u64,
 }
 
-/// A sequencer and its standby.
+/// A leader and its standby.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Pair {
-    /// The two members.
+    /// The two sequencers.
     pub sequencers: [u8; 2],
-    /// The first epoch in which both sealed.
+    /// The first term of the pair.
     pub since: u64,
 }
 
-/// A request that a client sent to the base layer, until it is executed.
+/// A request that a client sent to the base layer, and that waits to be executed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ForcedRequest {
-    /// The entry of the base layer's log by which it came.
+    /// The log entry that holds the request.
     pub entry: Index,
-    /// The layer's clock at which the replicas execute it themselves.
+    /// The time at which the replicas execute it themselves.
     pub due: u64,
-    /// Who sent it, for the quota.
+    /// A hash of the client, for the quota.
     pub client: u64,
-    /// How many bytes it has.
+    /// The request's size.
     pub bytes: u64,
 }
 
-/// The certified state of layer 2, beside records' keys and requests that wait.
+/// The certified state of layer 2, apart from idempotency keys and forced requests' contents.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct LayerState {
-    /// The layer's clock, in milliseconds.
+    /// The layer clock.
     pub clock: u64,
-    /// The agreed time up to which it went.
+    /// The agreed time at which the clock last advanced.
     pub agreed_time: UnixMillis,
-    /// The leader's run.
+    /// The current term.
     pub term: u64,
-    /// Who leads.
+    /// The current leader.
     pub leader: Option<u8>,
-    /// The pair that stands.
+    /// The current pair.
     pub pair: Option<Pair>,
     /// The last pair that ended.
     pub ended_pair: Option<Pair>,
-    /// Until when the leader is left alone.
+    /// The end of the leader's lease.
     pub lease_end: u64,
-    /// Until when what the ended pair sealed counts, and nothing else.
+    /// The end of the notice period. Until then, only batches sealed by `ended_pair` are accepted.
     pub notice_end: u64,
-    /// The next place.
+    /// The next position.
     pub next: u64,
     /// The digest over all records so far.
     pub chain: Digest,
     /// The time of the last record.
     pub time: UnixMillis,
-    /// Members that were convicted.
+    /// The sequencers that were convicted.
     pub banned: Vec<u8>,
-    /// Forced requests, oldest first.
+    /// The queue of forced requests, oldest first.
     pub waiting: Vec<ForcedRequest>,
-    /// Whose answers of forced requests are kept, oldest first.
+    /// The forced requests whose answers are stored, oldest first.
     pub answered: Vec<crate::record::RequestId>,
-    /// None in version 1.
+    /// `None` in version 1.
     #[borsh(skip)]
     pub upgraded: Option<UpgradeState>,
 }
@@ -145,42 +145,41 @@ impl Default for LayerState {
     }
 }
 
-/// What a member asks of the base layer.
+/// A change that a sequencer requests from the base layer.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Step {
-    /// To lead from now on.
+    /// Makes the sequencer the leader.
     Lead,
-    /// To go on without the standby.
+    /// Ends the pair; the leader continues alone.
     Drop,
-    /// To have this member as standby, who signs too.
+    /// Makes this sequencer the standby. It must sign too.
     Pair(u8),
-    /// To move the clock; from the leader, to keep the lease.
+    /// Advances the clock. A tick from the leader also renews the lease.
     Tick,
-    /// To execute everything from the next position on under this version.
+    /// Switches to this version at the next position.
     Upgrade(u32),
 }
 
-/// Why something changes nothing.
+/// The reason why the base layer skipped a batch, a step or evidence.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SkipReason {
-    /// It is not in its form, or too long.
+    /// It cannot be decoded, or is too long.
     Malformed,
-    /// A signature that it needs is missing or wrong.
+    /// A required signature is missing or wrong.
     Unsigned,
-    /// It is of an epoch, a pair or a leader that is over, or of a member that was convicted.
+    /// Its term, pair or leadership has ended, or its sequencer is banned.
     Ended,
-    /// Its places are filled.
+    /// Its positions are already filled, or its version is already in effect.
     Known,
-    /// It comes too soon: places before it are missing, or a lease or a notice is not over.
+    /// Earlier positions are missing, or a lease or notice period has not ended.
     Early,
-    /// It does not continue what stands there.
+    /// It does not continue the base layer's chain.
     Conflict,
-    /// A record's end has passed.
+    /// A record's deadline has passed.
     Late,
 }
 
 impl SkipReason {
-    /// All of them.
     const ALL: [Self; 7] = [
         Self::Malformed,
         Self::Unsigned,
@@ -191,7 +190,7 @@ impl SkipReason {
         Self::Late,
     ];
 
-    /// The word in answers.
+    /// The name that answers use.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -205,7 +204,7 @@ impl SkipReason {
         }
     }
 
-    /// The one of a word.
+    /// Returns the reason with this name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|skip| skip.as_str() == name)
@@ -225,7 +224,7 @@ impl LayerState {
         self.upgraded.map_or(1, |state| state.upgrade.version)
     }
 
-    /// Moves the clock to a slot's agreed time.
+    /// Advances the clock for a slot with the agreed time `now`.
     pub fn advance(&mut self, now: UnixMillis) {
         let passed = now.0.saturating_sub(self.agreed_time.0);
         let moved = if self.agreed_time.0 == 0 { 0 } else { passed.min(SLOT_MS_MAX) };
@@ -233,11 +232,11 @@ impl LayerState {
         self.agreed_time = self.agreed_time.max(now);
     }
 
-    /// Takes a step that these members signed, of whom `member` asks for it. In a tick, `next` is
-    /// the newest entry of the log that its signer has seen.
+    /// Applies a step whose signatures are verified. In a tick, `next` is the newest log entry that
+    /// the signer has seen.
     ///
     /// # Errors
-    /// [`SkipReason`]: nothing changed.
+    /// [`SkipReason`] if the step changes nothing.
     pub fn step(
         &mut self,
         step: Step,
@@ -260,7 +259,7 @@ impl LayerState {
         }
         match step {
             Step::Lead => {
-                // Only who has the newest certified state may lead.
+                // Rule `newest-state-leads`.
                 if (next, chain) != (self.next, &self.chain) {
                     return Err(SkipReason::Conflict);
                 }
@@ -280,7 +279,7 @@ impl LayerState {
         Ok(())
     }
 
-    /// Every replica has the bytes of each tick, so ordering them again must not renew the lease.
+    /// Every replica has each tick's bytes, so a replayed tick must not renew the lease.
     fn is_new_tick(&mut self, entry: u64) -> bool {
         let Some(upgraded) = &mut self.upgraded else { return true };
         let is_new = entry > upgraded.tick_entry;
@@ -318,7 +317,7 @@ impl LayerState {
         Ok(())
     }
 
-    /// What a pair sealed counts until the notice is over.
+    /// Ends the pair. Its seals stay valid during the notice period.
     fn end_pair(&mut self) {
         if let Some(pair) = self.pair.take() {
             self.ended_pair = Some(pair);
@@ -333,7 +332,7 @@ impl LayerState {
         let is_same =
             |pair: &Pair| sequencers.iter().all(|sequencer| pair.sequencers.contains(sequencer));
         let before = self.pair.or(self.ended_pair.filter(|_| self.clock < self.notice_end));
-        // Another pair's seals would lose their force before its notice is over.
+        // A different pair would invalidate the old pair's seals before the notice period ends.
         let since = match before {
             Some(pair) if is_same(&pair) => pair.since,
             Some(_) => return Err(SkipReason::Early),
@@ -348,10 +347,10 @@ impl LayerState {
         self.lease_end = self.clock.saturating_add(LEASE_MS);
     }
 
-    /// Whether a seal that these members signed lets records count.
+    /// Checks that a seal with these signers authorises a batch now.
     ///
     /// # Errors
-    /// [`SkipReason::Early`] where it will count once a notice is over.
+    /// [`SkipReason::Early`] if it will after the notice period, else [`SkipReason::Ended`].
     pub fn check_seal(&self, seal: &Seal, signers: &[u8]) -> Result<(), SkipReason> {
         let signers: Vec<_> =
             signers.iter().filter(|signer| !self.banned.contains(signer)).collect();
@@ -374,10 +373,10 @@ impl LayerState {
         }
     }
 
-    /// Whether records from a place on, behind a digest, are the next ones.
+    /// Checks that records which start at `first`, after the digest `before`, continue the chain.
     ///
     /// # Errors
-    /// [`SkipReason`].
+    /// [`SkipReason`] if they do not.
     pub fn check_continues(&self, first: u64, before: &Digest) -> Result<(), SkipReason> {
         match first.cmp(&self.next) {
             std::cmp::Ordering::Less => Err(SkipReason::Known),
@@ -387,13 +386,13 @@ impl LayerState {
         }
     }
 
-    /// A batch was executed: its leader is alive.
+    /// Advances the chain past an executed batch, and renews the lease.
     pub fn record_batch(&mut self, next: u64, chain: Digest) {
         (self.next, self.chain) = (next, chain);
         self.renew_lease();
     }
 
-    /// A member signed what excludes each other: it never counts again.
+    /// Bans a convicted sequencer forever.
     pub fn ban(&mut self, sequencer: u8) {
         if self.banned.contains(&sequencer) {
             return;
@@ -404,7 +403,7 @@ impl LayerState {
         }
         if self.pair.is_some_and(|pair| pair.sequencers.contains(&sequencer)) {
             self.end_pair();
-            // What needs the convicted member's signature can no longer come.
+            // The pair's seals need the banned sequencer's signature, so none is valid any more.
             self.notice_end = self.clock;
         }
     }

@@ -1,8 +1,8 @@
-//! The base layer's side: a service around the user's, whose requests are batches and steps.
+//! The base layer's side of layer 2: a service that wraps the user's, and takes batches and steps.
 //!
-//! Derivation is total: whatever bytes stand on the base layer have a meaning, at least "skipped,
-//! and here is why". All state lies in the service's one replicated map, below names that are
-//! longer than any that a client can make.
+//! Any request has a defined result, at least a skip with a reason (rule `total-derivation`). All
+//! state is in the service's replicated map, under keys longer than any that a client can create.
+//! Response texts are replicated and logged, so rewording one breaks the replay of old logs.
 
 mod forced;
 mod hosted;
@@ -29,30 +29,30 @@ use quorate_service::{Context, Service, State};
 use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
 use std::sync::Arc;
 
-/// The user's service as layer 2 has it executed.
+/// Runs the user's service behind layer 2.
 #[derive(Debug)]
 pub struct Layered {
     executor: Executor,
     sequencers: Vec<LayerMember>,
     policy: Arc<Policy>,
-    /// The table as it was after the last request: it lies in the state, too, from where it is read
-    /// again whenever that is another state than it was.
+    /// A cache of the key table, with the chain digest that it belongs to. If the state has another
+    /// digest, the table is loaded from the state again.
     keys: Option<(Digest, KeyTable)>,
 }
 
-/// One request's work.
+/// The working state while one log entry is executed.
 struct Transaction<'a> {
     layer: LayerState,
     keys: KeyTable,
     state: &'a mut State,
     now: UnixMillis,
     entry: quorate_types::Index,
-    /// What is left to an instance of a service that runs outside.
+    /// The work that remains for a program's instance.
     pending: &'a mut hosted::PendingWork,
 }
 
 impl Layered {
-    /// Wraps a service of the chain with this policy, which names these members.
+    /// Wraps a service. `sequencers` are the ones that `policy` names.
     #[must_use]
     pub fn new(
         service: Box<dyn Service>,
@@ -113,7 +113,7 @@ impl Layered {
         }
     }
 
-    /// The first match decides.
+    /// Checks a batch and decodes its records. The first failed check determines the reason.
     fn admit(
         &self,
         tx: &Transaction<'_>,
@@ -169,7 +169,7 @@ impl Layered {
         BaseAnswer { first: batch.first, count, outcomes: outcomes.root(), ..BaseAnswer::default() }
     }
 
-    /// Executes one record. What cannot be executed fills its place, too.
+    /// Executes one record. A record that cannot be executed still fills its position.
     fn execute_record(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -210,7 +210,7 @@ impl Layered {
         outcome
     }
 
-    /// Executes forced requests that no sequencer took in time.
+    /// Executes the forced requests that no sequencer ordered in time.
     fn execute_overdue(&mut self, tx: &mut Transaction<'_>) -> Overdue {
         let clock = tx.layer.clock;
         let time = tx.now.max(tx.layer.time);
@@ -230,7 +230,7 @@ impl Layered {
             tx.layer.next = position.saturating_add(1);
             overdue.entries.push(waiting.entry);
             if self.executor.is_program() {
-                // One at a time, so that it is known which one the instances do not survive.
+                // One per entry, so that a request which crashes the instances can be identified.
                 break;
             }
         }
@@ -244,12 +244,12 @@ impl Layered {
         };
         let is_valid = signed.is_valid(&self.sequencers, self.policy.origin_text());
         let signer = match signed.step {
-            // Builds without this step could not read it, and their logs must replay.
+            // Older builds cannot decode this step, and their logs must replay equally.
             Step::Upgrade(version) if !is_valid || version > VERSION => {
                 return skipped(SkipReason::Malformed);
             }
-            // Anybody who waits may move the clock. A tick that names an entry still to come would
-            // keep later ticks from renewing the lease.
+            // Anybody may advance the clock. A tick that names a future entry counts as anonymous,
+            // because it would keep later ticks from renewing the lease.
             Step::Tick if !is_valid || tx.layer.version() > 1 && signed.next >= tx.entry.0 => {
                 u8::MAX
             }

@@ -1,22 +1,24 @@
-//! Layer 2: a sequencer that answers at once, and the base layer that settles.
+//! Layer 2: a sequencer answers requests at once, and the replicas (the *base layer*) settle them.
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`record`] | what is ordered: requests, each with a time and an end |
-//! | [`keys`] | at most once: which requests were executed |
-//! | [`execute`] | one record's execution, the same function everywhere |
-//! | [`layer`] | who may lead, and which batches count |
-//! | [`message`] | what members send to the base layer, and what it answers |
-//! | [`layered`] | the base layer's side: a service around the user's |
-//! | [`ticker`] | when a replica moves the clock for a forced request |
-//! | [`thresholds`] | the sizes at which a sequencer changes what it does |
-//! | [`chain`] | the records that a member has, and the state that they lead to |
-//! | [`answers`] | what was answered, for retries and receipts |
-//! | [`accusation`] | evidence that a client makes of its soft receipt |
-//! | [`port`] | what goes into a member, and what comes out |
-//! | [`member`] | sequencer and standby, without IO |
-//! | [`derive`](mod@derive) | from the base layer's log to the order of layer 2 |
-//! | [`run`] | a member with sockets and a disk |
+//! | [`record`] | an ordered request, with its time and deadline |
+//! | [`keys`] | idempotency keys, for at-most-once execution |
+//! | [`execute`] | the execution of one record, which is the same everywhere |
+//! | [`layer`] | who may lead, and which batches are accepted |
+//! | [`message`] | messages to the base layer, and its answers |
+//! | [`layered`] | the base layer's side: a service that wraps the user's |
+//! | [`ticker`] | when a replica advances the clock for a forced request |
+//! | [`thresholds`] | a sequencer's size limits |
+//! | [`chain`] | a sequencer's records, and the resulting state |
+//! | [`answers`] | the cache for retries and final receipts |
+//! | [`accusation`] | evidence that a client builds from its soft receipt |
+//! | [`port`] | a sequencer's inputs and effects |
+//! | [`sequencer`] | leader and standby, without I/O |
+//! | [`derive`](mod@derive) | the order of layer 2, derived from the base layer's log |
+//! | [`run`] | the driver: a sequencer with sockets and a disk |
+//!
+//! The named rules that comments cite are in `docs/internals/rules.md`.
 
 pub mod accusation;
 pub mod answers;

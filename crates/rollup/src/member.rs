@@ -1,23 +1,24 @@
-//! One member of layer 2, sequencer or standby, without IO.
+//! One sequencer, as leader or standby, without I/O.
 //!
-//! [`Sequencer::handle`] takes what happened and gives what is to be done, in order. The driver keeps
-//! one rule: it tells of a [`Effect::Persist`] only when its bytes are on the disk.
+//! [`Sequencer::handle`] takes an input and returns effects, in order. The driver must report an
+//! [`Effect::Persist`] as done only when its bytes are on disk. The *tail* is the records that are
+//! not final yet. A *piece* is a run of records that is small enough for one seal.
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | this | what a member knows, and who does what |
-//! | `order` | the leader: places, groups of records, soft answers |
-//! | `follow` | the standby: records of the leader |
-//! | `post` | what is sent to the base layer, and what its answers change |
-//! | `settle` | what is final, and what never will be |
-//! | `check` | the standby: what it checks before it seals, and its seals |
-//! | `known` | how old its knowledge of the base layer is |
-//! | `offers` | requests that are to be ordered again |
-//! | `upgrade` | the change of the layer's version |
-//! | `vouch` | what it makes sure of before it signs |
-//! | `instance` | its instance of a service that runs outside |
+//! | this one | the state, and the choice of a role |
+//! | `order` | the leader: ordering, groups of records, soft answers |
+//! | `follow` | the standby: executing the leader's records |
+//! | `post` | posting to the base layer, and handling its answers |
+//! | `settle` | marking records as final or void |
+//! | `check` | the standby's checks and seals |
+//! | `freshness` | the age of the known base layer state |
+//! | `offers` | requests that must be ordered again |
+//! | `upgrade` | raising the layer's version |
+//! | `signing` | the checks that keep an honest sequencer from being convicted |
+//! | `instance` | the instance of a program |
 //! | `replay` | an instance that replays the records differently |
-//! | `kept` | what lies on the disk, and how a member goes on from it |
+//! | `storage` | the write-ahead log's records, and recovery from them |
 
 mod check;
 mod follow;
@@ -59,75 +60,72 @@ use std::{
     time::Duration,
 };
 
-/// How often the other member hears from this one at least.
+/// The longest time between two hellos to the peer, which is the other sequencer.
 const HELLO_INTERVAL_MS: u64 = 100;
 
-/// After which the other member is taken for silent.
+/// The time without a message after which the peer counts as silent.
 const PEER_TIMEOUT_MS: u64 = 500;
 
-/// How long a member that starts waits for a leader to show up, for each place in the policy.
+/// How long a starting sequencer waits for a leader, multiplied by its index plus one.
 const LEADER_TIMEOUT_MS: u64 = 600;
 
-/// Who a member is.
+/// A sequencer's identity and configuration.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its position in the policy.
+    /// Its index in the policy.
     pub me: u8,
-    /// All members.
+    /// All sequencers.
     pub members: Vec<LayerMember>,
-    /// Whom receipts are checked by.
+    /// The policy that verifies receipts.
     pub policy: Arc<Policy>,
-    /// What it signs by.
+    /// Its seal key.
     pub key: SecretKey,
-    /// Whether answers wait until both disks are synced, or only until both members have them.
+    /// Whether answers wait until both disks are synced, or only until both have the record.
     pub synced: bool,
-    /// The sizes at which it changes what it does.
+    /// Its size limits.
     pub thresholds: Thresholds,
-    /// The longest time that its instance gets between a start and the replay.
+    /// The longest wait between a start of its instance and the replay.
     pub start_timeout: Duration,
 }
 
-/// What a member does at present.
+/// A sequencer's current role.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Role {
-    /// It looks for a leader, since then.
+    /// It has been looking for a leader since this time.
     Looking(u64),
-    /// It wants to lead, and waits for the base layer's leave.
+    /// It wants to lead, and waits for the base layer to accept that.
     Claiming,
-    /// It orders and answers.
+    /// It orders and answers requests.
     Leading,
     /// It is the standby.
     Following,
-    /// The quorum computed something else than this member: it answers nothing any more.
+    /// Its outcomes differ from the quorum's, so it has stopped answering.
     Broken,
 }
 
-/// What is known of the other member.
+/// The known state of the other sequencer.
 #[derive(Debug, Default)]
 struct Peer {
     is_up: bool,
-    /// When it was heard last.
     heard_at: u64,
     leading: bool,
-    /// The newest epoch that it spoke of.
+    /// The newest term that it mentioned.
     term: u64,
-    /// How far its records go.
+    /// The position after its last record.
     next: Option<u64>,
-    /// Whether its tail was asked for.
     is_tail_requested: bool,
-    /// Whether it takes copies of what is ordered.
+    /// Whether it is sent each new piece.
     is_following: bool,
-    /// Its leave to be the standby, and the epoch that it is for.
+    /// A term, and its signed consent to become the standby in that term.
     consent: Option<(u64, Signature)>,
-    /// When it was asked for that.
+    /// When it was last asked to pair. A time in the future postpones the next request.
     pair_asked_at: u64,
-    /// When it was greeted.
     hello_sent_at: u64,
     /// Whether it seals before its disk is synced.
     is_unsynced: bool,
 }
 
-/// See the module.
+/// The state machine of a sequencer.
 #[derive(Debug)]
 pub struct Sequencer {
     settings: Settings,
@@ -136,89 +134,89 @@ pub struct Sequencer {
     chain: Chain,
     answers: AnswerCache,
     instance: instance::Instance,
-    /// The newest state of the base layer that it knows, and how old that may be.
+    /// The newest known state of the base layer.
     layer: LayerState,
     freshness: freshness::Freshness,
     upgrade: upgrade::UpgradeProgress,
-    /// The first entry of the base layer's log that was not read.
+    /// The first unread entry of the base layer's log.
     cursor: Index,
-    /// The place behind the last that is final.
+    /// The first position that is not final.
     settled: u64,
     peer: Peer,
-    /// Records that were executed and are not yet in a group.
+    /// The number of executed records that are not in a group yet.
     ungrouped: u64,
     groups: VecDeque<Group>,
-    /// Since when it reads what the base layer executed.
+    /// When the current read of the base layer's log began.
     reading_since: Option<u64>,
-    /// Whether the leader had other records after the last reading.
+    /// Whether the leader has reported diverging records, and the log was read since.
     has_diverged: bool,
-    /// Whether it keeps records that the leader lacks, and must ask again once it is free of them.
+    /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
     keeps_sealed_tail: bool,
-    /// Who waits for the answer at a place.
+    /// The clients that wait for the answer at each position.
     tickets: BTreeMap<u64, Vec<Ticket>>,
-    /// Seals behind the last final place, oldest first.
+    /// The seals that cover records in the tail, oldest first.
     seals: VecDeque<Arc<SealedRecords>>,
-    /// When places were filled, oldest first: (the next place, when).
+    /// For each record in the tail, oldest first: the position after it, and when it was ordered.
     ordered_at: VecDeque<(u64, u64)>,
-    /// How many writes were asked for, and how many are on the disk.
+    /// The number of writes that were requested, and the number that are on disk.
     written: u64,
     persisted: u64,
     post: Option<Post>,
     post_count: u64,
     post_after: u64,
-    /// Forced requests that are known here: asked for, or in the tail.
+    /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
     offers: offers::Offers,
     sealing: check::Sealing,
-    /// The last epoch in which it seals nothing any more; none before the base layer was read.
+    /// It may seal only in terms after this one. `None` until it has read the base layer.
     closed_term: Option<u64>,
-    /// Forced requests that the other member named: asked for, and as the base layer told them.
+    /// The forced requests that the peer's records refer to: being fetched, and fetched.
     fetching: BTreeSet<Index>,
     fetched: BTreeMap<Index, Request>,
-    /// Since when answers wait for nothing but the standby's seal.
+    /// When answers began to wait only for the standby's seal.
     unsealed_since: Option<u64>,
 }
 
-/// What became of a request.
+/// The progress of a request.
 #[derive(Debug)]
 pub enum Fate {
-    /// Nobody here knows it.
+    /// This sequencer does not know the request.
     Unknown,
-    /// It is executed, and not yet final.
+    /// It was executed at this position, and is not final yet.
     Pending(u64),
     /// It is final.
     Final(Box<FinalReceipt>),
-    /// It was executed, and the replicas' instances did not give the sequencer's answer.
+    /// It was executed, but the replicas' instances did not confirm the sequencer's answer.
     Unconfirmed,
 }
 
-/// How a member stands, for operators.
+/// A sequencer's status, for operators.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MemberStatus {
-    /// What it does.
+    /// Its role.
     pub role: Role,
-    /// The leader's run.
+    /// The current term.
     pub epoch: u64,
-    /// Who leads, as far as the base layer says.
+    /// The leader, according to the base layer.
     pub leader: Option<u8>,
-    /// Whether a standby has every answer, too.
+    /// Whether a standby also has every answer.
     pub paired: bool,
-    /// Places that are filled.
+    /// The number of filled positions.
     pub soft: u64,
-    /// Places that are final.
+    /// The number of final positions.
     pub settled: u64,
-    /// How many bytes the records have that are not final.
+    /// The size of the records that are not final.
     pub unposted_bytes: u64,
-    /// How many milliseconds the oldest place waits to become final.
+    /// How long the oldest record has waited to become final.
     pub age_ms: u64,
     /// The version of the layer's execution.
     pub version: u32,
-    /// Why its instance does not serve, once every attempt to replay the records has failed.
+    /// The reason why its instance does not serve, once every attempt to replay has failed.
     pub difference: Option<Difference>,
 }
 
 impl Sequencer {
-    /// Does what follows from an input. `now` is in milliseconds and never goes back.
+    /// Handles one input. `now` is in milliseconds and never decreases.
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
         self.now = now.max(self.now);
         match input {
@@ -259,7 +257,7 @@ impl Sequencer {
         self.post_next(out);
     }
 
-    /// What became of a request.
+    /// Returns the progress of a request.
     #[must_use]
     pub fn request_status(&self, id: &RequestId) -> Fate {
         let Some((position, _)) = self.lookup(id) else { return Fate::Unknown };
@@ -271,13 +269,13 @@ impl Sequencer {
         }
     }
 
-    /// The quorum's outcome at a place, where that is known here.
+    /// Returns the quorum's outcome at a position, if it is cached.
     #[must_use]
     pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
         self.answers.quorum_outcome(position)
     }
 
-    /// How the member stands.
+    /// Returns the status.
     #[must_use]
     pub fn status(&self) -> MemberStatus {
         MemberStatus {
@@ -295,7 +293,7 @@ impl Sequencer {
         }
     }
 
-    /// Where a request was executed, and what it asked.
+    /// Returns the position and fingerprint of an executed request.
     fn lookup(&self, id: &RequestId) -> Option<(u64, RequestId)> {
         self.chain.keys().find(id, self.next_time())
     }
@@ -316,7 +314,7 @@ impl Sequencer {
         self.settings.key.sign(seal.text(kind, self.origin()).as_bytes())
     }
 
-    /// The position of the other member.
+    /// The peer's index in the policy.
     fn other(&self) -> u8 {
         u8::from(self.settings.me == 0)
     }
@@ -346,7 +344,7 @@ impl Sequencer {
         let (term, next) = (self.layer.term, self.chain.tip().next);
         out.push(Effect::Send(PeerMessage::Hello { term, leading, next }));
         if self.is_paired() && !self.may_seal() {
-            // To pair again begins an epoch in which the standby may seal.
+            // Pairing again begins a new term, in which the standby may seal.
             self.consent_to_pair(term, 0, Digest::ZERO, out);
         }
     }
@@ -355,7 +353,7 @@ impl Sequencer {
         !self.peer.is_up || self.now.saturating_sub(self.peer.heard_at) > PEER_TIMEOUT_MS
     }
 
-    /// Decides who leads, as far as that is for this member to decide.
+    /// Sends a hello if one is due, and changes the role if the peer's state requires it.
     fn update_role(&mut self, out: &mut Vec<Effect>) {
         if self.peer.is_up && self.now.saturating_sub(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS
         {
@@ -363,7 +361,7 @@ impl Sequencer {
         }
         let is_banned = self.layer.leader.is_none() && self.peer.term <= self.layer.term;
         if is_banned {
-            // Whatever a convicted member says, it does not lead.
+            // A banned sequencer does not lead, whatever it claims.
             self.peer.leading = false;
         }
         match self.role {
@@ -371,7 +369,7 @@ impl Sequencer {
                 self.look_for_leader(since, out)
             }
             Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(out),
-            // Health is progress: who is silent is not followed, however old his last word is.
+            // Only silence causes a takeover, not the age of records (rule `health-is-progress`).
             Role::Following if self.is_peer_silent() || !self.peer.leading => {
                 out.push(Effect::Log("the sequencer is silent: taking over".to_owned()));
                 self.role = Role::Claiming;
@@ -394,7 +392,7 @@ impl Sequencer {
         if self.peer.leading && !self.is_peer_silent() {
             return self.follow(out);
         }
-        // Who leads must have all that the other one sealed: its tail comes first.
+        // A leader needs every record that the peer sealed, so it fetches the peer's tail first.
         let is_behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
         if self.peer.is_up && is_behind && waited < LEADER_TIMEOUT_MS {
             if self.peer.next.is_some()
@@ -411,7 +409,7 @@ impl Sequencer {
         }
     }
 
-    /// Two cannot lead: the base layer says who does.
+    /// Asks the base layer who leads, because both sequencers claim to.
     fn check_leader(&mut self, out: &mut Vec<Effect>) {
         if self.post.is_none()
             && self.now.saturating_sub(self.freshness.answered_at) > PEER_TIMEOUT_MS
@@ -420,7 +418,7 @@ impl Sequencer {
         }
     }
 
-    /// It no longer leads, or no longer wants to.
+    /// Stops leading, or trying to lead.
     fn step_down(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Broken {
             self.role = Role::Looking(self.now);
@@ -448,14 +446,13 @@ impl Sequencer {
     }
 }
 
-/// What a client is told of [`Fate::Unconfirmed`].
+/// The refusal for a request that is [`RequestStatus::Unconfirmed`].
 #[must_use]
 pub fn unconfirmed() -> Refusal {
     let detail = "the request was executed, and the service's instances gave different answers";
     Refusal::new(502, "copies-disagree", detail)
 }
 
-/// The refusal of a member that does not lead.
 fn not_leading() -> Refusal {
     let detail = "this sequencer does not lead now; ask the other one, or try again with the same \
                   Idempotency-Key";

@@ -1,5 +1,5 @@
-//! What members send to the base layer, and what it answers. Each is an ordinary ordered request
-//! below [`PREFIX`], so that its answer has an ordinary proof.
+//! The sequencers' messages to the base layer, and its answers. Each message is an ordinary ordered
+//! request below [`PREFIX`], so its answer has an ordinary proof.
 
 use crate::{
     layer::{LayerState, SkipReason, Step, Upgrade, UpgradeState},
@@ -14,32 +14,32 @@ use quorate_proof::{
 };
 use quorate_types::{Digest, Index, Signature, UnixMillis, Wire as _};
 
-/// Below this, the base layer takes messages. Gateways pass it on, unlike their own pages.
+/// The path prefix of all messages. Gateways forward it, unlike the paths of their own pages.
 pub const PREFIX: &str = "/.well-known/quorate-layer2/";
 
-/// The most bytes of a batch: a request of the base layer has 8 MiB at most.
+/// The largest batch, which is the largest request of the base layer.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
-/// The most records of a batch.
+/// The most records in a batch.
 pub const BATCH_RECORDS_MAX: usize = 16_384;
 
-/// Records to be executed, in order.
+/// Sealed records for the base layer to execute, in order.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Batch {
-    /// The first place.
+    /// The first position.
     pub first: u64,
     /// The digest over all records before it.
     pub before: Digest,
     /// A seal that ends where the batch does.
     pub seal: Seal,
-    /// Who signed the seal.
+    /// The seal's signers and their signatures.
     pub signatures: Vec<(u8, Signature)>,
     /// The records' bytes.
     pub records: Vec<Bytes>,
 }
 
 impl Batch {
-    /// Drops the records before a position within the batch.
+    /// Drops the records before `next`, unless that would leave none.
     pub(crate) fn skip_to(&mut self, next: u64) {
         let count = usize::try_from(next.saturating_sub(self.first)).unwrap_or(usize::MAX);
         if count < self.records.len() {
@@ -52,32 +52,32 @@ impl Batch {
     }
 }
 
-/// A step that members signed.
+/// A step with its signatures.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct SignedStep {
-    /// What is asked for.
+    /// The requested step.
     pub step: Step,
-    /// By whom.
+    /// The sequencer that requests it.
     pub sequencer: u8,
-    /// The epoch that it is for.
+    /// The term in which it is valid.
     pub term: u64,
-    /// The next place, as the member knows it. In a tick: the newest entry that it has seen.
+    /// The next position, as the sequencer knows it. In a tick: the newest entry that it has seen.
     pub next: u64,
-    /// The digest before it.
+    /// The digest over all records before it.
     pub chain: Digest,
-    /// The member's signature, and that of a new standby.
+    /// The signatures of the sequencer and, for [`Step::Pair`], of the new standby.
     pub signatures: Vec<(u8, Signature)>,
 }
 
 impl SignedStep {
-    /// A tick that nobody signed. It moves the clock, and renews no lease.
+    /// Returns an unsigned tick. It advances the clock, but renews no lease.
     #[must_use]
     pub fn anonymous_tick() -> Self {
         let (step, sequencer, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
         Self { step, sequencer, term: 0, next: 0, chain, signatures: Vec::new() }
     }
 
-    /// What is signed.
+    /// Returns the text that is signed.
     #[must_use]
     pub fn text(&self, origin: &str) -> String {
         let Self { step, sequencer, term, next, chain, .. } = self;
@@ -95,7 +95,7 @@ impl SignedStep {
         )
     }
 
-    /// Whether all have signed whose word the step needs.
+    /// Whether the step has all required signatures.
     #[must_use]
     pub fn is_valid(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let text = self.text(origin);
@@ -108,7 +108,7 @@ impl SignedStep {
     }
 }
 
-/// Who signed a text. Wrong signatures and strangers are passed over.
+/// Returns the sequencers that signed a text. Ignores wrong signatures and unknown signers.
 #[must_use]
 pub fn signers(sequencers: &[LayerMember], text: &str, signatures: &[(u8, Signature)]) -> Vec<u8> {
     let is_valid = |(sequencer, signature): &&(u8, Signature)| {
@@ -123,7 +123,7 @@ pub fn signers(sequencers: &[LayerMember], text: &str, signatures: &[(u8, Signat
         .collect()
 }
 
-/// Who sealed.
+/// Returns the sequencers that signed a seal.
 #[must_use]
 pub fn sealers(
     sequencers: &[LayerMember],
@@ -134,12 +134,12 @@ pub fn sealers(
     signers(sequencers, &seal.text(Word::Seal, origin), signatures)
 }
 
-/// Two statements by one key that exclude each other.
+/// Two conflicting seals by one sequencer.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Evidence {
-    /// Who signed both.
+    /// The sequencer that signed both.
     pub member: u8,
-    /// The two, each with the word under which it was signed.
+    /// The seals, each with its kind of signature.
     pub seals: [(Seal, Word, Signature); 2],
 }
 
@@ -147,7 +147,7 @@ pub struct Evidence {
 pub const TWO_ORDERS: &str = "two-orders";
 
 impl Evidence {
-    /// The form in which `quorate verify --evidence` takes it.
+    /// Returns the JSON that `quorate verify --evidence` reads.
     #[must_use]
     pub fn json(&self) -> String {
         let messages = self.seals.iter().map(|seal| STANDARD.encode(seal.to_wire()));
@@ -156,7 +156,7 @@ impl Evidence {
         serde_json::json!({ "id": self.member, "evidence": evidence }).to_string() + "\n"
     }
 
-    /// The evidence of an accused member and two messages; `None` where they are none.
+    /// Decodes evidence from the two messages in its JSON. Returns `None` if they are malformed.
     #[must_use]
     pub fn of_messages(sequencer: u16, messages: &[Vec<u8>; 2]) -> Option<Self> {
         let seal = |bytes: &[u8]| <(Seal, Word, Signature)>::from_wire(bytes, 1024).ok();
@@ -164,7 +164,7 @@ impl Evidence {
         Some(Self { member: u8::try_from(sequencer).ok()?, seals })
     }
 
-    /// Whether it proves that the member lied: two orders for one place in one epoch.
+    /// Whether the sequencer signed two orders for one position in one term.
     #[must_use]
     pub fn holds(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let [(a, ..), (b, ..)] = &self.seals;
@@ -177,23 +177,23 @@ impl Evidence {
     }
 }
 
-/// What the base layer did itself, since nobody had taken forced requests in time.
+/// The forced requests that the base layer executed itself, because no sequencer did in time.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Overdue {
     /// The time that the service saw.
     pub time: UnixMillis,
-    /// The layer's clock.
+    /// The layer clock.
     pub clock: u64,
-    /// The requests, by their entries, in their order.
+    /// The requests' log entries, in order of execution.
     pub entries: Vec<Index>,
 }
 
-/// The response field in which every answer of the base layer tells of [`Overdue`].
+/// The response header that reports [`Overdue`] requests on any answer of the base layer.
 pub const OVERDUE_HEADER: &str = "layer2-overdue";
 
 impl Overdue {
-    /// The field's value: the first place, the time, the clock and the entries; none where nothing
-    /// was overdue.
+    /// Returns the header's value: the first position, the time, the clock and the entries. Returns
+    /// `None` if nothing was overdue.
     #[must_use]
     pub fn to_header(&self, first: u64) -> Option<String> {
         let entries: String = self.entries.iter().map(|entry| format!(" {entry}")).collect();
@@ -201,7 +201,7 @@ impl Overdue {
         (!self.entries.is_empty()).then(|| format!("{first} {time} {clock}{entries}"))
     }
 
-    /// Reads a value: the first place, and what was done.
+    /// Parses the header's value into the first position and the requests.
     #[must_use]
     pub fn from_header(value: &str) -> Option<(u64, Self)> {
         let mut parts = value.split(' ');
@@ -213,23 +213,23 @@ impl Overdue {
     }
 }
 
-/// What the base layer answers to a batch or a step.
+/// The base layer's answer to a batch, a step or evidence.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BaseAnswer {
-    /// Why nothing was done.
+    /// The reason why the message had no effect.
     pub skipped: Option<SkipReason>,
-    /// The first place that was filled.
+    /// The first position that the batch filled.
     pub first: u64,
-    /// How many places were.
+    /// The number of positions that it filled.
     pub count: u64,
     /// The Merkle root over their outcomes.
     pub outcomes: Digest,
-    /// What it did before.
+    /// The overdue requests that were executed before the message.
     pub overdue: Overdue,
-    /// How the layer stands now; without what is not in the text.
+    /// The state after the message. Parsing restores only the fields that the text holds.
     pub layer: LayerState,
-    /// Where the service runs outside: the places of the batch at which the instances did not give
-    /// the claimed answer. They were executed, and their outcome has no exchange.
+    /// For a program: the batch's positions at which the instances did not give the claimed answer.
+    /// They were executed, but their outcomes have no exchange.
     pub unconfirmed: Option<Vec<u64>>,
 }
 
@@ -242,7 +242,7 @@ impl Default for BaseAnswer {
 }
 
 impl BaseAnswer {
-    /// The text, which begins as [`quorate_proof::receipt::BatchAnswer`] reads it.
+    /// Returns the text. [`quorate_proof::receipt::BatchAnswer`] parses its first lines.
     #[must_use]
     pub fn text(&self) -> String {
         let Self { skipped, first, count, outcomes, overdue, layer, unconfirmed } = self;
@@ -288,7 +288,7 @@ impl BaseAnswer {
         )
     }
 
-    /// Reads a text; `None` if it is none.
+    /// Parses the text. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();

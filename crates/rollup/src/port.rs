@@ -1,4 +1,4 @@
-//! What goes into a member of layer 2, and what comes out.
+//! A sequencer's inputs and effects, and the messages between sequencers.
 
 use crate::{
     member::Checkpoint,
@@ -10,119 +10,118 @@ use bytes::Bytes;
 use quorate_proof::receipt::{BatchProof, Seal, SoftReceipt};
 use quorate_types::{Call, Digest, Index, Refusal, Request, Response, Signature};
 
-/// Who waits for an answer.
+/// Identifies a client that waits for an answer.
 pub type Ticket = u64;
 
-/// Something that happens to a member. Times are its driver's, in milliseconds, and only grow.
+/// An event that a sequencer handles.
 #[derive(Debug)]
 pub enum Input {
-    /// A client asks.
+    /// A client sent a request.
     Request {
-        /// Who waits.
+        /// The waiting client.
         ticket: Ticket,
         /// The request, as a gateway admitted it.
         request: Request,
     },
-    /// Everything up to this [`Effect::Persist`] is on the disk.
+    /// All writes up to this [`Effect::Persist`] are on disk.
     Persisted(u64),
-    /// The other member says something.
+    /// The other sequencer sent a message.
     Message(PeerMessage),
-    /// The link to the other member is up or down.
+    /// The link to the other sequencer went up or down.
     Link(bool),
     /// The base layer answered a post.
     PostAnswered {
-        /// Which.
+        /// The post's number.
         post: u64,
-        /// What it said, with the proof.
+        /// The answer.
         answer: Box<BaseAnswer>,
-        /// The proof.
+        /// The answer's proof.
         proof: Box<BatchProof>,
     },
-    /// A forced request, which [`Effect::FetchForced`] asked for; none where it waits no longer.
+    /// The result of [`Effect::FetchForced`]. `None` if the request is no longer waiting.
     Fetched(Index, Option<Request>),
-    /// How many entries the base layer's certified log has, which [`Effect::ReadLogSize`] asked for; none
-    /// where too few replicas answered.
+    /// The result of [`Effect::ReadLogSize`]. `None` if too few replicas answered.
     LogSize(Option<u64>),
-    /// What the base layer executed, which [`Effect::ReadBase`] asked for.
+    /// The result of [`Effect::ReadBase`]: the executed records, and the current state.
     BaseRead(Vec<DerivedRecords>, Box<BaseAnswer>),
-    /// The instance is at its beginning, as [`Effect::Restart`] asked.
+    /// The instance has completed an [`Effect::Restart`].
     Restarted,
-    /// What the instance answered to [`Effect::Call`], if anything.
+    /// The instance's answer to [`Effect::Call`], if it gave one.
     CallAnswered(Option<Response>),
-    /// Whether operators accept a difference in this entry, which [`Effect::ReadAcceptance`] asked.
+    /// The result of [`Effect::ReadAcceptance`].
     Acceptance(Index, bool),
-    /// Time passes.
+    /// Time has passed.
     Timer,
 }
 
-/// One entry of the base layer's log, as far as it is about layer 2.
+/// Consecutive records that one entry of the base layer's log executed.
 #[derive(Clone, Debug)]
 pub struct DerivedRecords {
-    /// Where it stands.
+    /// The entry.
     pub entry: Index,
-    /// The records that it executed, in order, and the forced requests that some of them name.
+    /// The records in order, each with the forced request that it refers to, if any.
     pub records: Vec<(Bytes, Option<(Index, Request)>)>,
-    /// The place of the first of them.
+    /// The position of the first record.
     pub first: u64,
-    /// The proof, where the entry was a batch.
+    /// The proof, if the records are a batch.
     pub proof: Option<BatchProof>,
 }
 
-/// What a member wants done, in order.
+/// An action for the driver, which performs them in order.
 #[expect(clippy::large_enum_variant, reason = "each is carried out at once")]
 #[derive(Debug)]
 pub enum Effect {
     /// Answer a client.
     Answer(Ticket, Result<Box<SoftAnswer>, Refusal>),
-    /// Write this to the disk, and tell when it is there.
+    /// Write to the write-ahead log, and report when the write is on disk.
     Persist {
-        /// What [`Input::Persisted`] calls it.
+        /// The write's number for [`Input::Persisted`].
         number: u64,
-        /// Needed until a checkpoint lies behind this place.
+        /// The write is needed until a checkpoint passes this position.
         position: u64,
-        /// Whether somebody waits for it; else it can go with the next write.
+        /// Whether to sync at once. Otherwise the write can wait for the next sync.
         urgent: bool,
         /// The bytes.
         bytes: Bytes,
     },
-    /// Tell the other member.
+    /// Send a message to the other sequencer.
     Send(PeerMessage),
-    /// Have the base layer order this, again and again until it answers.
+    /// Post to the base layer, and retry until it answers.
     Post {
-        /// Names the post in [`Input::PostAnswered`].
+        /// The post's number for [`Input::PostAnswered`].
         post: u64,
-        /// Where, below [`crate::message::PREFIX`].
+        /// The path below [`crate::message::PREFIX`].
         path: &'static str,
-        /// The content.
+        /// The body.
         body: Bytes,
     },
-    /// Ask a quorum of replicas how long the certified log is, which adds nothing to it.
+    /// Ask a quorum of replicas for the size of the certified log. This adds no entry.
     ReadLogSize,
-    /// Ask the base layer for a forced request.
+    /// Fetch a forced request from the base layer.
     FetchForced(Index),
-    /// Read what the base layer executed since an entry.
+    /// Read the records that the base layer executed in this entry and later ones.
     ReadBase(Index),
-    /// The other member signed what excludes each other: keep it, and show it to the base layer.
+    /// Save this evidence against the other sequencer, and post it to the base layer.
     Convict(Box<Evidence>),
-    /// Start the instance of a service that runs outside anew, however long that takes.
+    /// Restart the program's instance, however long that takes.
     Restart,
-    /// Have that instance execute a request.
+    /// Have the instance execute a request.
     Call(Call),
-    /// Ask the base layer's log whether a quorum of operators accepts that the answer to the batch
-    /// in this entry differs in a replay.
+    /// Check in the base layer's log whether a quorum of operators accepts that a replay answers
+    /// the batch in this entry differently.
     ReadAcceptance(Index),
-    /// Something that an operator should know.
+    /// Log a message for the operator.
     Log(String),
-    /// Requests up to this place are final.
+    /// The records before this position are final.
     Final(u64),
-    /// Save this: what was written before is needed no more as far as it is in it.
+    /// Save a checkpoint, and drop the writes that it covers.
     Checkpoint(Box<Checkpoint>),
 }
 
-/// A soft answer: the response, and the word of those who promise it.
+/// A response with its soft receipt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SoftAnswer {
-    /// By what its final receipt is asked for.
+    /// The id for requesting the final receipt.
     pub id: RequestId,
     /// The response, as clients get it.
     pub response: Response,
@@ -130,74 +129,74 @@ pub struct SoftAnswer {
     pub receipt: SoftReceipt,
 }
 
-/// Records on their way to the standby.
+/// Consecutive records with one seal, as one sequencer sends them to the other.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Piece {
-    /// The digest before the first.
+    /// The digest over all earlier records.
     pub before: Digest,
-    /// The place of the first.
+    /// The position of the first record.
     pub first: u64,
-    /// Their bytes.
+    /// The records' bytes.
     pub records: Vec<Bytes>,
-    /// Forced requests among them.
+    /// The forced requests that they refer to.
     pub forced: Vec<(Index, Request)>,
-    /// What the sequencer says of them.
+    /// The sender's seal.
     pub seal: Seal,
-    /// Its signature.
+    /// The sender's signature.
     pub signature: Signature,
 }
 
-/// What the two members say to each other.
+/// A message between the two sequencers.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum PeerMessage {
-    /// Every now and then: how far the sender is, and whether it leads.
+    /// The sender's status, sent periodically.
     Hello {
-        /// The newest epoch that it knows.
+        /// The newest term that it knows.
         term: u64,
         /// Whether it leads.
         leading: bool,
-        /// The place behind its last record.
+        /// The position after its last record.
         next: u64,
     },
-    /// To the leader: send what comes behind this.
+    /// Requests the records after this point.
     CatchUp {
-        /// The next place.
+        /// The next position.
         next: u64,
-        /// The digest before it.
+        /// The digest over all records before it.
         chain: Digest,
     },
-    /// The leader has other records there, or none any more.
+    /// Answers a catch-up request: the sender has other records there, or no longer has them.
     Diverged,
-    /// Records, in order.
+    /// Carries records, in order.
     Piece(Piece),
-    /// The standby has them, and says the same of them.
+    /// The standby has stored a piece, and signed its seal.
     Ack {
-        /// What it signed.
+        /// The seal.
         seal: Seal,
-        /// Its signature.
+        /// The standby's signature.
         signature: Signature,
     },
-    /// A batch is final.
+    /// Proves that a batch is final.
     Settled(Box<BatchProof>),
-    /// The leader wants this one as its standby; both sign the step.
+    /// The leader asks the receiver to become its standby. Both sign the step.
     Pair {
-        /// The epoch in which the leader asks.
+        /// The term in which the leader asks.
         term: u64,
-        /// The next place on the base layer.
+        /// The step's `next`. A leader sends 0.
         next: u64,
-        /// The digest before it.
+        /// The step's `chain`. A leader sends zeros.
         chain: Digest,
     },
-    /// The standby agrees.
+    /// The standby agrees to pair.
     Consent {
-        /// The epoch in which it was asked.
+        /// The term in which it was asked.
         term: u64,
         /// Its signature over the step.
         signature: Signature,
     },
-    /// Requests that the sender ordered in vain: they are still to be executed.
+    /// Requests that the sender rolled back, and that must still be executed.
     Offer(Vec<Request>),
-    /// The standby has the records of this seal, and its instance did not confirm their claims.
+    /// The standby has this seal's records, but its instance did not confirm their claims.
     Unconfirmed(Seal),
     /// The sender syncs its disk only after it has sealed, so no seal may say `synced`.
     Unsynced,

@@ -1,4 +1,4 @@
-//! What a sequencer orders: requests, each with the time that the service sees and an end.
+//! The unit that a sequencer orders: a request with a time and a deadline.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -8,39 +8,39 @@ use quorate_types::{Digest, Index, Request, UnixMillis, Wire as _, WireError};
 use sha2::{Digest as _, Sha256};
 use std::fmt;
 
-/// The most bytes of one record: the largest request, and what stands beside its content.
+/// The largest record that is decoded: the largest body, plus room for the rest of the request.
 pub const RECORD_BYTES_MAX: usize = (8 << 20) + (128 << 10);
 
-/// What a record has executed.
+/// The request that a record executes.
 #[expect(clippy::large_enum_variant, reason = "nearly all records hold a request")]
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum Asked {
-    /// A request of the sequencer's own client.
+    /// A request that a client sent to the sequencer.
     Here(Request),
-    /// One that a client sent to the base layer, by its entry there.
+    /// A request that a client sent to the base layer, by its log entry.
     Forced(Index),
 }
 
-/// One step of layer 2's order. Its place follows from where it stands.
+/// One item in the order of layer 2. Its position is implicit.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Record {
-    /// What is executed.
+    /// The request.
     pub asked: Asked,
     /// The time that the service sees.
     pub time: UnixMillis,
-    /// The layer's clock after which the record is void.
+    /// The time after which the record is void, unless it is final.
     pub deadline: u64,
 }
 
 impl Record {
-    /// Its bytes: what batches hold and the chain digest covers.
+    /// Returns the bytes that batches hold and that the chain digest covers.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.to_wire().into()
     }
 
-    /// Its bytes with a *claim* behind them, where the service runs outside: the digest of the
-    /// exchange that the sequencer's instance gave.
+    /// Like [`Self::encode`], followed by the *claim* if the service is a program. The claim is the
+    /// digest of the exchange with the sequencer's instance.
     #[must_use]
     pub fn encode_with(&self, claim: Option<Digest>) -> Bytes {
         let mut bytes = self.to_wire();
@@ -48,7 +48,7 @@ impl Record {
         bytes.into()
     }
 
-    /// Reads a record, with its claim if it has one.
+    /// Decodes a record, with its claim if it has one.
     #[must_use]
     pub fn decode_claimed(bytes: &[u8]) -> Option<ClaimedRecord> {
         if let Ok(record) = Self::decode(bytes) {
@@ -58,27 +58,27 @@ impl Record {
         Some((Self::decode(record).ok()?, Some(Digest(*claim))))
     }
 
-    /// Reads a record.
+    /// Decodes a record without a claim.
     ///
     /// # Errors
-    /// [`WireError`] for bytes that are none.
+    /// [`WireError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         Self::from_wire(bytes, RECORD_BYTES_MAX)
     }
 }
 
-/// A record, and the claim that stood behind it.
+/// A record and its claim.
 pub type ClaimedRecord = (Record, Option<Digest>);
 
-/// The digest over all records through one, from that before it.
+/// Extends the chain digest `before` by one record.
 #[must_use]
 pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {
     let hash = Sha256::new().chain_update(b"quorate-record/1").chain_update(before.0);
     Digest(hash.chain_update(record).finalize().into())
 }
 
-/// By what a request is remembered, and its receipt asked for: it follows from the client and its
-/// `Idempotency-Key`, so that it stays the same wherever the request is sent again.
+/// Identifies a request in the key table and in receipts. It is derived from the client and its
+/// `Idempotency-Key`, so a retry has the same id wherever it is sent.
 #[derive(
     BorshDeserialize,
     BorshSerialize,
@@ -95,19 +95,19 @@ pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {
 pub struct RequestId(pub [u8; 16]);
 
 impl RequestId {
-    /// The one of a request.
+    /// Returns the id of a request.
     #[must_use]
     pub fn of(request: &Request) -> Self {
         let key = ReplayKey::under(ChainRules::NEWEST, request).to_wire();
         Self::from_digest(&sha256(&key))
     }
 
-    /// The first half of a digest.
+    /// Returns the first half of a digest.
     pub(crate) fn from_digest(digest: &Digest) -> Self {
         Self(std::array::from_fn(|index| digest.0[index]))
     }
 
-    /// Reads 32 lower-case hex digits.
+    /// Parses 32 lower-case hex digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if !quorate_proof::receipt::soft::is_id(text) {

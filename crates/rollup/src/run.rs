@@ -1,14 +1,14 @@
-//! A member with sockets and a disk.
+//! The driver, which connects a sequencer to sockets and a disk.
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | this | the loop around [`Sequencer::handle`], and the handle for those who ask |
-//! | [`base`] | the base layer: posts, and what it executed |
-//! | `acceptances` | the differences in a replay that operators have accepted |
-//! | `race` | asks several replicas, so that no single one delays an answer |
-//! | [`disk`] | writes in order, one sync for all that wait, checkpoints |
-//! | `checkpoint` | the file of a checkpoint |
-//! | [`link`] | the connection to the other member |
+//! | this one | the loop around [`Sequencer::handle`], and the [`Handle`] for callers |
+//! | [`base`] | the client that posts to the base layer and reads its log |
+//! | `acceptances` | the replay differences that operators have accepted |
+//! | `race` | requests to several replicas, so that no single one delays an answer |
+//! | [`disk`] | the writer thread, with group commit |
+//! | `checkpoint` | the checkpoint file |
+//! | [`link`] | the connection to the other sequencer |
 
 mod acceptances;
 pub mod base;
@@ -43,47 +43,48 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// How often a member looks around.
+/// The interval of [`Input::Timer`].
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// The most inputs that wait for the member.
+/// The most events that wait for the sequencer.
 const WAITING_MAX: usize = 65_536;
 
-/// What a member needs beside its settings.
+/// Everything that [`start`] needs.
 pub struct Parts {
-    /// Who it is.
+    /// The sequencer's settings.
     pub settings: Settings,
     /// The service.
     pub executor: Executor,
-    /// Where jobs for its instance go, if it runs outside. There is one at a time.
+    /// The channel to the instance, if the service is a program. It gets one job at a time.
     pub instance: Option<mpsc::Sender<InstanceJob>>,
-    /// Where its records lie.
+    /// The data directory.
     pub data: PathBuf,
-    /// The replicas' gateways.
+    /// The client for the base layer.
     pub base: Base,
-    /// Where the other member connects, if this one has the lower position.
+    /// The listener for the other sequencer. Only sequencer 0 accepts connections.
     pub listener: TcpListener,
-    /// Where the other member listens.
+    /// The other sequencer's address.
     pub peer: String,
 }
 
-/// What a member asks of its instance of a service that runs outside.
+/// A job for a program's instance.
 #[derive(Debug)]
 pub enum InstanceJob {
-    /// Go back to the beginning, and tell when that is done.
+    /// Restart with an empty state, and report when that is done.
     Restart(oneshot::Sender<()>),
     /// Execute a request.
     Call {
         /// The request.
         call: Call,
-        /// Whether it has no place yet. Else it must get through, and has more time.
+        /// Whether the request has no position yet. One that has must succeed, so it gets more
+        /// time.
         is_first: bool,
-        /// Dropped where there is no answer.
+        /// Dropped if the instance does not answer.
         reply: oneshot::Sender<Response>,
     },
 }
 
-/// A question, or something that happened.
+/// An input for the sequencer, or a query about it.
 #[expect(clippy::large_enum_variant, reason = "each is handled at once")]
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -93,19 +94,19 @@ pub(crate) enum Event {
     WaitFinal(RequestId, oneshot::Sender<Fate>),
     QuorumOutcome(u64, oneshot::Sender<Option<Computed>>),
     Status(oneshot::Sender<MemberStatus>),
-    /// The disk refuses: nothing may be said any more.
+    /// The disk failed, so the sequencer must send nothing more.
     Failed(DiskFailure),
 }
 
-/// For those who ask. A clone is a handle to the same member.
+/// A handle for calling a running sequencer. Clones share the sequencer.
 #[derive(Clone, Debug)]
 pub struct Handle(mpsc::Sender<Event>);
 
 impl Handle {
-    /// Has a request ordered, executed and promised.
+    /// Orders and executes a request, and returns its soft answer.
     ///
     /// # Errors
-    /// A [`Refusal`] where the member did not take it.
+    /// A [`Refusal`] if the sequencer gives no soft answer.
     pub async fn ask(&self, request: Request) -> Result<Box<SoftAnswer>, Refusal> {
         self.query(|reply| Event::Request(Box::new(request), reply)).await.unwrap_or_else(|| {
             let detail = "the sequencer is stopping; try again with the same Idempotency-Key";
@@ -113,22 +114,22 @@ impl Handle {
         })
     }
 
-    /// What became of a request.
+    /// Returns the progress of a request.
     pub async fn fate(&self, id: RequestId) -> Fate {
         self.query(|reply| Event::RequestStatus(id, reply)).await.unwrap_or(Fate::Unknown)
     }
 
-    /// What became of a request that was answered softly, as soon as the quorum executed it.
+    /// Waits until the quorum has executed a request that got a soft answer.
     pub async fn wait_final(&self, id: RequestId) -> Option<Fate> {
         self.query(|reply| Event::WaitFinal(id, reply)).await
     }
 
-    /// The quorum's outcome at a place, where the member knows it.
+    /// Returns the quorum's outcome at a position, if the sequencer has it.
     pub async fn computed(&self, position: u64) -> Option<Computed> {
         self.query(|reply| Event::QuorumOutcome(position, reply)).await.flatten()
     }
 
-    /// How the member stands; none while it stops.
+    /// Returns the sequencer's status, or `None` if it is stopping.
     pub async fn status(&self) -> Option<MemberStatus> {
         self.query(Event::Status).await
     }
@@ -140,7 +141,7 @@ impl Handle {
     }
 }
 
-/// The member's loop.
+/// The event loop of a sequencer.
 pub struct Driver {
     sequencer: Sequencer,
     started_at: Instant,
@@ -149,7 +150,7 @@ pub struct Driver {
     link: Link,
     instance: Option<mpsc::Sender<InstanceJob>>,
     base: Base,
-    /// Signs requests for forced requests with the seal key.
+    /// Signs the fetches of forced requests with the seal key.
     signer: RequestSigner,
     acceptances: AcceptanceReader,
     inbox: mpsc::Sender<Event>,
@@ -159,10 +160,10 @@ pub struct Driver {
     waiting: Vec<(RequestId, oneshot::Sender<Fate>)>,
 }
 
-/// Starts a member: its handle, and its loop, which is to be run.
+/// Recovers a sequencer, and returns its handle and its driver, which the caller must run.
 ///
 /// # Errors
-/// [`DiskFailure`] where its folder cannot be used.
+/// [`DiskFailure`] if the data directory cannot be used.
 pub fn start(parts: Parts) -> Result<(Handle, Driver), DiskFailure> {
     let Parts { settings, executor, instance, data, base, listener, peer } = parts;
     let (inbox, events) = mpsc::channel(WAITING_MAX);
@@ -193,7 +194,7 @@ pub fn start(parts: Parts) -> Result<(Handle, Driver), DiskFailure> {
 }
 
 impl Driver {
-    /// Runs until its disk fails, or for ever.
+    /// Runs until the disk fails.
     pub async fn run(mut self) -> DiskFailure {
         let mut period = tokio::time::interval(PERIOD);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -211,7 +212,7 @@ impl Driver {
             if let Err(failure) = self.handle(event, &mut out) {
                 return failure;
             }
-            // What waits is taken together, so that it shares seals and writes.
+            // Handle waiting events together, so that they share seals and writes.
             for _ in 0..256 {
                 let Ok(event) = self.events.try_recv() else { break };
                 if let Err(failure) = self.handle(event, &mut out) {
@@ -306,7 +307,7 @@ impl Driver {
         }
     }
 
-    /// Asks the base layer, and gives the member the answer.
+    /// Spawns a request to the base layer, whose result becomes an input.
     fn ask_base<F>(&self, query: impl FnOnce(Base) -> F)
     where
         F: Future<Output = Input> + Send + 'static,
@@ -315,7 +316,7 @@ impl Driver {
         tokio::spawn(async move { _ = inbox.send(Event::Input(answer.await)).await });
     }
 
-    /// Gives the instance a job, and the member what came of it.
+    /// Sends a job to the instance, whose result becomes an input.
     fn submit_job<T: Send + 'static>(
         &self,
         job: impl FnOnce(oneshot::Sender<T>) -> InstanceJob,
@@ -331,7 +332,7 @@ impl Driver {
         });
     }
 
-    /// Keeps the evidence for people, and has the base layer judge it.
+    /// Saves the evidence for the operator, and posts it to the base layer.
     fn convict(&self, evidence: &Evidence) {
         let path = self.data.join("evidence.json");
         let kept = std::fs::write(&path, evidence.json());
@@ -353,7 +354,6 @@ impl Driver {
     }
 }
 
-/// Says once in a while what goes wrong again and again.
 pub(crate) fn log_warning(context: &str, error: &dyn std::fmt::Display) {
     warn!(%error, "{context}");
 }

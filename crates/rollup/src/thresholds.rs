@@ -1,14 +1,14 @@
-//! The sizes at which a sequencer changes what it does. Tests make them small, to cross them.
+//! A sequencer's size limits. Tests make them small, to reach them.
 //!
-//! They concern one sequencer, so the two may have different ones. What decides answers belongs to
-//! the chain instead: see [`Window`](crate::keys::Window).
+//! They are local, so the two sequencers may differ. Limits that determine answers belong to the
+//! chain instead: see [`KeyWindow`](crate::keys::KeyWindow).
 
 use serde::{Deserialize, Serialize};
 
-/// The longest body of a request: a batch must fit into a request of the base layer.
+/// The largest request body. A batch must fit into one request of the base layer.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// The longest record that a sequencer makes or takes from the other one.
+/// The largest record that a sequencer creates or accepts from its peer.
 pub const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + (128 << 10);
 
 /// `[thresholds]` in `sequencer.toml`. Each default is also the highest value.
@@ -17,7 +17,7 @@ pub const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + (128 << 10);
 pub struct Thresholds {
     /// Bytes of records after which a checkpoint is written, and the write-ahead log is rotated.
     pub checkpoint_bytes: u64,
-    /// The same in records.
+    /// The number of records after which a checkpoint is written.
     pub checkpoint_records: u64,
     /// The most bytes of records under one seal. A larger record is a piece of its own.
     pub piece_bytes: u64,
@@ -25,9 +25,9 @@ pub struct Thresholds {
     pub piece_records: u64,
     /// The most bytes of records in a batch of several pieces.
     pub batch_bytes: u64,
-    /// Bytes of records that are not final, from which on new requests are refused.
+    /// The size of the tail, in bytes, at which new requests are refused.
     pub tail_bytes: u64,
-    /// The same in records.
+    /// The number of records in the tail at which new requests are refused.
     pub tail_records: u64,
     /// The most answers that are kept for retries.
     pub answers_kept: u64,
@@ -45,7 +45,7 @@ pub struct OutOfRange {
 }
 
 impl Thresholds {
-    /// The defaults. A standby holds its leader to those of pieces and of the tail.
+    /// The defaults. A standby enforces the limits for pieces and for the tail on its leader.
     pub const MAX: Self = Self {
         checkpoint_bytes: 32 << 20,
         checkpoint_records: 65_536,
@@ -58,10 +58,10 @@ impl Thresholds {
         batches_kept: 8_192,
     };
 
-    /// Checks the range of each.
+    /// Checks that each threshold is in its range.
     ///
     /// # Errors
-    /// [`OutOfRange`], for the first one outside it.
+    /// [`OutOfRange`] for the first one that is not.
     pub fn check(&self) -> Result<(), OutOfRange> {
         let mut all = self.named().into_iter().zip(Self::MAX.named());
         all.try_for_each(|((name, value), (_, max))| {
@@ -69,13 +69,13 @@ impl Thresholds {
         })
     }
 
-    /// Whether all have their defaults.
+    /// Whether all thresholds have their defaults.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::MAX
     }
 
-    /// Whether so many records with so many bytes may be under one seal.
+    /// Whether this many records, of this total size, fit under one seal.
     #[must_use]
     pub fn is_piece(&self, records: u64, bytes: u64) -> bool {
         records <= 1 || records <= self.piece_records && bytes <= self.piece_bytes

@@ -1,7 +1,7 @@
-//! A replica's part in forced inclusion: it orders ticks while forced requests wait.
+//! A replica orders ticks while forced requests wait (rule `tick-while-forced`).
 //!
-//! Only entries move the layer's clock. With no sequencer running and no client asking, a forced
-//! request would never become due. A replica learns from its own log whether one waits, so a chain
+//! Only log entries advance the layer clock. With no sequencer and no client traffic, a forced
+//! request would never become due. A replica sees in its own log whether one waits, so a chain
 //! without forced requests gets no ticks.
 
 use crate::{
@@ -10,35 +10,35 @@ use crate::{
 };
 use quorate_types::{Exchange, Index, ReplicaId, Request, Salt, Wire as _};
 
-/// How often the log is read while nothing waits, and while something does.
+/// How often the log is read: while no forced request waits, and while one does.
 const IDLE_MS: u64 = 250;
 const STEP_MS: u64 = 50;
 
-/// How long the clock stands before the first replica ticks. The next three wait a step longer
-/// each, so that one tick is usually enough.
+/// How long the clock may stand still before the first replica ticks. Each of the next three waits
+/// one step longer, so that one tick is usually enough.
 const QUIET_MS: u64 = 150;
 
 /// How often that time doubles while ticks get no answer.
 const DOUBLINGS_MAX: u32 = 7;
 
-/// The most entries that are read at a time. Where they say nothing, the answer to a tick does.
+/// The most entries that are read at a time. If none shows the queue, a tick's answer will.
 const ENTRIES_MAX: u64 = 64;
 
 /// Decides when one replica orders a tick.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticker {
     quiet_ms: u64,
-    /// The first entry that was not read.
+    /// The first unread entry.
     next: u64,
     has_waiting: bool,
-    /// When it last saw the clock move, or ticked.
+    /// When the replica last ticked, or saw the clock advance.
     moved_at: u64,
-    /// How many ticks it ordered since then without an answer, as when no instance serves.
+    /// The number of ticks since the clock last advanced. It grows when no instance serves.
     unanswered: u32,
 }
 
 impl Ticker {
-    /// That of a replica which has read nothing yet.
+    /// Creates a ticker that has read nothing yet.
     #[must_use]
     pub fn new(replica: ReplicaId) -> Self {
         let quiet_ms = QUIET_MS + STEP_MS * u64::from(replica.0 % 4);
@@ -51,7 +51,7 @@ impl Ticker {
         if self.has_waiting { STEP_MS } else { IDLE_MS }
     }
 
-    /// Reads the end of a log of this size, and tells whether to order a [`tick`] now.
+    /// Reads the new entries of a log of this size, and returns whether to order a [`tick`] now.
     pub fn is_due(
         &mut self,
         now: u64,
@@ -75,7 +75,7 @@ impl Ticker {
     }
 }
 
-/// The request that moves the clock.
+/// Returns the request that advances the clock.
 #[must_use]
 pub fn tick(salt: Salt) -> Request {
     Request {
@@ -89,7 +89,7 @@ pub fn tick(salt: Salt) -> Request {
     }
 }
 
-/// Whether forced requests wait after an entry, if the entry tells.
+/// Whether forced requests wait after an entry. `None` if the entry does not show that.
 fn has_waiting_after(exchange: &Exchange) -> Option<bool> {
     if queued_request(exchange).is_some() {
         return Some(true);

@@ -1,8 +1,8 @@
-//! Keys of signed requests, kept for as long as their signatures are valid.
+//! Keys of signed requests, kept while their signatures are valid (rule `signed-keys-kept`).
 //!
-//! Without them, anybody who saw a signed request could have it executed again once the window of
-//! positions has passed. No answer depends on when expired keys are dropped, so the base layer
-//! drops them at once, and a sequencer only at a checkpoint.
+//! Without them, anybody who saw a signed request could replay it once it has left the key window.
+//! No answer depends on when expired keys are dropped, so the base layer drops them at once, and a
+//! sequencer only at a checkpoint.
 
 use super::KeyEntry;
 use crate::record::RequestId;
@@ -19,7 +19,7 @@ pub struct SignedKey {
     position: u64,
     id: RequestId,
     fingerprint: RequestId,
-    /// The last second in which it is remembered. It never falls from one key to the next.
+    /// The last second in which it is remembered. This never decreases from one key to the next.
     until_s: u64,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct SignedKeys {
 }
 
 impl SignedKeys {
-    /// Adds a request whose signature is valid through this second.
+    /// Adds a request whose signature is valid through the second `valid_s`.
     pub(crate) fn push(
         &mut self,
         position: u64,
@@ -42,7 +42,7 @@ impl SignedKeys {
         self.load([SignedKey { position, id, fingerprint, until_s }]);
     }
 
-    /// Adds keys that were stored.
+    /// Adds stored keys.
     pub(crate) fn load(&mut self, keys: impl IntoIterator<Item = SignedKey>) {
         for key in keys {
             self.positions.insert(key.id, key.position);
@@ -50,13 +50,13 @@ impl SignedKeys {
         }
     }
 
-    /// Where a request was executed and what it asked, if it is remembered at this time.
+    /// Returns a request's position and fingerprint, if it is remembered at `time`.
     pub(super) fn lookup(&self, id: &RequestId, time: UnixMillis) -> Option<(u64, RequestId)> {
         let key = self.queue.get(self.index_of(*self.positions.get(id)?))?;
         (key.until_s >= time.seconds()).then_some((key.position, key.fingerprint))
     }
 
-    /// Whether so many keys, or more, are remembered at this time.
+    /// Whether at least `count` keys are remembered at `time`.
     pub(super) fn has_at_least(&self, count: usize, time: UnixMillis) -> bool {
         let oldest = self.queue.len().checked_sub(count).and_then(|index| self.queue.get(index));
         oldest.is_some_and(|key| key.until_s >= time.seconds())
@@ -67,7 +67,7 @@ impl SignedKeys {
         self.queue.front().map(|key| key.position)
     }
 
-    /// The keys at these positions.
+    /// Returns the keys at these positions.
     pub(crate) fn within(&self, positions: Range<u64>) -> Vec<SignedKey> {
         self.queue
             .range(self.index_of(positions.start)..self.index_of(positions.end))
@@ -75,7 +75,7 @@ impl SignedKeys {
             .collect()
     }
 
-    /// Drops the keys that no record from this time on needs.
+    /// Drops the keys that expired before `time`.
     pub(crate) fn forget_expired(&mut self, time: UnixMillis) {
         while let Some(key) = self.queue.front().filter(|key| key.until_s < time.seconds()) {
             if self.positions.get(&key.id) == Some(&key.position) {
@@ -85,7 +85,7 @@ impl SignedKeys {
         }
     }
 
-    /// Takes back everything from a position on.
+    /// Removes the keys at `next` and later.
     pub(super) fn rewind(&mut self, next: u64) {
         self.queue.truncate(self.index_of(next));
         self.positions = self.queue.iter().map(|key| (key.id, key.position)).collect();

@@ -1,4 +1,4 @@
-//! Forced inclusion: requests that clients send to the base layer, past the sequencer.
+//! Requests that clients send directly to the base layer (rule `forced-inclusion`).
 
 use super::{Transaction, stored};
 use crate::{
@@ -9,19 +9,19 @@ use quorate_proof::{client_of, sha256};
 use quorate_service::State;
 use quorate_types::{Index, Request, Response, Wire as _};
 
-/// The most requests that wait, and of one client.
+/// The most requests in the queue: in total, and per client.
 const WAITING_MAX: usize = 64;
 const WAITING_PER_CLIENT_MAX: usize = 16;
 
-/// The most bytes that wait.
+/// The most bytes in the queue.
 const WAITING_BYTES_MAX: u64 = 12 << 20;
 
-/// How many answers are kept, and the largest of them.
+/// The most answers that are stored, and the largest body of one.
 const ANSWERS_MAX: usize = 256;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 impl Transaction<'_> {
-    /// Takes a client's request into the queue.
+    /// Adds a client's request to the queue.
     pub(super) fn enqueue(&mut self, request: &Request) -> Response {
         let client = client_of(request).to_wire();
         let client = u64::from_be_bytes(std::array::from_fn(|index| sha256(&client).0[index]));
@@ -50,7 +50,7 @@ impl Transaction<'_> {
         Response::new(202).with_field("location", answer).with_body("application/json", body)
     }
 
-    /// Takes a request out of the queue.
+    /// Removes a request from the queue and returns it.
     pub(super) fn take_forced(&mut self, entry: Index) -> Option<Request> {
         let index = self.layer.waiting.iter().position(|forced| forced.entry == entry)?;
         self.layer.waiting.remove(index);
@@ -61,14 +61,14 @@ impl Transaction<'_> {
         request
     }
 
-    /// Takes a request out of the queue that no instance answers.
+    /// Removes a request that the instances fail to answer, and stores an error as its answer.
     pub(super) fn give_up(&mut self, entry: Index) {
         let Some(request) = self.take_forced(entry) else { return };
         let detail = "too few of the service's instances answered; the forced request was given up";
         self.keep_answer(RequestId::of(&request), Response::problem(502, "copies-silent", detail));
     }
 
-    /// Keeps an answer for its client, who asks for it on the base layer.
+    /// Stores an answer, which its client fetches from the base layer.
     pub(super) fn keep_answer(&mut self, id: RequestId, response: Response) {
         store_answer(self.state, id, response);
         self.layer.answered.retain(|other| *other != id);
@@ -79,7 +79,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// A request that waits, for sequencers.
+    /// Returns a waiting request to a sequencer.
     pub(super) fn show_forced(&self, entry: Option<u64>) -> Response {
         match entry.and_then(|entry| self.state.get(stored::request_name(Index(entry)))) {
             Some(request) => {
@@ -89,7 +89,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// The answer to a forced request, for its client.
+    /// Returns the answer to a forced request to its client.
     pub(super) fn forced_answer(&self, id: &str) -> Response {
         let stored = self.state.get(stored::name(&format!("answer/{id}")));
         if let Some(response) =
@@ -110,7 +110,7 @@ impl Transaction<'_> {
     }
 }
 
-/// What a client is told whose forced request has no answer yet.
+/// The response for a forced request that has no answer yet.
 pub(super) fn pending_response() -> Response {
     Response::new(202).with_body("application/json", "{\"state\":\"forced\"}\n")
 }

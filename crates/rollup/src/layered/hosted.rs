@@ -1,12 +1,12 @@
-//! The base layer's side where the service runs outside.
+//! The base layer's side of layer 2 when the service is a program.
 //!
-//! Layer 2 stands before each replica's instance, and to the replica the two are one instance: it
-//! is called for each entry, its answer is agreed on, and it is restored from the log. So nothing
-//! in a replica knows of this.
+//! Layer 2 runs in front of each replica's instance, and the replica treats the two as one
+//! instance: it calls them for each entry, agrees on their answer, and restores them from the log.
+//! So the replica needs no knowledge of layer 2.
 //!
-//! A program need not be deterministic, and one such answer must not spoil a batch. So each record
-//! has the sequencer's claim, and an instance only says whether it gave that answer. Which records
-//! are executed never depends on an answer.
+//! A program may be nondeterministic, and one differing answer must not spoil a batch. So each
+//! record carries the sequencer's claim, and an instance only confirms it or not. Which records are
+//! executed never depends on an answer.
 
 use super::{Layered, forced::store_answer};
 use crate::{
@@ -25,32 +25,32 @@ use std::{
     sync::Arc,
 };
 
-/// Of how many entries it is remembered what they executed.
+/// The most entries whose results are remembered.
 const ENTRIES_MAX: usize = 65_536;
 
-/// See the module.
+/// Layer 2 in front of a program's instance.
 #[derive(Debug)]
 pub struct Hosted {
     layered: Layered,
     state: State,
-    /// Whether an entry executed its batch, and what was overdue. The log does not tell it where
-    /// the instances disagreed; members then ask for `entry/N`.
+    /// For each entry, whether it executed its batch, and which requests were overdue. The log
+    /// lacks this if the instances disagreed; sequencers then request `entry/N`.
     entries: BTreeMap<Index, (bool, Option<String>)>,
 }
 
-/// What an entry leaves to the instance.
+/// The work that an entry leaves to the instance.
 #[derive(Debug, Default)]
 pub(super) struct PendingWork {
     /// Whether the instances answered none of several entries before this one.
     pub(super) follows_silence: bool,
-    /// The calls in their order, and whether each is a forced request.
+    /// The calls in order, each with whether it is a forced request.
     pub(super) calls: VecDeque<(Call, bool)>,
     /// The outcomes of the batch.
     pub(super) outcomes: Vec<Outcome>,
 }
 
-/// An entry that waits for the instance's answers. If one fails to come, start from
-/// [`Hosted::reset`].
+/// An entry that waits for the instance's answers. If the instance fails to answer, call
+/// [`ProgramLayer::reset`].
 #[derive(Debug)]
 pub struct PendingEntry<'a> {
     layer: &'a mut Hosted,
@@ -60,7 +60,7 @@ pub struct PendingEntry<'a> {
 }
 
 impl Hosted {
-    /// Layer 2 at its beginning, for a policy that names these members.
+    /// Creates the initial state. `sequencers` are the ones that `policy` names.
     #[must_use]
     pub fn new(coverage: Coverage, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
         let executor = Executor::outside(coverage, &policy.origin().name);
@@ -68,14 +68,14 @@ impl Hosted {
         Self { layered, state: State::new(), entries: BTreeMap::new() }
     }
 
-    /// Goes back to the beginning.
+    /// Returns to the initial state.
     pub fn reset(&mut self) {
         (self.state, self.layered.keys) = (State::new(), None);
         self.entries.clear();
     }
 
-    /// Executes an entry as far as that needs no instance. After entries that the instances left
-    /// unanswered, a forced request that is overdue is given up: it would be tried for ever.
+    /// Executes the part of an entry that needs no instance. With `follows_silence`, an overdue
+    /// forced request is abandoned, because it would otherwise be retried forever.
     pub fn begin(&mut self, call: &Call, follows_silence: bool) -> PendingEntry<'_> {
         let mut pending = PendingWork { follows_silence, ..PendingWork::default() };
         let queried =
@@ -101,7 +101,7 @@ impl Hosted {
         response
     }
 
-    /// Two lines: `executed` or `skipped`, and what was overdue.
+    /// Returns two lines: `executed` or `skipped`, and the overdue requests.
     fn describe_entry(&self, entry: Index) -> Response {
         let (is_executed, overdue) = self.entries.get(&entry).cloned().unwrap_or_default();
         let result = if is_executed { "executed" } else { "skipped" };
@@ -111,13 +111,13 @@ impl Hosted {
 }
 
 impl PendingEntry<'_> {
-    /// What the instance is to execute next.
+    /// The next call for the instance.
     #[must_use]
     pub fn next_call(&self) -> Option<&Call> {
         self.pending.calls.front().map(|(call, _)| call)
     }
 
-    /// Takes the instance's answer to that.
+    /// Takes the instance's answer to [`Self::next_call`].
     pub fn take(&mut self, answer: Response) {
         let Some((call, is_forced)) = self.pending.calls.pop_front() else { return };
         let (mut response, exchange) =
@@ -131,13 +131,14 @@ impl PendingEntry<'_> {
             self.unconfirmed.push(outcome.place);
         }
         if is_forced {
-            // It becomes the answer to an entry, where members would believe this field.
+            // This response is later served as an entry's answer, where sequencers trust this
+            // header.
             response.fields.retain(|(name, _)| name != OVERDUE_HEADER);
             store_answer(&mut self.layer.state, RequestId::of(&call.request), response);
         }
     }
 
-    /// The entry's answer, once there is no next call.
+    /// Returns the entry's answer. No call may remain.
     #[must_use]
     pub fn finish(self) -> Response {
         let Self { pending, mut response, unconfirmed, .. } = self;

@@ -1,4 +1,4 @@
-//! Where layer 2 lies in the replicated map.
+//! Stores the state of layer 2 in the replicated map.
 
 use crate::{
     keys::{KeyTable, KeyWindow, SignedKey},
@@ -7,13 +7,13 @@ use crate::{
 use quorate_service::State;
 use quorate_types::{Index, Wire as _};
 
-/// Longer than any name that the built-in services make of what clients send.
+/// Longer than any key that the built-in services derive from a client's request.
 const PADDING_BYTES: usize = 1025;
 
-/// The most bytes of what is read here: it was written here, too.
+/// The limit for decoding a value. It is generous, because only this module writes them.
 const BYTES_MAX: usize = 16 << 20;
 
-/// The name of an item of layer 2's own.
+/// Returns the map key of one of layer 2's items.
 pub(super) fn name(item: &str) -> Vec<u8> {
     let mut name = vec![0; PADDING_BYTES];
     name.extend_from_slice(b"quorate-layer2/");
@@ -33,7 +33,7 @@ fn signed_name(number: u64) -> Vec<u8> {
     name(&format!("signed/{number}"))
 }
 
-/// The layer's state; the beginning where there is none.
+/// Loads the layer's state, or returns the initial state.
 pub(super) fn load_layer(state: &State) -> LayerState {
     let bytes = state.get(name("layer"));
     let layer =
@@ -45,12 +45,12 @@ pub(super) fn load_layer(state: &State) -> LayerState {
     }
 }
 
-/// The first block that is still stored when so many places are filled.
+/// Returns the first block that is still stored once the positions before `next` are filled.
 fn first_block(window: KeyWindow, next: u64) -> u64 {
     window.first_at(next) / window.block_size()
 }
 
-/// The table of keys, read from the map.
+/// Loads the key table.
 pub(super) fn keys(state: &State, window: KeyWindow, layer: &LayerState) -> KeyTable {
     let first = first_block(window, layer.next);
     let mut keys = KeyTable::starting_at(window, first);
@@ -69,7 +69,7 @@ pub(super) fn keys(state: &State, window: KeyWindow, layer: &LayerState) -> KeyT
     keys
 }
 
-/// Writes what changed since `before` places were filled.
+/// Stores the layer's state, and the keys that were added since position `before`.
 pub(super) fn save(state: &mut State, layer: &mut LayerState, before: u64, keys: &mut KeyTable) {
     state.put(name("layer"), layer.to_wire());
     if layer.next != before {

@@ -1,18 +1,18 @@
-//! What the standby checks before it seals, so that it can keep each promise without the leader.
+//! The standby's checks before it seals, which let it keep each promise without the leader
+//! (rule `standby-checks-seals`).
 //!
-//! | it checks | or else the leader could |
+//! | it checks that | otherwise the leader could |
 //! |---|---|
-//! | `end`, `hold`, `clock` and `stored` of the seal | have a receipt promise something else |
-//! | the records continue what the base layer has | have another order sealed than it posted |
+//! | the seal's `end`, `hold`, `clock` and `stored` are right | make a false promise in a receipt |
+//! | the records continue the base layer's chain | post one order and have another one sealed |
 //! | a new record's deadline is a notice period away | let it pass before the standby posts |
 //! | no forced request is due before that deadline | have the replicas fill its position |
 //! | its time lags by less than a finality window | execute a signed request that has expired |
-//! | the records since the last seal make one piece | get a seal for what fits in no batch |
+//! | the records since the last seal form one piece | get a seal for records that fit in no batch |
 //!
-//! The standby takes records that it does not seal, because they may become final all the same. A
-//! leader that gets no seal goes on alone.
-//!
-//! A seal is written together with its records, and is sent only once both are on the disk.
+//! The standby keeps records that it does not seal, because they may still become final. A leader
+//! that gets no seal continues alone. The standby sends a seal only once the seal and its records
+//! are on disk (rule `durable-seals`).
 
 use super::{Role, Sequencer, WalRecord};
 use crate::{
@@ -26,7 +26,7 @@ use quorate_proof::receipt::{Seal, Word};
 use quorate_types::Signature;
 use std::{collections::VecDeque, sync::Arc};
 
-/// How many of the leader's seals wait to be checked, or to be on the disk.
+/// The most seals that wait to be checked or written.
 const WAITING_MAX: usize = 8_192;
 
 /// How long one post may take.
@@ -35,11 +35,11 @@ const POST_MS: u64 = NOTICE_MS / 2;
 /// The standby's work in progress.
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
-    /// The leader's seals, and when each came.
+    /// The leader's seals, each with its arrival time.
     waiting: VecDeque<(SealedRecords, u64)>,
-    /// Its own signatures, each with the write that it waits for.
+    /// The standby's signatures, each with the number of the write that it waits for.
     signed: VecDeque<(u64, Seal, Signature)>,
-    /// The position behind the records that it has checked, or has ordered itself.
+    /// The position after the records that this sequencer has checked or ordered.
     pub(super) checked: u64,
 }
 
@@ -50,7 +50,6 @@ impl Sealing {
             && leaves as u64 <= 2 * Thresholds::MAX.tail_records
     }
 
-    /// Gives up the work in progress.
     pub(super) fn cancel(&mut self) {
         self.waiting.clear();
         self.signed.clear();
@@ -59,16 +58,16 @@ impl Sealing {
 
 enum Verdict {
     Seal,
-    /// The order can be sealed without the outcomes.
+    /// The standby can seal the order, but not the outcomes.
     Unconfirmed,
     Refuse(&'static str),
-    /// The seal is of a term or a pair that is over.
+    /// The seal's term or pair has ended.
     Ignore,
     Wait,
 }
 
 impl Sequencer {
-    /// Takes a seal of the leader over records that were just executed here.
+    /// Queues the leader's seal for records that the standby has just executed.
     pub(super) fn queue_seal(&mut self, sealed: SealedRecords, out: &mut Vec<Effect>) {
         if let Some(reason) = self.seal_defect(&sealed.seal) {
             out.push(log_refusal(&sealed.seal, reason));
@@ -77,7 +76,7 @@ impl Sequencer {
         }
     }
 
-    /// Seals what passes the checks.
+    /// Signs the queued seals that pass the checks.
     pub(super) fn seal_checked(&mut self, out: &mut Vec<Effect>) {
         while self.role == Role::Following
             && let Some((sealed, since)) = self.sealing.waiting.pop_front()
@@ -94,7 +93,7 @@ impl Sequencer {
         }
     }
 
-    /// Sends the seals that are on the disk.
+    /// Sends the seals that are on disk.
     pub(super) fn acknowledge(&mut self, out: &mut Vec<Effect>) {
         while let Some(&(written, seal, signature)) = self.sealing.signed.front()
             && written <= self.persisted
@@ -124,7 +123,7 @@ impl Sequencer {
 
     fn verdict(&mut self, seal: &Seal, since: u64, out: &mut Vec<Effect>) -> Verdict {
         if seal.epoch > self.layer.term {
-            // The base layer is asked for that term first.
+            // Wait until the base layer has been asked about that term.
             return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
         }
         let is_standby =
@@ -141,7 +140,7 @@ impl Sequencer {
         match self.records_defect(first, seal) {
             Some(reason) if self.freshness.asked_at > since => return Verdict::Refuse(reason),
             Some(_) => {
-                // The fault may lie in what is known here.
+                // The known state may be outdated, so refresh it before refusing.
                 self.freshness.is_stale = true;
                 return Verdict::Wait;
             }
@@ -150,14 +149,14 @@ impl Sequencer {
         match self.confirms(seal.first..seal.next, since) {
             None => Verdict::Wait,
             Some(true) if self.can_post(first, seal.next) => Verdict::Seal,
-            // The piece before this one may be doubted, and its order be sealed later.
+            // The previous piece may be unconfirmed, and get a seal for its order later.
             Some(_) if seal.first < seal.next => Verdict::Unconfirmed,
             Some(_) => Verdict::Refuse("the records since the last seal are more than a piece"),
         }
     }
 
-    /// What is wrong with the seal itself. One without outcomes is in no receipt, and one over
-    /// final records promises nothing more.
+    /// Returns what is wrong with the seal's own fields. A seal without outcomes is in no receipt,
+    /// and a seal for final records promises nothing new.
     fn seal_defect(&self, seal: &Seal) -> Option<&'static str> {
         let Seal { first, next, clock, end, hold, synced, .. } = *seal;
         if synced && !self.settings.synced {
@@ -182,8 +181,8 @@ impl Sequencer {
         }
     }
 
-    /// The leader's tail may begin a little before or behind the one here, even before the
-    /// checkpoint.
+    /// Checks a seal's `hold`. The leader's tail may begin a little before or after the standby's,
+    /// even before the checkpoint.
     fn is_hold_valid(&self, hold: u64, first: u64) -> bool {
         let start = self.chain.start().0.next;
         let earliest = start.max(first.saturating_sub(Thresholds::MAX.tail_records));
@@ -197,14 +196,15 @@ impl Sequencer {
             || self.chain.record(start).is_some_and(is_before)
     }
 
-    /// What is wrong with the records under a seal, in a tail that begins at `first`.
+    /// Returns what is wrong with a seal's records, in a tail that begins at `first`.
     fn records_defect(
         &self,
         first: u64,
         &Seal { first: sealed, next, .. }: &Seal,
     ) -> Option<&'static str> {
         let (from, clock) = (first.max(self.sealing.checked), self.clock());
-        // Outcomes make a receipt, so their deadline counts even if the records were checked.
+        // A seal with outcomes yields receipts, so the tail's deadline matters even for checked
+        // records.
         if next <= first || from >= next && sealed == next {
             return None;
         }
@@ -229,7 +229,7 @@ impl Sequencer {
         })
     }
 
-    /// Whether a seal that ends at `next` is one piece away from what can be posted already.
+    /// Whether at most one piece lies between `next` and the records that can already be posted.
     fn can_post(&self, first: u64, next: u64) -> bool {
         let mut before = self.seals.iter().rev().filter(|sealed| sealed.seal.next <= next);
         next <= first

@@ -1,4 +1,4 @@
-//! The standby: it executes what the leader ordered.
+//! The standby executes the records that the leader ordered.
 
 use super::{Role, Sequencer, WalRecord, not_leading, order::merkle_root};
 use crate::{
@@ -16,7 +16,7 @@ use quorate_proof::{
 use quorate_types::{Digest, Signature};
 
 impl Sequencer {
-    /// Becomes the standby of the other member.
+    /// Becomes the peer's standby.
     pub(super) fn follow(&mut self, out: &mut Vec<Effect>) {
         self.step_down(out);
         self.role = Role::Following;
@@ -25,7 +25,7 @@ impl Sequencer {
 
     pub(super) fn request_records(&mut self, out: &mut Vec<Effect>) {
         if self.reading_since.is_some() || !self.fetching.is_empty() {
-            // It asks when it has the base layer's answer.
+            // It sends the request once the base layer has answered.
             return;
         }
         let tip = self.chain.tip();
@@ -39,13 +39,13 @@ impl Sequencer {
             return;
         }
         if self.role == Role::Leading && term > self.layer.term {
-            // The base layer decided while this member was cut off.
+            // The base layer chose a new leader while this sequencer was cut off.
             self.step_down(out);
             self.read_base(out);
         }
     }
 
-    /// The leader's side: sends a standby what it lacks, and everything from now on.
+    /// Sends the peer the records that it lacks. A leader also sends it all later records.
     pub(super) fn send_missing(&mut self, next: u64, chain: &Digest, out: &mut Vec<Effect>) {
         let leads = self.role == Role::Leading;
         if self.chain.point(next).is_none_or(|point| point.chain != *chain) {
@@ -65,14 +65,14 @@ impl Sequencer {
             from = next;
             out.push(Effect::Send(PeerMessage::Piece(piece)));
         }
-        // Also those that the standby has: it seals them again, in this epoch.
+        // Send even the groups that the standby has, so that it seals them in this term.
         let resent = groups()
             .flat_map(|group| [Some(group.piece.clone()), group.order_only_piece()])
             .flatten();
         out.extend(resent.map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
-    /// The leader has other records than this member.
+    /// Handles the leader's report that its records differ from the standby's.
     pub(super) fn on_diverged(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Following {
             return;
@@ -91,7 +91,8 @@ impl Sequencer {
         self.request_records(out);
     }
 
-    /// What was sealed for a leader is not given up before its deadline: it is posted instead.
+    /// Whether the tail has records that both sealed. They must be posted, and may be dropped only
+    /// after their deadline.
     pub(super) fn has_sealed_tail(&self) -> bool {
         !self.is_void()
             && self
@@ -100,13 +101,13 @@ impl Sequencer {
                 .any(|sealed| sealed.signatures.len() > 1 && sealed.seal.next > self.settled)
     }
 
-    /// Takes records back, and has their requests ordered again.
+    /// Removes the records at `next` and later, and queues their requests to be ordered again.
     pub(super) fn roll_back(&mut self, next: u64, out: &mut Vec<Effect>) {
         if next >= self.chain.tip().next {
             return;
         }
         let Some(undone) = self.chain.rewind(next) else { return };
-        // Places are filled anew in another epoch only: else this would be two orders in one.
+        // Only a later term may fill these positions again, or one term would have two orders.
         self.closed_term = self.closed_term.map(|_| self.layer.term);
         if self.role == Role::Leading {
             self.role = Role::Claiming;
@@ -116,7 +117,7 @@ impl Sequencer {
         self.sealing.checked = self.sealing.checked.min(next);
         self.seals.retain(|sealed| sealed.seal.next <= next);
         self.ordered_at.retain(|(position, _)| *position <= next);
-        // Others will stand at these places: who waits asks again, under the same key.
+        // Other records will take these positions, so the waiting clients must retry.
         for ticket in self.tickets.split_off(&next).into_values().flatten() {
             out.push(Effect::Answer(ticket, Err(not_leading())));
         }
@@ -128,7 +129,7 @@ impl Sequencer {
         self.offers.push_undone(next, undone);
     }
 
-    /// What not all have sealed goes into new groups.
+    /// Dissolves the groups, so that records without all signatures go into new ones.
     pub(super) fn ungroup(&mut self) {
         self.groups.clear();
         let sealed = self.seals.iter().map(|sealed| sealed.seal.next).max();
@@ -136,12 +137,12 @@ impl Sequencer {
         self.ungrouped = self.chain.tip().next.saturating_sub(sealed);
     }
 
-    /// Records of the leader.
+    /// Checks and executes a piece from the peer.
     pub(super) fn on_piece(&mut self, piece: Piece, out: &mut Vec<Effect>) {
         let (seal, tip) = (piece.seal, self.chain.tip());
         let accepts = match self.role {
             Role::Following => seal.epoch >= self.layer.term,
-            // A member that starts takes the other's tail before it leads.
+            // A starting sequencer takes the peer's tail before it leads.
             Role::Looking(_) => true,
             _ => false,
         };
@@ -175,7 +176,7 @@ impl Sequencer {
             return;
         }
         if known < piece.records.len() {
-            // The sync can wait for the seal, unless that waits for an instance.
+            // The sync can wait for the seal, unless the seal has to wait for an instance.
             let is_urgent = self.chain.executor().is_program();
             self.persist_as(&WalRecord::Received(Box::new(piece.clone())), is_urgent, out);
         }
@@ -186,7 +187,7 @@ impl Sequencer {
         }
     }
 
-    /// Whether the new records of a copy, and the tail with them, are within a leader's limits.
+    /// Whether the new records of a piece, and the resulting tail, are within a leader's limits.
     fn has_room(&mut self, piece: &Piece, known: usize, out: &mut Vec<Effect>) -> bool {
         let sizes = || piece.records.iter().skip(known).map(|record| record.len());
         if sizes().any(|size| size > RECORD_BYTES_MAX) {
@@ -199,13 +200,13 @@ impl Sequencer {
         let has_room = piece.seal.next.saturating_sub(self.settled) <= tail_records
             && bytes <= tail_bytes + RECORD_BYTES_MAX as u64;
         if !has_room {
-            // More may be final than is known here.
+            // More records may be final than this sequencer knows.
             self.read_base(out);
         }
         has_room
     }
 
-    /// What convicts the leader, if it sealed another order of the same places in one epoch.
+    /// Returns evidence if the leader sealed another order for the same positions in this term.
     fn find_evidence(&self, piece: &Piece) -> Option<Evidence> {
         let (seal, sequencer) = (piece.seal, self.other());
         let mut before = self.seals.iter().filter(|sealed| {
@@ -218,8 +219,8 @@ impl Sequencer {
         Some(Evidence { member: sequencer, seals: [first, (seal, Word::Seal, piece.signature)] })
     }
 
-    /// The outcomes of those records of a copy that this member has, too. `None` where it has
-    /// others, or lacks some before them.
+    /// Returns the outcomes of the piece's records that this sequencer already has. Returns `None`
+    /// if its records differ, or if it lacks earlier ones.
     pub(super) fn known_outcomes(&self, piece: &Piece) -> Option<Vec<Digest>> {
         let mut point = self.chain.point(piece.first)?;
         if point.chain != piece.before {
@@ -236,7 +237,7 @@ impl Sequencer {
         Some(leaves)
     }
 
-    /// Executes the records of a copy but for the first ones, which this member has.
+    /// Executes a piece, except for its first `known` records. Returns the new outcomes.
     pub(super) fn execute_piece(&mut self, piece: &Piece, known: usize) -> Vec<Digest> {
         let mut leaves = Vec::with_capacity(piece.records.len());
         for bytes in piece.records.iter().skip(known) {
@@ -262,7 +263,7 @@ impl Sequencer {
         leaves
     }
 
-    /// The leader asks for this member's word as its standby.
+    /// Signs the step that makes this sequencer the standby.
     pub(super) fn consent_to_pair(
         &mut self,
         term: u64,
@@ -279,7 +280,7 @@ impl Sequencer {
         out.push(Effect::Send(PeerMessage::Consent { term, signature }));
     }
 
-    /// The other member says that a batch is final, and proves it.
+    /// Handles the peer's proof that a batch is final.
     pub(super) fn on_settled(&mut self, proof: BatchProof, out: &mut Vec<Effect>) {
         if proof.verify(&self.settings.policy, &Strict).is_ok()
             && let Some(answer) = BaseAnswer::parse(&proof.answer)

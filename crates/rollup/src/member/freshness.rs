@@ -1,7 +1,7 @@
-//! What a sequencer knows of the base layer, and how old that knowledge may be.
+//! Tracks how old a sequencer's view of the base layer may be (rule `date-by-request`).
 //!
-//! An answer shows a state from some moment between the question and the answer. The layer's clock
-//! needs an upper bound, so it is dated by the question. The agreed time must not be overestimated,
+//! An answer shows a state from some moment between the request and the answer. The layer clock
+//! needs an upper bound, so it is dated by the request. The agreed time must not be overestimated,
 //! so it is dated by the answer.
 
 use super::{Role, Sequencer};
@@ -12,57 +12,57 @@ use crate::{
 };
 use quorate_types::{Index, UnixMillis};
 
-/// How often an idle leader looks whether the base layer's log has grown.
+/// How often an idle leader checks whether the base layer's log has grown.
 const LEADER_POLL_MS: u64 = 3_000;
 
-/// How often a standby does: it must see the end of its pair early in the notice period.
+/// How often a standby checks. It must see the end of its pair early in the notice period.
 const STANDBY_POLL_MS: u64 = 1_000;
 
-/// How many entries a standby may leave unread. Without this allowance each sequencer would answer
-/// the other's tick with a tick, for ever.
+/// How many entries a standby may leave unread. Without this allowance, each sequencer would answer
+/// the other's tick with a tick, forever.
 const UNREAD_MAX: u64 = 2;
 
-/// An answer that took longer says too little about the agreed time, so another one is asked for.
+/// A slower answer says too little about the agreed time, so the sequencer asks again.
 const SLOW_MS: u64 = NOTICE_MS;
 
-/// The dates of [`Sequencer::layer`], by the sequencer's own clock.
+/// The age of [`Sequencer::layer`].
 #[derive(Debug, Default)]
 pub(super) struct Freshness {
-    /// How many entries the base layer's log had in that state, at least.
+    /// A lower bound for the size of the base layer's log in that state.
     pub(super) log_size: u64,
-    /// When it last asked the base layer and got an answer, and when that answer came.
+    /// When the last answered request was sent, and when its answer arrived.
     pub(super) asked_at: u64,
     pub(super) answered_at: u64,
-    /// Whether it needs a newer answer.
+    /// Whether a newer answer is needed.
     pub(super) is_stale: bool,
-    /// A value that the layer's clock had not passed, and when.
+    /// An upper bound for the layer clock, and when it was valid.
     ceiling: (u64, u64),
-    /// An agreed time that had been reached, and when.
+    /// A lower bound for the agreed time, and when it was valid.
     agreed: (UnixMillis, u64),
-    /// When it last asked for the size of the log, and whether the answer is still to come.
+    /// When the log's size was last requested.
     polled_at: u64,
     is_polling: bool,
 }
 
 impl Sequencer {
-    /// The layer's clock at most: it never goes faster than time.
+    /// An upper bound for the layer clock, which never runs faster than real time.
     pub(super) fn clock(&self) -> u64 {
         self.freshness.ceiling.0.saturating_add(self.staleness_ms()).max(self.layer.clock)
     }
 
-    /// For how long the base layer may have gone on unnoticed.
+    /// How long the base layer may have advanced unnoticed.
     pub(super) fn staleness_ms(&self) -> u64 {
         self.now.saturating_sub(self.freshness.ceiling.1)
     }
 
-    /// The agreed time, as far as this sequencer can tell.
+    /// An estimate of the agreed time.
     pub(super) fn agreed_time(&self) -> UnixMillis {
         let (time, at) = self.freshness.agreed;
         UnixMillis(time.0.saturating_add(self.now.saturating_sub(at)))
     }
 
-    /// Takes over the state in an answer of the base layer. `asked` is when this sequencer asked;
-    /// what the other one passes on has no date.
+    /// Adopts the state in an answer of the base layer, unless it is older than the known one.
+    /// `asked_at` is `None` for an answer that the peer forwarded.
     pub(super) fn adopt_state(
         &mut self,
         answer: &BaseAnswer,
@@ -78,8 +78,8 @@ impl Sequencer {
         if age(&answer.layer) < age(&self.layer) {
             return;
         }
-        // An answer does not name the pair that ended. A seal of an earlier pair is skipped, and
-        // then dropped.
+        // An answer does not name the pair that ended, so assume these two. If a seal is from an
+        // earlier pair, the base layer skips it, and the sequencer then drops it.
         let ended_pair = Some(Pair { sequencers: [self.settings.me, self.other()], since: 0 });
         let layer = LayerState { ended_pair, ..answer.layer.clone() };
         let term = std::mem::replace(&mut self.layer, layer).term;
@@ -88,7 +88,7 @@ impl Sequencer {
             self.step_down(out);
             self.read_base(out);
         } else if self.role == Role::Leading && self.layer.term != term {
-            // The standby seals in the newest epoch alone.
+            // The standby seals only in the newest term.
             self.reseal(out);
         }
     }
@@ -109,7 +109,7 @@ impl Sequencer {
         }
     }
 
-    /// Asks for the size of the base layer's log, if it is time to.
+    /// Requests the size of the base layer's log if a poll is due.
     pub(super) fn poll_log_size(&mut self, out: &mut Vec<Effect>) {
         let interval = if self.role == Role::Leading { LEADER_POLL_MS } else { STANDBY_POLL_MS };
         let freshness = &mut self.freshness;
@@ -121,8 +121,8 @@ impl Sequencer {
         }
     }
 
-    /// The base layer's log is so long. Where it has grown, there may be forced requests, or
-    /// another leader; else everything is as it was, its clock included.
+    /// Handles the log's size. If the log has grown, there may be forced requests or another
+    /// leader. Otherwise nothing has changed, not even the layer clock.
     pub(super) fn on_log_size(&mut self, log_size: Option<u64>) {
         let allowed = if self.role == Role::Following && self.is_paired() { UNREAD_MAX } else { 0 };
         let freshness = &mut self.freshness;

@@ -1,13 +1,14 @@
-//! The member's instance of a service that runs outside.
+//! The sequencer's instance of a program.
 //!
-//! The instance takes its time and cannot undo, so the order does not wait for it: each record has
-//! a claim, and the instance follows the records and compares.
+//! An instance is slow and cannot undo a request, so the chain does not wait for it. Each record
+//! carries a claim, and the instance executes the records later and compares its answers.
 //!
-//! - The leader calls it *before* a request gets its place. What it does not survive is never
-//!   ordered.
-//! - The standby seals outcomes that its instance confirmed. Of others it seals the order alone,
-//!   and their clients wait for the quorum.
-//! - An instance that executed what the order does not hold starts anew, and executes all records.
+//! - The leader calls its instance *before* a request gets a position. So a request that crashes
+//!   the instance is never ordered.
+//! - The standby seals the outcomes that its instance confirmed. For other records it seals only
+//!   the order, and their clients wait for the quorum.
+//! - An instance that executed a request which is not in the chain restarts and replays all
+//!   records.
 
 use super::{Role, Sequencer, not_leading, offers::Expiry, replay::Replay};
 use crate::{
@@ -23,38 +24,38 @@ use std::{
     ops::Range,
 };
 
-/// How many requests of clients wait for the instance, and for how long.
+/// The most client requests that wait for the instance, and how long each may wait.
 const WAITING_MAX: usize = 1_024;
 const WAIT_TIMEOUT_MS: u64 = 10_000;
 
-/// How long the standby waits for its instance before it seals the order alone.
+/// How long the standby waits for its instance before it seals only the order.
 const CONFIRM_TIMEOUT_MS: u64 = 500;
 
-/// How often at most an instance is restored for answers that the quorum did not confirm.
+/// The shortest time between two restores for answers that the quorum did not confirm.
 const RESTORE_INTERVAL_MS: u64 = 60_000;
 
-/// For whom a request is ordered.
+/// The origin of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Source {
-    /// A client that waits.
+    /// A waiting client.
     Client(Ticket),
-    /// Its first record was taken back.
+    /// A record that was rolled back.
     Offer(Expiry),
-    /// The base layer has it in this entry.
+    /// This entry of the base layer's log.
     Forced(Index),
 }
 
-/// See the module.
+/// The state of the program's instance.
 #[derive(Debug)]
 pub(super) struct Instance {
-    /// The order that it executed; none where that is not known.
+    /// The end of the records that it has executed, or `None` if its state is unknown.
     executed: Option<ChainPoint>,
     job: Option<Job>,
-    /// Requests without a place, and since when they wait.
+    /// The requests that have no position yet, each with its arrival time.
     waiting: VecDeque<(Source, Request, u64)>,
-    /// Places that are not final, at which it did not give the claimed answer.
+    /// The positions in the tail at which its answer differed from the claim.
     mismatches: BTreeSet<u64>,
-    /// When it may be restored for its answers.
+    /// The earliest time at which an unconfirmed answer may cause another restore.
     restore_after: u64,
     pub(super) replay: Replay,
 }
@@ -65,12 +66,11 @@ impl Instance {
         Self { executed: None, job: None, waiting, mismatches, restore_after: 0, replay }
     }
 
-    /// Whether another request may wait for it.
     pub(super) fn has_room(&self) -> bool {
         self.waiting.len() < WAITING_MAX
     }
 
-    /// Has it restarted before its next call.
+    /// Forces a restart before the next call.
     pub(super) fn restore(&mut self) {
         self.executed = None;
     }
@@ -79,14 +79,14 @@ impl Instance {
 #[derive(Debug)]
 enum Job {
     Restart,
-    /// A record, and the order through it.
+    /// Executes a record, which ends at this point.
     Replay(Call, ChainPoint),
-    /// A request that gets the next place.
+    /// Executes a request before it gets the next position.
     Ahead(Call, Source),
 }
 
 impl Sequencer {
-    /// Has a request wait for the instance.
+    /// Queues a request for the instance.
     pub(super) fn enqueue(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
         if matches!(source, Source::Client(_)) && !self.instance.has_room() {
             return self.refuse(source, request, busy(), out);
@@ -108,7 +108,7 @@ impl Sequencer {
         }
     }
 
-    /// Gives the instance its next job, if it has none.
+    /// Gives the instance its next job if it is idle.
     pub(super) fn drive_instance(&mut self, out: &mut Vec<Effect>) {
         if !self.chain.executor().is_program() {
             return;
@@ -141,7 +141,7 @@ impl Sequencer {
                     None => self.instance.executed = Some(after),
                 }
             } else if self.instance.mismatches.range(self.settled..).next().is_some() {
-                // The quorum has yet to say whether the instance is at fault, or the record.
+                // The quorum has yet to decide whether the instance or the claim is wrong.
                 return;
             } else if let Some((source, request, _)) = self.instance.waiting.pop_front() {
                 self.call_ahead(source, request, out);
@@ -151,7 +151,7 @@ impl Sequencer {
         }
     }
 
-    /// How far the instance executed this member's order; none where it executed another.
+    /// Returns how far the instance has executed the chain, or `None` if it executed other records.
     fn instance_point(&self) -> Option<ChainPoint> {
         self.instance.executed.filter(|executed| self.chain.point(executed.next) == Some(*executed))
     }
@@ -170,14 +170,13 @@ impl Sequencer {
         self.instance.job = Some(Job::Ahead(call, source));
     }
 
-    /// The instance is at its beginning.
     pub(super) fn on_restarted(&mut self) {
         (self.instance.executed, self.instance.job) = (Some(ChainPoint::START), None);
         self.instance.mismatches.clear();
         self.instance.replay.begin(self.now);
     }
 
-    /// The instance answered, or did not.
+    /// Handles the instance's answer, or its failure to answer.
     pub(super) fn on_call_answered(&mut self, answer: Option<Response>, out: &mut Vec<Effect>) {
         let executed = self.instance.executed.take();
         match (self.instance.job.take(), answer) {
@@ -202,7 +201,8 @@ impl Sequencer {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
                 out.push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
             }
-            // A forced request stays among those that were asked for: it is left to the replicas.
+            // A forced request stays in `forced`, so it is not fetched again. The replicas execute
+            // it.
             _ => {}
         }
     }
@@ -213,7 +213,7 @@ impl Sequencer {
         let leaf = Placement { position, time }.outcome(exchange).leaf();
         let Some(claimed) = self.chain.record(position).map(|record| record.leaf) else { return };
         if claimed != leaf {
-            // What the replicas executed by themselves has no claim.
+            // An overdue request that the replicas executed themselves has no claim.
             let has_claim = claimed != Placement { position, time }.outcome(Digest::ZERO).leaf();
             if position >= self.settled {
                 self.instance.mismatches.insert(position);
@@ -228,13 +228,13 @@ impl Sequencer {
         }
     }
 
-    /// Whether the answer at a place is still to come from the instance.
+    /// Whether the instance has yet to execute a position.
     pub(super) fn is_unexecuted(&self, position: u64) -> bool {
         self.chain.executor().is_program()
             && self.instance_point().is_none_or(|point| point.next <= position)
     }
 
-    /// Whether the instance gave the claimed answers; none while that is waited for.
+    /// Whether the instance gave the claimed answers. Returns `None` while they are still awaited.
     pub(super) fn confirms(&self, positions: Range<u64>, since: u64) -> Option<bool> {
         if positions.is_empty() {
             return Some(true);
@@ -250,7 +250,7 @@ impl Sequencer {
         Some(!has_mismatch && !settled.any(|position| self.answers.is_unconfirmed(position)))
     }
 
-    /// Compares what the instance made of the claims in a final batch with what the quorum did.
+    /// Compares the instance's verdicts on the claims in a final batch with the quorum's.
     pub(super) fn check_instance(
         &mut self,
         mut positions: Range<u64>,
@@ -268,7 +268,8 @@ impl Sequencer {
             .filter(|position| !self.answers.is_unconfirmed(**position));
         confirmed.for_each(|position| self.instance.replay.note_difference(*position));
         positions.end = positions.end.min(executed.next);
-        // It gave the claimed answer, and the quorum did not: the request may be at fault, too.
+        // The instance matched the claim but the quorum did not. The request may be
+        // nondeterministic.
         let differs = |position: &u64| {
             !mismatches.contains(position) && self.answers.is_unconfirmed(*position)
         };

@@ -1,8 +1,8 @@
-//! Requests whose records were taken back, and that are to be ordered again under their old keys.
+//! Rolled-back requests, which are ordered again under their old keys (rule `offer-again`).
 //!
-//! The other sequencer may offer anything, so an offer passes the same admission as a client's
-//! request. A signed one expires with its signature. An unsigned one expires one finality window
-//! after its deadline, and as soon as its key may have been forgotten.
+//! The peer may offer anything, so an offer passes the same admission as a client's request. A
+//! signed offer expires with its signature. An unsigned one expires one finality window after its
+//! deadline, or as soon as its key may have been forgotten.
 
 use super::{Role, Sequencer, instance::Source};
 use crate::{
@@ -14,22 +14,21 @@ use crate::{
 use quorate_types::{Request, Wire as _};
 use std::collections::VecDeque;
 
-/// How many requests are offered to the leader in one message.
 const OFFERS_PER_MESSAGE: usize = 8;
 
-/// More bytes than a record has beside its request.
+/// An upper bound for the bytes that a record adds to its request.
 const OVERHEAD_BYTES: usize = 64;
 
-/// Until when an unsigned request is offered.
+/// The limits within which an unsigned request is offered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expiry {
-    /// The last value of the layer's clock.
+    /// The last valid time.
     clock: u64,
     /// The first position at which a retry may have been executed.
     position: u64,
 }
 
-/// The queue. It holds at most as much as a tail.
+/// The queue of offers. It holds at most as much as a tail.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     queue: VecDeque<(Request, Expiry)>,
@@ -45,7 +44,7 @@ impl Offers {
         }
     }
 
-    /// Adds the requests of records that were taken back from a position on, with their deadlines.
+    /// Adds the requests, with their deadlines, of the records rolled back to `position`.
     pub(super) fn push_undone(&mut self, position: u64, undone: Vec<(Request, u64)>) {
         for (request, deadline) in undone {
             self.push(request, Expiry { clock: deadline.saturating_add(FINALITY_MS), position });
@@ -60,7 +59,6 @@ impl Offers {
 }
 
 impl Sequencer {
-    /// The other sequencer offers requests.
     pub(super) fn on_offer(&mut self, requests: Vec<Request>) {
         let expiry =
             Expiry { clock: self.layer.clock + FINALITY_MS, position: self.chain.tip().next };
@@ -69,7 +67,7 @@ impl Sequencer {
         }
     }
 
-    /// Orders what waits, or hands it to the leader.
+    /// Orders the queued offers, or sends them to the leader.
     pub(super) fn drain_offers(&mut self, out: &mut Vec<Effect>) {
         if self.offers.queue.is_empty() || self.reading_since.is_some() {
             return;
@@ -91,7 +89,7 @@ impl Sequencer {
         }
     }
 
-    /// Whether an offer gets a position now. One that only has to wait goes back into the queue.
+    /// Whether an offer gets a position now. One that only has to wait returns to the queue.
     pub(super) fn admits_offer(&mut self, request: &Request, expiry: Expiry) -> bool {
         if !fits_in_record(request) || self.is_expired(request, expiry) {
             return false;

@@ -1,4 +1,5 @@
-//! The leader: it gives places, executes, and answers when all have the record who promise it.
+//! The leader orders and executes requests. It answers once every sequencer that signs the receipt
+//! has stored the record (rule `durable-before-answer`).
 
 use super::{
     Role, Sequencer,
@@ -20,26 +21,26 @@ use quorate_proof::{
 use quorate_types::{Digest, Index, Refusal, Request, Response, Signature, UnixMillis};
 use std::sync::Arc;
 
-/// How old the oldest record that is not final may be when another is ordered.
+/// The age of the tail at which the leader stops ordering.
 const AGE_MS_MAX: u64 = 6_000;
 
-/// How long ago the base layer may have answered last when a time is promised.
+/// The age of the known base layer state at which the leader stops ordering.
 const STALENESS_MS_MAX: u64 = 8_000;
 
-/// How many groups wait for the standby.
+/// The most groups that wait for the standby.
 const GROUPS_MAX: usize = 16;
 
-/// Records on their way to the disks.
+/// A piece that waits to be written and sealed.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) sealed: SealedRecords,
     pub(super) piece: Piece,
-    /// The write that holds them.
+    /// The number of the write that holds it.
     pub(super) written: u64,
 }
 
 impl Group {
-    /// The seal without outcomes that replaced the group's own, if the standby doubted that.
+    /// Returns the empty piece whose seal replaced the group's, if the standby did not confirm it.
     pub(super) fn order_only_piece(&self) -> Option<Piece> {
         let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.signatures.first()?);
         let (before, first, records, forced) = (seal.chain, seal.next, Vec::new(), Vec::new());
@@ -55,7 +56,7 @@ impl Group {
 }
 
 impl Sequencer {
-    /// Takes a request in.
+    /// Orders a request, or queues it for the instance, if it is admitted.
     pub(super) fn submit(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
         if !self.admit(source, &request, out) {
             return;
@@ -66,7 +67,7 @@ impl Sequencer {
         }
     }
 
-    /// Whether a request gets a place. A client whose request gets none is answered.
+    /// Whether a request gets a position. If not, its client gets a refusal or the first answer.
     pub(super) fn admit(
         &mut self,
         source: Source,
@@ -104,7 +105,7 @@ impl Sequencer {
     }
 
     fn admits_forced(&mut self, entry: Index) -> bool {
-        // The leader before this one may have taken it.
+        // The previous leader may have ordered it.
         let waits = self.layer.waiting.iter().any(|forced| forced.entry == entry);
         if !waits || self.chain.has_forced(entry) {
             return false;
@@ -116,7 +117,7 @@ impl Sequencer {
         !is_behind
     }
 
-    /// Why a client's new request is refused, if it is.
+    /// Returns the refusal for a new request that is too large or finds no room.
     fn overload_refusal(&self, request: &Request) -> Option<Refusal> {
         if request.body.len() > BODY_BYTES_MAX {
             let detail = format!("a sequencer takes bodies of up to {BODY_BYTES_MAX} bytes");
@@ -127,13 +128,13 @@ impl Sequencer {
         Some(Refusal::new(503, "layer2-behind", detail).retry_after(1))
     }
 
-    /// Why nothing is ordered now, if so. Intake stops well before a promise is at risk.
+    /// Returns why nothing may be ordered now, if so (rule `bounded-tail`).
     pub(super) fn backpressure(&self) -> Option<String> {
         let (clock, tip) = (self.clock(), self.chain.tip().next);
         if self.is_upgrading() {
             return Some("the sequencer is raising the version of layer 2".to_owned());
         }
-        // The replicas will put a forced request that is not taken in time before the tail.
+        // The replicas would put an overdue forced request before the tail.
         if self.first_due(tip) < clock.saturating_add(AGE_MS_MAX) {
             return Some(
                 "the replicas are about to execute a forced request themselves".to_owned(),
@@ -157,7 +158,7 @@ impl Sequencer {
         self.chain.record(self.settled).map_or(u64::MAX, |record| record.deadline)
     }
 
-    /// When the first known forced request is due that no record before a position took.
+    /// Returns the earliest due time of the known forced requests not ordered before `position`.
     pub(super) fn first_due(&self, position: u64) -> u64 {
         let waiting = self.layer.waiting.iter();
         let untaken =
@@ -170,7 +171,8 @@ impl Sequencer {
         self.agreed_time().max(self.chain.tip().time)
     }
 
-    /// Gives the next place to a request, and executes it unless an instance has answered it.
+    /// Gives a request the next position, and executes it unless `result` has the instance's
+    /// answer.
     pub(super) fn order(
         &mut self,
         source: Source,
@@ -183,7 +185,7 @@ impl Sequencer {
             Source::Client(_) | Source::Offer(_) => (Asked::Here(request), None),
         };
         let (response, claim) = result.unzip();
-        // Forced requests that are not known here must not overtake a promise.
+        // A forced request that the leader does not know yet must not overtake a promise.
         let unknown_due = self.layer.clock.saturating_add(FORCED_MS);
         let due = self.first_due(self.chain.tip().next);
         let deadline = self.clock().saturating_add(FINALITY_MS).min(unknown_due).min(due);
@@ -202,7 +204,7 @@ impl Sequencer {
         }
     }
 
-    /// The same request again: it gets the first answer.
+    /// Gives a retry the first answer.
     fn answer_retry(&mut self, ticket: Ticket, position: u64, out: &mut Vec<Effect>) {
         match self.soft_answer(position) {
             _ if self.answers.is_unconfirmed(position) => {
@@ -214,7 +216,7 @@ impl Sequencer {
         }
     }
 
-    /// A forced request is here: it takes the next place.
+    /// Orders a forced request that was fetched.
     pub(super) fn order_forced(
         &mut self,
         entry: Index,
@@ -227,14 +229,14 @@ impl Sequencer {
         }
     }
 
-    /// Sends off what was ordered, once there is room for another group.
+    /// Puts new records into groups and sends them, as far as there is room.
     pub(super) fn cut_groups(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Leading {
             return;
         }
-        // The other sequencer may have posted records that are in no group here.
+        // The peer may have posted records that are in no group here.
         self.ungrouped = self.ungrouped.min(self.chain.tip().next - self.settled);
-        // What comes while the disk is busy shares the next group, and so one sync and one seal.
+        // Records that arrive while the disk is busy share the next group, sync and seal.
         while self.ungrouped > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
             self.cut_group(out);
         }
@@ -244,8 +246,8 @@ impl Sequencer {
         self.groups.back().is_some_and(|group| group.written > self.persisted)
     }
 
-    /// Seals the tail again, since old seals are of a term that is over. The records that were
-    /// answered get one seal without outcomes for each piece, so that every batch can be short.
+    /// Seals the tail again in a new term. Answered records get one seal without outcomes per
+    /// piece, so that every batch can be short (rule `seal-in-pieces`).
     pub(super) fn reseal(&mut self, out: &mut Vec<Effect>) {
         self.ungroup();
         let (mut next, answered) = (self.settled, self.chain.tip().next - self.ungrouped);
@@ -274,8 +276,7 @@ impl Sequencer {
         self.groups.push_back(Group { sealed, piece, written: self.written });
     }
 
-    /// The records from one position to before another under this sequencer's signature, and their
-    /// outcomes.
+    /// Signs the records in `first..next` as a piece, and returns it with their outcomes.
     pub(super) fn piece(&self, first: u64, next: u64) -> Option<(Piece, Vec<Digest>)> {
         let (before, after) = (self.chain.point(first)?, self.chain.point(next)?);
         let range = || self.chain.records_between(first, next);
@@ -303,7 +304,7 @@ impl Sequencer {
         Some((Piece { before: before.chain, first, records, forced, seal, signature }, leaves))
     }
 
-    /// The standby has a group.
+    /// Adds the standby's signature to its group.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
         let other = self.other();
         let key = self.settings.members.get(usize::from(other)).map(|sequencer| sequencer.key);
@@ -320,8 +321,8 @@ impl Sequencer {
         }
     }
 
-    /// The standby does not stand for a group's outcomes. The order is sealed without them, so that
-    /// it can be posted, and the group's clients wait for the quorum.
+    /// Handles a group whose outcomes the standby did not confirm. The leader seals only the order,
+    /// so that the group can be posted, and its clients wait for the quorum.
     pub(super) fn on_unconfirmed(&mut self, seal: &Seal, out: &mut Vec<Effect>) {
         let is_match = |group: &&mut Group| group.sealed.seal == *seal && seal.first < seal.next;
         let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
@@ -338,7 +339,7 @@ impl Sequencer {
         out.extend(group.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
-    /// Answers the groups that are where they must be.
+    /// Answers the clients of the groups that are stored and fully signed.
     pub(super) fn answer_ready(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Leading {
             return;
@@ -346,7 +347,7 @@ impl Sequencer {
         let is_ready = |sequencer: &Self, group: &Group| {
             let stored = group.written <= sequencer.persisted;
             let Seal { end, next, .. } = group.sealed.seal;
-            // What the leader alone sealed counts only after the notice period.
+            // A seal by the leader alone is accepted only after the notice period.
             let earliest = sequencer.layer.clock.max(sequencer.layer.notice_end);
             let in_time =
                 end.min(sequencer.tail_deadline()) >= earliest || next <= sequencer.settled;
@@ -378,7 +379,7 @@ impl Sequencer {
         }
     }
 
-    /// Answers who still waits at a place that is final: it needs nobody else's seal any more.
+    /// Answers the clients that still wait at a final position, which needs no second seal.
     pub(super) fn answer_final(&mut self, out: &mut Vec<Effect>) {
         while self.role == Role::Leading
             && let Some(entry) =
@@ -410,7 +411,7 @@ impl Sequencer {
         self.build_answer(position, &sealed, self.sign(&seal, Word::Promise), Vec::new())
     }
 
-    /// An answer that was given before, with a promise of this member.
+    /// Rebuilds an earlier answer, with this sequencer's promise.
     fn soft_answer(&self, position: u64) -> Option<SoftAnswer> {
         let sealed = self.answers.get(position)?.sealed.clone()?;
         let promise = self.sign(&sealed.seal, Word::Promise);
@@ -449,7 +450,6 @@ fn answered_before() -> Refusal {
     Refusal::new(410, "layer2-answered-before", detail)
 }
 
-/// The root over outcomes.
 pub(super) fn merkle_root(leaves: &[Digest]) -> Digest {
     let mut frontier = Frontier::new();
     leaves.iter().for_each(|leaf| frontier.push(*leaf));

@@ -1,7 +1,7 @@
-//! What is sent to the base layer, and what its answers change.
+//! Posts batches and steps to the base layer, and handles its answers.
 //!
-//! One post is on its way at a time. The driver sends the same bytes again until the base layer has
-//! answered, so that its errors delay posts and nothing else.
+//! One post is in flight at a time. The driver resends the same bytes until the base layer answers
+//! (rule `base-errors-delay-posts`).
 
 use super::{Role, Sequencer, upgrade::UpgradeProgress};
 use crate::{
@@ -15,31 +15,30 @@ use quorate_proof::receipt::BatchProof;
 use quorate_types::{Digest, Signature, Wire as _};
 use std::sync::Arc;
 
-/// How long the leader says nothing to the base layer at most: meanwhile its clock and the agreed
-/// time go apart.
+/// The longest time without a post, during which the leader's clock drifts from the agreed time.
 const IDLE_MS_MAX: u64 = 3_600_000;
 
-/// After which the standby posts the tail, too.
+/// The age of the tail at which the standby posts it too.
 const POST_TIMEOUT_MS: u64 = 1_500;
 
 /// The pause after a post that changed nothing.
 const PAUSE_MS: u64 = 100;
 
-/// How long a standby is left alone that the base layer did not admit.
+/// How long the leader waits before it asks again to pair with a refused or dropped standby.
 const PAIR_RETRY_MS: u64 = 10_000;
 
 /// How long answers wait for the seal of a standby that is not silent.
 const SEAL_TIMEOUT_MS: u64 = 2_000;
 
-/// From so many records on a batch is followed by another after this time at the earliest: under
-/// load, fewer and larger ones leave the replicas more of their time.
+/// A batch of at least this many records delays the next post by `PACE_MS`. Under load, fewer and
+/// larger batches cost the replicas less time.
 const LARGE_BATCH_RECORDS: u64 = 32;
 const PACE_MS: u64 = 100;
-/// The same after a smaller one, if more was ordered meanwhile. A client that waits for each final
-/// receipt is not held up by it.
+/// The delay after a smaller batch, if more records were ordered meanwhile. A client that waits for
+/// each final receipt is not delayed.
 const SMALL_PACE_MS: u64 = 30;
 
-/// A post on its way.
+/// A post in flight.
 #[derive(Debug)]
 pub(super) struct Post {
     number: u64,
@@ -54,7 +53,7 @@ enum PostKind {
 }
 
 impl Sequencer {
-    /// Sends the next post, if there is one to send.
+    /// Sends the next post, if there is one.
     pub(super) fn post_next(&mut self, out: &mut Vec<Effect>) {
         if self.post.is_some() || self.now < self.post_after || self.role == Role::Broken {
             return;
@@ -78,8 +77,8 @@ impl Sequencer {
         }
     }
 
-    /// Posts what a pair sealed once the leader is late, or the pair has ended. The other sequencer
-    /// cannot prevent that, neither by silence nor by what makes this one read the base layer.
+    /// Posts what the pair sealed once the leader is late, or the pair has ended. The peer cannot
+    /// prevent this, either by silence or by making this sequencer read the base layer.
     fn rescue_tail(&mut self, out: &mut Vec<Effect>) {
         let is_due = !self.is_paired() || self.age_ms() > POST_TIMEOUT_MS;
         if is_due {
@@ -99,7 +98,7 @@ impl Sequencer {
 
     fn post_as_leader(&mut self, out: &mut Vec<Effect>) {
         if self.is_void() {
-            // Whatever kept the tail from being posted, it does not stand in the way for ever.
+            // Reading the base layer drops the void tail, so that it does not block posts forever.
             return self.read_base(out);
         }
         let has_tail = self.chain.tip().next > self.settled;
@@ -111,7 +110,7 @@ impl Sequencer {
         if self.post.is_some() {
             return;
         }
-        // Every slot moves the layer's clock by little: who waits for it has to ask for slots.
+        // Each slot advances the layer clock only a little, so a waiting leader posts ticks.
         let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
         if self.freshness.is_stale || self.now.saturating_sub(self.freshness.answered_at) >= pause {
@@ -156,8 +155,8 @@ impl Sequencer {
         }
     }
 
-    /// Whether a new standby would seal the tail, with time left to drop one that does not. An
-    /// older tail is posted alone first.
+    /// Whether a new standby would seal the tail, with time left to drop one that does not. The
+    /// leader posts an older tail alone before it pairs.
     fn is_tail_fresh(&self) -> bool {
         self.chain.record(self.settled).is_none_or(|first| {
             first.deadline >= self.clock() + SEAL_TIMEOUT_MS + NOTICE_MS + LEASE_MS
@@ -165,7 +164,7 @@ impl Sequencer {
         })
     }
 
-    /// Whether the base layer would take records under this seal now.
+    /// Whether the base layer would accept a batch with this seal now.
     pub(super) fn is_postable(&self, sealed: &SealedRecords) -> bool {
         let signers: Vec<_> = sealed.signatures.iter().map(|(sequencer, _)| *sequencer).collect();
         self.layer.check_seal(&sealed.seal, &signers).is_ok()
@@ -175,7 +174,7 @@ impl Sequencer {
         if self.seals.is_empty() {
             return;
         }
-        // The base layer may have more than was read here.
+        // The base layer may have more records than this sequencer has read.
         let first = self.settled.max(self.layer.next);
         let Some(before) = self.chain.point(first) else { return };
         if first > self.settled && before.chain != self.layer.chain {
@@ -200,12 +199,12 @@ impl Sequencer {
         let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
         let bytes = self.chain.bytes_between(first, seal.next);
         if count > BATCH_RECORDS_MAX || bytes > RECORD_BYTES_MAX as u64 {
-            // Older builds sealed a whole tail at once. The replicas would refuse that for ever.
+            // Older builds sealed a whole tail at once. The replicas would always refuse that.
             return;
         }
         let latest = self.layer.agreed_time.0.saturating_add(AHEAD_MS_MAX);
         if self.chain.point(seal.next).is_some_and(|point| point.time.0 > latest) {
-            // The replicas might pass over records that were executed here: their time comes first.
+            // The replicas might skip records that are too far ahead, so wait for the agreed time.
             return;
         }
         let records = self.chain.records_between(first, seal.next);
@@ -215,7 +214,7 @@ impl Sequencer {
         self.post(kind, "batch", batch.to_wire(), out);
     }
 
-    /// How far a batch goes that is not too long.
+    /// Returns the end of the longest batch from `first` that is within the limits.
     fn batch_end(&self, first: u64) -> u64 {
         let (mut bytes, mut next) = (0, first);
         for record in self.chain.records_from(first).take(BATCH_RECORDS_MAX) {
@@ -254,7 +253,6 @@ impl Sequencer {
         out.push(Effect::Post { post: self.post_count, path, body: body.into() });
     }
 
-    /// The base layer answered.
     pub(super) fn on_post_answered(
         &mut self,
         number: u64,
@@ -270,7 +268,7 @@ impl Sequencer {
         }
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
         if reached > self.settled {
-            // The other member posted, or the replicas executed forced requests themselves.
+            // The peer posted, or the replicas executed forced requests themselves.
             self.read_base(out);
         }
         match (post.kind, answer.skipped) {
@@ -291,7 +289,7 @@ impl Sequencer {
             (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => self.read_base(out),
             (PostKind::Step(step), skipped) => {
                 if matches!(step, Step::Pair(_)) && skipped == Some(SkipReason::Ended) {
-                    // One that was convicted is asked again, but not all the time.
+                    // The peer may be banned, so ask it again only after a long pause.
                     self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
                 }
                 if skipped.is_some() {
@@ -320,7 +318,7 @@ impl Sequencer {
         self.post_after = self.now + PAUSE_MS;
         match skip {
             SkipReason::Early => {}
-            // Its term or its pair is over. The leader seals the tail again in each term.
+            // The seal's term or pair has ended. The leader seals the tail again in each term.
             SkipReason::Ended => {
                 self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next) != (term, next))
             }
@@ -332,7 +330,7 @@ impl Sequencer {
         }
     }
 
-    /// Asks for forced requests that are not known here.
+    /// Fetches the forced requests that the leader does not have yet.
     fn fetch_forced(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Leading {
             return;

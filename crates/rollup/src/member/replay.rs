@@ -1,8 +1,8 @@
-//! An instance whose answer to a final record is not the one that the quorum confirmed.
+//! Handles an instance whose answer to a final record differs from the one the quorum confirmed.
 //!
-//! Its state may lack a write, so it executes nothing more, and confirms nothing. It is restarted,
-//! and each attempt waits longer before the first call, because a program may listen before it is
-//! ready. In the last attempt it goes on if a quorum of operators has accepted a difference in that
+//! Its state may lack a write, so it executes and confirms nothing more. The sequencer restarts it,
+//! and waits longer before the first call of each attempt, because a program may listen before it
+//! is ready. The last attempt continues if a quorum of operators has accepted a difference in that
 //! batch. Otherwise the sequencer does not lead, and keeps asking for such an acceptance.
 
 use super::Sequencer;
@@ -17,7 +17,7 @@ use std::{
 /// How often a sequencer that has stopped asks for an acceptance.
 const ASK_INTERVAL_MS: u64 = 2_000;
 
-/// Where an instance answered differently.
+/// A record that an instance answered differently.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Difference {
     /// The record's position.
@@ -27,7 +27,7 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// What is wrong, and the way out.
+    /// Describes the problem and how to fix it.
     #[must_use]
     pub fn reason(&self) -> String {
         let Self { place: position, entry } = self;
@@ -46,9 +46,10 @@ impl Difference {
 /// The attempts to replay the records without a difference.
 #[derive(Debug)]
 pub(super) struct Replay {
-    /// The first position and the entry of each batch. All records are kept, too.
+    /// The log entry of each batch, by its first position. It grows with the chain, as the records
+    /// do.
     batches: BTreeMap<u64, Index>,
-    /// The entries with a difference that is not known to be accepted, and its first position.
+    /// The first differing position of each entry whose difference is not known to be accepted.
     unaccepted: BTreeMap<Index, u64>,
     accepted: BTreeSet<Index>,
     retries: Retries,
@@ -56,9 +57,9 @@ pub(super) struct Replay {
     had_longest_wait: bool,
     /// The position at which the last attempt failed.
     failed_at: u64,
-    /// When the instance may be called.
+    /// The earliest time at which the instance may be called.
     call_after: u64,
-    /// When the next question may be asked; never while one is on its way.
+    /// The earliest time to ask for an acceptance. It is the maximum while a query is in flight.
     ask_after: u64,
 }
 
@@ -80,12 +81,12 @@ impl Replay {
         }
     }
 
-    /// A batch is final.
+    /// Records the log entry of a final batch.
     pub(super) fn note_batch(&mut self, first: u64, entry: Index) {
         self.batches.insert(first, entry);
     }
 
-    /// The instance differs at a final position that the quorum confirmed.
+    /// Records a difference at a final position that the quorum confirmed.
     pub(super) fn note_difference(&mut self, position: u64) {
         let entry = self.batches.range(..=position).next_back().map(|(_, entry)| *entry);
         if let Some(entry) = entry.filter(|entry| !self.accepted.contains(entry)) {
@@ -103,13 +104,13 @@ impl Replay {
         !self.has_difference() && now >= self.call_after
     }
 
-    /// The difference, once the last attempt has failed.
+    /// Returns the difference once the last attempt has failed.
     pub(super) fn fatal_difference(&self) -> Option<Difference> {
         let first = self.unaccepted.first_key_value().filter(|_| self.retries.is_over());
         first.map(|(entry, position)| Difference { place: *position, entry: *entry })
     }
 
-    /// The instance is at its beginning.
+    /// Begins an attempt with a restarted instance.
     pub(super) fn begin(&mut self, now: u64) {
         self.unaccepted.clear();
         self.accepted.clear();
@@ -119,14 +120,14 @@ impl Replay {
         self.call_after = now.saturating_add(wait_ms);
     }
 
-    /// The instance has executed all records before a position without a difference.
+    /// Records that the instance has executed all records before `next` without a difference.
     pub(super) fn note_progress(&mut self, next: u64) {
         if next > self.failed_at {
             self.retries.reset();
         }
     }
 
-    /// Asks whether the first open difference is accepted, if it is time to.
+    /// Asks whether the first difference is accepted, if a query is due.
     pub(super) fn ask_acceptance(&mut self, now: u64, out: &mut Vec<Effect>) {
         if let Some((entry, _)) =
             self.unaccepted.first_key_value().filter(|_| now >= self.ask_after)
@@ -138,12 +139,13 @@ impl Replay {
 }
 
 impl Sequencer {
-    /// The base layer's log says whether operators accept a difference in an entry.
+    /// Handles the answer to whether operators accept a difference in an entry.
     pub(super) fn on_acceptance(&mut self, entry: Index, is_accepted: bool, out: &mut Vec<Effect>) {
         let replay = &mut self.instance.replay;
         replay.ask_after = 0;
         let Some(&position) = replay.unaccepted.get(&entry) else { return };
-        // A shorter wait may be the cause, and then more may differ than was accepted.
+        // A shorter wait may have caused the difference, and then more may differ than was
+        // accepted.
         if is_accepted && replay.had_longest_wait {
             replay.retries.resume();
             replay.unaccepted.remove(&entry);

@@ -1,4 +1,4 @@
-//! What the quorum executed: it is the truth, whatever was ordered here.
+//! Marks records as final. The quorum's order overrides the sequencer's own.
 
 use super::{Checkpoint, Role, Sequencer, WalRecord, order::merkle_root};
 use crate::{
@@ -13,7 +13,8 @@ use quorate_proof::receipt::{BatchAnswer, BatchProof};
 use quorate_types::{Digest, Salt, UnixMillis};
 
 impl Sequencer {
-    /// The replicas executed a batch. Where that is not what comes next here, the log tells more.
+    /// Settles a batch that the replicas executed. If it does not continue the chain, reads the
+    /// log.
     pub(super) fn settle_or_read(
         &mut self,
         answer: &BaseAnswer,
@@ -33,7 +34,7 @@ impl Sequencer {
         self.settle(answer.first, answer.count, answer.outcomes, proof, out);
     }
 
-    /// A batch is final: (the first place, how many, the root over their outcomes).
+    /// Settles `count` records from `first`, if their outcomes have the Merkle root `outcomes`.
     pub(super) fn settle(
         &mut self,
         first: u64,
@@ -47,7 +48,7 @@ impl Sequencer {
             return;
         }
         if first < self.chain.start().0.next {
-            // The checkpoint lies inside this batch, so its first outcomes are gone. They were
+            // The checkpoint is inside this batch, so its first outcomes are gone. They were
             // compared with the quorum's before the checkpoint was written.
             return self.settle_through(next, out);
         }
@@ -84,7 +85,7 @@ impl Sequencer {
         self.settle_through(next, out);
     }
 
-    /// Everything before a place is final.
+    /// Marks all records before `next` as final.
     pub(super) fn settle_through(&mut self, next: u64, out: &mut Vec<Effect>) {
         self.settled = self.settled.max(next);
         let settled = self.settled;
@@ -98,7 +99,7 @@ impl Sequencer {
         out.push(Effect::Final(settled));
     }
 
-    /// What a restart goes on from.
+    /// Returns the checkpoint from which a restart would recover.
     #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
         let (point, state) = self.chain.start().clone();
@@ -110,7 +111,7 @@ impl Sequencer {
         Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
     }
 
-    /// Takes over what the base layer executed, and gives up what it never will.
+    /// Adopts the records that the base layer executed, and rolls back those that are void.
     pub(super) fn on_base_read(
         &mut self,
         derived: Vec<DerivedRecords>,
@@ -129,13 +130,13 @@ impl Sequencer {
             self.ungroup();
         }
         self.adopt_state(answer, asked_at, None, out);
-        // Before this start it may have sealed what its disk does not hold.
+        // Before this start, it may have sealed records in this term that its disk lost.
         self.closed_term.get_or_insert(self.layer.term);
         let (next, chain) = (answer.layer.next, answer.layer.chain);
         match self.chain.point(next) {
             Some(point) if point.chain == chain => self.settle_through(next, out),
             _ if next <= self.settled => {}
-            // It went on since it was read.
+            // The base layer has advanced since the read.
             _ => return self.read_base(out),
         }
         if self.is_void() {
@@ -150,12 +151,12 @@ impl Sequencer {
         }
     }
 
-    /// Whether the oldest record that is not final can never be.
+    /// Whether the deadline of the oldest record in the tail has passed.
     pub(super) fn is_void(&self) -> bool {
         self.tail_deadline() < self.layer.clock
     }
 
-    /// Whether reading can go on.
+    /// Adopts the records of one entry. Returns whether to continue with the next entry.
     fn adopt_entry(&mut self, derived: DerivedRecords, out: &mut Vec<Effect>) -> bool {
         let DerivedRecords { entry, records, first, proof } = derived;
         let count = records.len() as u64;

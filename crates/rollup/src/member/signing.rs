@@ -1,11 +1,10 @@
-//! What a member makes sure of before it signs, so that no evidence ever holds against an honest
-//! one, whatever the other member says.
+//! The checks before signing that keep a Byzantine peer from getting an honest sequencer convicted.
 //!
-//! 1. **One order an epoch.** It seals only in the epoch that the base layer told it last, and
-//!    never again in one during which it started or took records back.
-//! 2. **Its outcomes are the quorum's.** Beside the records, two things decide them: whether a
-//!    forced request waits, and whether a record's time is too far ahead. It has both from the base
-//!    layer, and never from the other member.
+//! 1. **One order per term.** A sequencer seals only in the newest term that the base layer
+//!    reported, and never in a term during which it started or rolled back.
+//! 2. **Its outcomes are the quorum's.** Besides the records, two facts determine them: whether a
+//!    forced request is waiting, and whether a record's time is too far ahead. A sequencer gets
+//!    both from the base layer, never from its peer.
 
 use super::{Role, Sequencer};
 use crate::{
@@ -18,22 +17,22 @@ use quorate_proof::receipt::{Seal, Word};
 use quorate_types::{Index, Request};
 use std::collections::BTreeSet;
 
-/// How many forced requests are asked for, or kept, for records that the other member sent.
+/// The most forced requests that are fetched, or kept, for the peer's records.
 const VOUCHED_MAX: usize = 256;
 
 impl Sequencer {
-    /// Whether it may seal in the newest epoch that it knows.
+    /// Whether the sequencer may seal in the newest term that it knows.
     pub(super) fn may_seal(&self) -> bool {
         self.closed_term.is_some_and(|spent| spent < self.layer.term)
     }
 
-    /// What a member that does not lead signs for the records that it hands over. It is no seal,
-    /// since the records may be of an order that is over.
+    /// The text that a non-leader signs when it hands over records. It differs from a seal's text,
+    /// because the records may belong to an abandoned order.
     pub(super) fn tail_text(&self, seal: &Seal) -> String {
         format!("quorate-tail/1\n{}", seal.text(Word::Seal, self.origin()))
     }
 
-    /// Whether the other member signed a copy in the way that this member's role needs.
+    /// Whether a piece has the kind of peer signature that this sequencer's role requires.
     pub(super) fn is_signed(&self, piece: &Piece) -> bool {
         let signatures = [(self.other(), piece.signature)];
         let is_valid =
@@ -42,8 +41,8 @@ impl Sequencer {
             || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
 
-    /// Whether the replicas will execute the new records of a copy as this member would. Where that
-    /// is not known, it asks the base layer, and then for the records again.
+    /// Whether the replicas will execute a piece's new records as this sequencer would. If that is
+    /// unknown, it asks the base layer, and then requests the records again.
     pub(super) fn can_verify(
         &mut self,
         piece: &Piece,
@@ -84,7 +83,8 @@ impl Sequencer {
         is_known
     }
 
-    /// The base layer told a forced request that the other member named, or that it does not wait.
+    /// Stores a forced request that the peer's records refer to. `None` means that it is not
+    /// waiting.
     pub(super) fn store_fetched(
         &mut self,
         entry: Index,

@@ -1,4 +1,4 @@
-//! What a member has on its disk, and how it goes on from that.
+//! The records of a sequencer's write-ahead log, its checkpoint, and recovery from both.
 
 use super::{
     Peer, Role, Sequencer, Settings, check::Sealing, freshness::Freshness, instance::Instance,
@@ -23,39 +23,39 @@ use std::{
     sync::Arc,
 };
 
-/// One write.
+/// One record of the write-ahead log.
 #[expect(clippy::large_enum_variant, reason = "each is written at once")]
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub enum WalRecord {
-    /// Records that this sequencer may have sealed: its own as leader, and all that a build
+    /// Records that this sequencer may have sealed: its own as leader, and all records that a build
     /// without [`WalRecord::Received`] wrote.
     Group(Box<Piece>),
-    /// Who signed a seal.
+    /// A seal and its signatures.
     Seal(Seal, Vec<(u8, Signature)>),
-    /// A batch is final; and the first entry of the base layer that was not read.
+    /// The proof of a final batch, and the first unread entry of the base layer's log.
     Settled(Box<BatchProof>, Index),
-    /// A record that the base layer executed behind this point.
+    /// A record that the base layer executed after this point.
     Base(ChainPoint, Bytes, Option<(Index, Request)>),
-    /// The same, where it executed nothing since the record's time was too far ahead.
+    /// A record after this point that the base layer skipped, because its time was too far ahead.
     Skipped(ChainPoint, Bytes),
-    /// The places from one to before another are final, and the instances agreed on no answer.
+    /// The positions in this half-open range are final, but the instances agreed on no answer.
     Disputed(u64, u64),
-    /// Records of the other sequencer. They count as checked once a [`WalRecord::Seal`] covers them.
+    /// Records from the peer. They count as checked once a [`WalRecord::Seal`] covers them.
     Received(Box<Piece>),
     /// The base layer raised the version.
     Upgraded(Upgrade),
 }
 
-/// A final state, from which the writes after it lead on.
+/// A final state. Recovery applies the write-ahead log to it.
 #[derive(Clone, Debug)]
 pub struct Checkpoint {
-    /// How far it goes.
+    /// The end of the records that it covers.
     pub point: ChainPoint,
     /// The service's state.
     pub state: State,
-    /// The first block of the table of requests, and all blocks.
+    /// The key table: the number of its first block, and all blocks.
     pub keys: (u64, Vec<Bytes>),
-    /// The first entry of the base layer that was not read, at the latest.
+    /// The entry at which reading the base layer's log resumes.
     pub cursor: Index,
     /// The newest batches before it, for final receipts.
     pub batches: Vec<FinalBatch>,
@@ -66,7 +66,7 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// The beginning.
+    /// Returns the checkpoint of an empty chain.
     #[must_use]
     pub fn start() -> Self {
         let (point, state) = (ChainPoint::START, State::new());
@@ -76,7 +76,7 @@ impl Checkpoint {
 }
 
 impl Sequencer {
-    /// A member that goes on from its disk.
+    /// Recovers a sequencer from its checkpoint and write-ahead log.
     #[must_use]
     pub fn new(
         settings: Settings,
@@ -128,14 +128,14 @@ impl Sequencer {
             unsealed_since: None,
         };
         wal.into_iter().for_each(|record| sequencer.recover(record));
-        // Nothing of that was written now.
+        // Recovery discards its effects, so none of its writes happened.
         sequencer.written = 0;
         // Records that were replaced had been offered before the restart.
         sequencer.offers = Offers::default();
         sequencer
     }
 
-    /// Begins: what the base layer executed comes first.
+    /// Starts the sequencer by reading the base layer (rule `base-decides-after-restart`).
     pub fn start(&mut self, now: u64, out: &mut Vec<Effect>) {
         self.now = now;
         self.read_base(out);
@@ -181,7 +181,7 @@ impl Sequencer {
 
     fn recover_records(&mut self, piece: Piece) {
         let Some(piece) = self.after_checkpoint(piece) else { return };
-        // Records that were sealed again do not undo those behind them.
+        // A piece that was sealed again does not undo later records.
         if let Some(known) = self.known_outcomes(&piece) {
             self.execute_piece(&piece, known.len());
             return;
@@ -192,7 +192,7 @@ impl Sequencer {
         }
     }
 
-    /// Counts the records under a seal as checked. Whether it has those records.
+    /// Marks a seal's records as checked. Returns whether the chain has them.
     fn recover_checked(&mut self, seal: &Seal) -> bool {
         let has_records =
             self.chain.point(seal.next).is_some_and(|point| point.chain == seal.chain);
@@ -208,14 +208,14 @@ impl Sequencer {
         }
         let leaves = self.chain.records_between(seal.first, seal.next).map(|record| record.leaf);
         let sealed = Arc::new(SealedRecords { seal, leaves: leaves.collect(), signatures });
-        // Without its first outcomes a seal makes no receipt, but it can still be posted.
+        // Without its first outcomes a seal yields no receipt, but it can still be posted.
         if seal.first >= self.chain.start().0.next {
             self.answers.seal(&sealed);
         }
         self.seals.push_back(sealed);
     }
 
-    /// The part of a group that a checkpoint does not hold.
+    /// Returns the part of a piece after the checkpoint.
     fn after_checkpoint(&self, mut piece: Piece) -> Option<Piece> {
         let start = self.chain.start().0;
         let covered = usize::try_from(start.next.saturating_sub(piece.first)).ok()?;
@@ -230,19 +230,19 @@ impl Sequencer {
             .drain(..covered)
             .fold(piece.before, |digest, record| chain_digest(&digest, &record));
         if reached != start.chain {
-            // The group was taken back before the checkpoint was made.
+            // The piece was rolled back before the checkpoint was taken.
             return None;
         }
         (piece.first, piece.before) = (start.next, start.chain);
         Some(piece)
     }
 
-    /// Has something written with the next sync; `self.written` is its number.
+    /// Writes a record with the next sync. Afterwards, `self.written` is the write's number.
     pub(super) fn persist(&mut self, record: &WalRecord, out: &mut Vec<Effect>) {
         self.persist_as(record, false, out);
     }
 
-    /// The same; if it is urgent, the disk is synced at once.
+    /// Like [`Self::persist`], but an urgent write is synced at once.
     pub(super) fn persist_as(&mut self, record: &WalRecord, urgent: bool, out: &mut Vec<Effect>) {
         self.written += 1;
         let (number, position) = (self.written, self.chain.tip().next);

@@ -1,8 +1,8 @@
-//! The change of the layer's version; [`crate::layer`] has the base layer's rules for it.
+//! Raises the layer's version. [`crate::layer`] has the base layer's rules for this.
 //!
 //! A leader that finds an older version takes no request. It posts its tail, ends the pair, waits
-//! for the notice period, and posts the step. Replicas of an older build cannot read the step; the
-//! leader then goes on under their version, and tries again when it next begins to lead.
+//! for the notice period, and posts the step. Replicas of an older build cannot decode the step.
+//! The leader then continues under their version, and tries again when it next becomes the leader.
 
 use super::{Role, Sequencer, WalRecord};
 use crate::{
@@ -13,23 +13,22 @@ use crate::{
 /// What the leader has learned about the replicas' build.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) enum UpgradeProgress {
-    /// Nothing yet. The pair is not ended for a step that may be unknown.
+    /// Nothing yet. The leader does not end the pair for a step that may be unsupported.
     #[default]
     Untried,
-    /// They know the step, and a pair or its notice period is in the way.
+    /// They support the step, but a pair or its notice period blocks it.
     Early,
-    /// They do not know the step.
     Unsupported,
 }
 
 impl Sequencer {
-    /// Whether it leads, and has yet to raise the version.
+    /// Whether the sequencer leads and has yet to raise the version.
     pub(super) fn is_upgrading(&self) -> bool {
         let is_old = self.layer.version() < VERSION;
         self.role == Role::Leading && is_old && self.upgrade != UpgradeProgress::Unsupported
     }
 
-    /// The next step of a leader whose tail is posted; none while it waits for the notice period.
+    /// Returns the next step once the tail is posted, or `None` during the notice period.
     pub(super) fn upgrade_step(&self) -> Option<Step> {
         match self.upgrade {
             UpgradeProgress::Early if self.is_paired() => Some(Step::Drop),
@@ -38,7 +37,6 @@ impl Sequencer {
         }
     }
 
-    /// The base layer skipped the step.
     pub(super) fn on_upgrade_skipped(&mut self, skip: SkipReason, out: &mut Vec<Effect>) {
         match skip {
             SkipReason::Early => self.upgrade = UpgradeProgress::Early,
@@ -53,7 +51,7 @@ impl Sequencer {
         }
     }
 
-    /// Takes over the version of a state of the base layer, if that is new here.
+    /// Adopts the version in a state of the base layer, if it is new.
     pub(super) fn adopt_version(&mut self, layer: &LayerState, out: &mut Vec<Effect>) {
         let Some(upgrade) = layer.upgraded.map(|state| state.upgrade) else { return };
         if self.chain.upgrade() == Some(upgrade) {
@@ -69,7 +67,7 @@ impl Sequencer {
         }
     }
 
-    /// Records from the upgrade's position on were executed under the wrong version.
+    /// Applies an upgrade, and rolls back the records that were executed under the wrong version.
     pub(super) fn switch_version(&mut self, upgrade: Upgrade, out: &mut Vec<Effect>) {
         self.roll_back(upgrade.since.max(self.settled), out);
         self.chain.set_upgrade(upgrade);

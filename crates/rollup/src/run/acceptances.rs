@@ -1,7 +1,7 @@
 //! Reads the base layer's log for the differences that operators have accepted.
 //!
-//! An acceptance is signed by its operator, so a gateway can only hide one. Each reading asks
-//! another gateway first, and goes on from where that gateway was left.
+//! An acceptance is signed by its operator, so a gateway can only hide one. Each read starts at
+//! another gateway, and continues where the last read of that gateway ended.
 
 use super::base::Base;
 use quorate_proof::Policy;
@@ -13,7 +13,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// What was read so far. A clone is a handle to the same.
+/// Collects the acceptances in the log. Clones share their progress.
 #[derive(Clone, Debug)]
 pub(super) struct AcceptanceReader(Arc<Mutex<Progress>>);
 
@@ -30,7 +30,7 @@ impl AcceptanceReader {
         Self(Arc::new(Mutex::new(read)))
     }
 
-    /// Whether a quorum accepts that the answer to the batch in an entry differs.
+    /// Whether a quorum accepts that a replay answers the batch in `entry` differently.
     pub(super) async fn is_accepted(&self, base: &Base, entry: Index) -> bool {
         let read = |base: Base, endpoint: quorate_client::Endpoint| {
             let this = self.clone();

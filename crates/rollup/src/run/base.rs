@@ -1,7 +1,7 @@
-//! The base layer, as a member sees it: it orders posts, and tells what it executed.
+//! A sequencer's client for the base layer. It posts messages and reads the log.
 //!
-//! Nothing here gives up. A post is sent again under one key until a quorum has answered; what is
-//! read is trusted only with its proof. Nothing waits for one replica: see `race`.
+//! It resends a post under the same key until a quorum has answered, and trusts only what comes
+//! with a proof. It never gives up, and never waits for a single replica (see `race`).
 
 use super::{log_warning, race::Race};
 use crate::{
@@ -38,35 +38,35 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The pause before an answered post is made again under a new key.
+/// The pause before a failed post is repeated under a new key.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long one gateway may take for a post, and all of them under one key.
+/// The time limits for a post: at one gateway, and at all gateways under one key.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a gateway has before the next one is asked too, and that much more for each MiB.
+/// The time before the next gateway is also asked. A post gets as much again per MiB.
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// Above this size a request is not sent twice without a reason.
+/// The size above which a request goes to a second gateway only after a successful tick.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// How long the replicas may take to tell the size of their logs.
+/// How long a replica may take to report the size of its log.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The replicas' gateways. A clone is a handle to the same connections.
+/// A client for the replicas' gateways. Clones share the connections.
 #[derive(Clone, Debug)]
 pub struct Base {
     client: Client,
     endpoints: Arc<Vec<Endpoint>>,
     policy: Arc<Policy>,
-    /// The gateway that was the first to answer the last ordered request.
+    /// The gateway that answered the last ordered request first.
     fastest: Arc<AtomicUsize>,
-    /// How often the log was read: each time elsewhere, since a gateway may leave entries out.
+    /// The number of log reads. Each starts at another gateway, because a gateway may omit entries.
     read_count: Arc<AtomicUsize>,
 }
 
-/// Why something could not be read.
+/// The reason why a post or a read failed.
 #[derive(Debug)]
 pub(super) struct BaseError(String);
 
@@ -77,7 +77,7 @@ impl fmt::Display for BaseError {
 }
 
 impl Base {
-    /// The replicas behind these gateways, believed by this policy.
+    /// Creates a client for these gateways, which verifies their answers against `policy`.
     #[must_use]
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, authorities: Authorities) -> Self {
         let options = Options { authorities, deadline: GATEWAY_TIMEOUT, ..Options::default() };
@@ -86,7 +86,7 @@ impl Base {
         Self { client, endpoints: Arc::new(endpoints), policy, fastest, read_count }
     }
 
-    /// The batch that a proof is about, from the first gateway that shows it.
+    /// Fetches the batch that a proof covers, from the first gateway that has it.
     pub async fn batch(&self, proof: &BatchProof) -> Option<Batch> {
         let mut tasks = JoinSet::new();
         for endpoint in self.endpoints.iter() {
@@ -105,12 +105,12 @@ impl Base {
         None
     }
 
-    /// Shows evidence to the replicas, however long that takes. Whether they struck the accused.
+    /// Posts an accusation until the replicas answer. Returns whether they banned the accused.
     pub async fn accuse(&self, accusation: &Accusation) -> bool {
         self.post("convict", accusation.to_wire().into()).await.0.skipped.is_none()
     }
 
-    /// Has something ordered, however long that takes.
+    /// Posts a message until the replicas answer.
     pub(super) async fn post(&self, path: &str, body: Bytes) -> (Box<BaseAnswer>, Box<BatchProof>) {
         let call = post_call(path, body);
         loop {
@@ -149,8 +149,8 @@ impl Base {
             let is_repeated = tries.fetch_add(1, Ordering::Relaxed) > 0;
             async move {
                 if is_large && is_repeated {
-                    // If the whole base layer is slow, a second copy only adds to its load. So a
-                    // tick first has to show that this gateway gets something ordered.
+                    // If the whole base layer is slow, a second copy only adds load. So a tick must
+                    // first show that this gateway can get a request ordered.
                     let tick = post_call("step", SignedStep::anonymous_tick().to_wire().into());
                     let tick =
                         client.prepare(tick).map_err(|error| BaseError(error.to_string()))?;
@@ -174,8 +174,8 @@ impl Base {
         Race { replicas, first, concurrency: faulty + 1, head_start }
     }
 
-    /// A request that waits in the forced queue; none where it waits no longer. The replicas show
-    /// it only to a request that a sequencer signed.
+    /// Fetches a forced request, or returns `None` if it is no longer waiting. The replicas show it
+    /// only if a sequencer signs the fetch.
     pub(super) async fn forced(&self, entry: Index, signer: RequestSigner) -> Option<Request> {
         let client = self.client.clone().signing_as(signer);
         loop {
@@ -196,8 +196,8 @@ impl Base {
         }
     }
 
-    /// How many entries the certified log has, as soon as a quorum has told: one of them signed the
-    /// newest head, and is correct. With trusted counters that takes all.
+    /// Returns the size of the certified log once a quorum has answered: one of them is correct and
+    /// signed the newest head. With trusted counters, all replicas must answer.
     pub(super) async fn size(&self) -> Option<u64> {
         let mut tasks = JoinSet::new();
         for replica in 0..self.endpoints.len() {
@@ -215,7 +215,7 @@ impl Base {
                 FaultModel::Hybrid => !answered.contains(&false),
             };
             if is_enough {
-                // The others end by themselves, and so keep their connections.
+                // Aborting the remaining tasks would close their connections.
                 tasks.detach_all();
                 return Some(largest);
             }
@@ -223,7 +223,7 @@ impl Base {
         None
     }
 
-    /// How many entries the certified log has at one gateway.
+    /// Returns the size of the certified log at one gateway.
     pub(super) async fn size_of(&self, endpoint: &Endpoint) -> Result<u64, BaseError> {
         let head = self.fetch(endpoint, "log/checkpoint").await?;
         let head = Checkpoint::parse(&String::from_utf8_lossy(&head));
@@ -232,7 +232,7 @@ impl Base {
         Ok(verified.map_err(|error| BaseError(error.to_string()))?.head.size)
     }
 
-    /// The exchange that a gateway shows in an entry; none where the entry answers no request.
+    /// Fetches an entry's exchange, without a proof. Returns `None` if the entry has no exchange.
     pub(super) async fn exchange_if_any(
         &self,
         endpoint: &Endpoint,
@@ -248,7 +248,7 @@ impl Base {
         }
     }
 
-    /// What the base layer executed from an entry on, and how it stands.
+    /// Returns the records that the base layer executed in `from` and later, and its current state.
     pub(super) async fn read(&self, from: Index) -> (Vec<DerivedRecords>, Box<BaseAnswer>) {
         let (answer, proof) =
             self.post("step", SignedStep::anonymous_tick().to_wire().into()).await;
@@ -260,7 +260,7 @@ impl Base {
         (derived.await, answer)
     }
 
-    /// Reads the log at whichever gateway is the first to show it.
+    /// Runs `read` against the gateways, and returns the first success.
     pub(super) async fn read_anywhere<T, F>(&self, read: impl Fn(Self, Endpoint) -> F) -> T
     where
         T: Send + 'static,
@@ -317,13 +317,13 @@ impl Base {
         let response = self.order(&self.client, call).await?.response;
         match response.status {
             200 => Ok(resolve_dispute(&exchange, &String::from_utf8_lossy(&response.body))),
-            // The service does not run outside, so the answer was its own.
+            // The service is no program, so the 502 was the service's own answer.
             404 => Ok(exchange),
             status => Err(BaseError(format!("entry/{index} is answered with status {status}"))),
         }
     }
 
-    /// The request that joined the forced queue at an entry of a log of this size, by its proof.
+    /// Returns the verified request that entry `index` added to the forced queue, if any.
     async fn queued_at(
         &self,
         endpoint: &Endpoint,
@@ -347,7 +347,7 @@ impl Base {
         verified.map(|_| proof).map_err(|error| BaseError(error.to_string()))
     }
 
-    /// The proof of an exchange that a gateway showed.
+    /// Verifies an exchange against its entry, and returns its proof.
     async fn verify_exchange(
         &self,
         endpoint: &Endpoint,
@@ -362,7 +362,8 @@ impl Base {
         let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
         let base = fields.base(&self.policy.origin().name, request, response);
         let base = base.map_err(|error| BaseError(error.to_string()))?;
-        // The digest covers further fields by way of the response, and no client's signature.
+        // The digest covers additional headers only via the response, and not the client's
+        // signature.
         let is_covered = fields.check_request(request).is_ok()
             && fields.response(request, response.clone()) == *response
             && is_signature_valid(request, &self.policy.origin().name);
@@ -390,7 +391,7 @@ impl Base {
         parse_exchange(&json).ok_or_else(|| BaseError(format!("entry {index} is no exchange")))
     }
 
-    /// The texts of entries from one on, as far as one bundle goes.
+    /// Fetches the texts of the entries in the bundle that holds `from`.
     async fn entries(
         &self,
         endpoint: &Endpoint,
@@ -435,7 +436,7 @@ fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, BaseErro
     entry.ok_or_else(|| BaseError(format!("the bundle lacks entry {index}")))
 }
 
-/// The forced requests that a batch took.
+/// Returns the entries of the forced requests that a batch executed.
 fn forced_entries(exchange: &Exchange) -> Vec<Index> {
     use crate::record::{Asked, Record};
     let records = executed(exchange).map(|batch| batch.records).unwrap_or_default();
@@ -447,7 +448,7 @@ fn forced_entries(exchange: &Exchange) -> Vec<Index> {
     forced.collect()
 }
 
-/// `exchange/N`, as gateways write it.
+/// The body of a gateway's `exchange/N`.
 #[derive(Deserialize)]
 struct ExchangeJson {
     salt: String,

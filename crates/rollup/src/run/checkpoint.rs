@@ -1,6 +1,6 @@
-//! The file of a sequencer's checkpoint: a format line, a hash, and what the hash covers.
+//! A sequencer's checkpoint file: a format line, the payload's hash, and the payload.
 //!
-//! Format 1 has [`Format1`]. Format 2 has [`Format2Extra`] behind it.
+//! In format 1 the payload is [`Format1`]. Format 2 appends [`Format2Extra`].
 
 use super::disk::DiskFailure;
 use crate::{
@@ -12,7 +12,7 @@ use quorate_ledger::{Disk as _, DiskError, FileDisk};
 use quorate_proof::sha256;
 use quorate_types::{Index, Wire as _};
 
-/// The file, and its name while it is written.
+/// The file's name, and its temporary name while it is written.
 const CHECKPOINT: &str = "checkpoint";
 const UNFINISHED: &str = "checkpoint.new";
 
@@ -35,7 +35,7 @@ struct Format2Extra {
     signed: Vec<SignedKey>,
 }
 
-/// Replaces the folder's checkpoint, whole or not at all.
+/// Replaces the checkpoint atomically.
 pub(super) fn save(disk: &FileDisk, checkpoint: Checkpoint) -> Result<(), DiskFailure> {
     let Checkpoint { point, state, keys, cursor, batches, upgrade, signed } = checkpoint;
     let ((first_block, blocks), extra) = (keys, Format2Extra { batches, upgrade, signed });
@@ -53,7 +53,7 @@ pub(super) fn save(disk: &FileDisk, checkpoint: Checkpoint) -> Result<(), DiskFa
     Ok(disk.sync(CHECKPOINT)?)
 }
 
-/// The folder's checkpoint; the beginning where it has none.
+/// Loads the checkpoint, or returns that of an empty chain if there is no file.
 pub(super) fn load(disk: &FileDisk) -> Result<Checkpoint, DiskFailure> {
     let files = disk.list()?;
     let Some((_, length)) = files.iter().find(|(name, _)| name == CHECKPOINT) else {

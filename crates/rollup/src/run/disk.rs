@@ -1,4 +1,4 @@
-//! A member's disk: writes in order, one sync for all that wait, and checkpoints.
+//! A sequencer's disk: a thread that writes in order, syncs writes together, and saves checkpoints.
 
 use super::{Event, checkpoint, log_warning};
 use crate::{
@@ -17,13 +17,13 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The disk refuses, or holds something else than it should.
+/// A disk operation failed, or the stored data is damaged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct DiskFailure {
     /// A stable code that `quorate explain` knows.
     pub code: &'static str,
-    /// One sentence.
+    /// A description in one sentence.
     pub message: String,
 }
 
@@ -45,17 +45,17 @@ impl From<DiskError> for DiskFailure {
     }
 }
 
-/// Whose files they are.
+/// Returns the identity that the write-ahead log must carry.
 pub(super) fn owner(settings: &Settings) -> Owner {
     let chain = settings.policy.origin().chain;
     Owner { chain, replica: ReplicaId(u16::from(settings.me)) }
 }
 
-/// A folder whose syncs can wait until after the answer.
+/// A directory whose syncs can be deferred until after the answer.
 #[derive(Clone)]
 struct Folder {
     files: FileDisk,
-    /// Files that are still to be synced; none where syncs do not wait.
+    /// The files that still need a sync. `None` if syncs are not deferred.
     deferred: Option<Arc<Mutex<BTreeSet<String>>>>,
 }
 
@@ -63,7 +63,7 @@ impl Folder {
     fn sync_deferred(&self) -> Result<(), DiskError> {
         let Some(deferred) = &self.deferred else { return Ok(()) };
         let files = std::mem::take(&mut *deferred.lock().unwrap_or_else(PoisonError::into_inner));
-        // One that was removed since holds nothing that is needed.
+        // A file that was removed meanwhile needs no sync.
         let existing = self.files.list()?;
         let existing = |file: &&String| existing.iter().any(|(name, _)| name == *file);
         files.iter().filter(existing).try_for_each(|file| self.files.sync(file))
@@ -111,18 +111,14 @@ impl quorate_ledger::Disk for Folder {
     }
 }
 
-/// How long writes that nobody waits for may wait for others.
+/// The idle time after which writes that are not urgent are synced.
 const IDLE_MAX: Duration = Duration::from_millis(200);
 
-/// Something to be written.
+/// The fields of an [`Effect::Persist`](crate::port::Effect::Persist).
 pub(super) struct Write {
-    /// What the member is told once it is there.
     pub(super) number: u64,
-    /// It is needed until a checkpoint lies behind this place.
     pub(super) position: u64,
-    /// Whether somebody waits for it.
     pub(super) urgent: bool,
-    /// The bytes.
     pub(super) bytes: Bytes,
 }
 
@@ -131,10 +127,10 @@ enum Job {
     Save(Box<Checkpoint>),
 }
 
-/// See the module.
+/// A handle to the writer thread.
 pub(super) struct Disk(threads::Sender<Job>);
 
-/// What a folder held.
+/// An open disk, and the data that was recovered from it.
 pub(super) struct Opened {
     pub(super) disk: Disk,
     pub(super) checkpoint: Checkpoint,
@@ -142,7 +138,7 @@ pub(super) struct Opened {
 }
 
 impl Disk {
-    /// Opens a folder, and starts the thread that writes to it.
+    /// Opens a directory, and starts the thread that writes to it.
     pub(super) fn open(
         path: &Path,
         owner: Owner,
@@ -170,18 +166,18 @@ impl Disk {
         Ok(Opened { disk: Self(sender), checkpoint, records })
     }
 
-    /// Writes; the member is told when it is there.
+    /// Queues a write. The sequencer gets [`Input::Persisted`] once it is on disk.
     pub(super) fn write(&self, write: Write) {
         let _ = self.0.send(Job::Write(write));
     }
 
-    /// Saves a checkpoint, and drops what it makes needless.
+    /// Queues a checkpoint, which also drops the writes that it covers.
     pub(super) fn save(&self, checkpoint: Checkpoint) {
         let _ = self.0.send(Job::Save(Box::new(checkpoint)));
     }
 }
 
-/// Syncs what was answered before it was synced, whenever it is told to.
+/// Starts the thread that performs deferred syncs, and returns the channel that wakes it.
 fn spawn_syncer(
     folder: Folder,
     inbox: mpsc::Sender<Event>,
@@ -204,9 +200,8 @@ struct Writer {
     folder: Folder,
     wal: Wal<Folder>,
     inbox: mpsc::Sender<Event>,
-    /// Who syncs what does not hold up answers.
+    /// Wakes the thread that performs deferred syncs.
     syncer: Option<threads::SyncSender<()>>,
-    /// The last write.
     last_write: u64,
 }
 
@@ -227,7 +222,7 @@ impl Writer {
     }
 
     fn run_jobs(&mut self, jobs: Vec<Job>) -> Result<(), DiskFailure> {
-        // Nothing came for a while: what waits need not wait any longer.
+        // No job arrived for a while, so sync the writes that are waiting.
         let mut urgent = jobs.is_empty();
         let mut checkpoints = Vec::new();
         for job in jobs {
@@ -245,7 +240,7 @@ impl Writer {
         }
         if let Some(checkpoint) = checkpoints.pop() {
             let below = Slot(checkpoint.point.next);
-            // The checkpoint's cursor lies behind records that only the log has.
+            // The checkpoint's cursor is past records that only the write-ahead log has.
             self.sync()?;
             self.folder.sync_deferred()?;
             checkpoint::save(&self.folder.files, *checkpoint)?;
@@ -259,7 +254,7 @@ impl Writer {
             self.wal.sync()?;
             let _ = self.inbox.blocking_send(Event::Input(Input::Persisted(self.last_write)));
             if let Some(syncer) = &self.syncer {
-                // One that is on its way already looks at everything.
+                // If the channel is full, the pending wake-up covers these writes too.
                 let _ = syncer.try_send(());
             }
         }

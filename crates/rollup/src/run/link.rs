@@ -1,6 +1,6 @@
-//! The connection between the two members: frames over TCP, each end known by its key.
+//! The connection between the two sequencers: frames over TCP, after a handshake with seal keys.
 //!
-//! It is not encrypted: both ends belong on one machine or in one private network.
+//! It is not encrypted, so both ends must be on one machine or in one private network.
 
 use super::{Event, log_warning};
 use crate::{
@@ -21,24 +21,24 @@ use tokio::{
     time::timeout,
 };
 
-/// The most bytes of a message.
+/// The largest message.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// The most messages that wait for the other end; one that is so slow starts anew.
+/// The most queued messages. If the peer is slower than that, the connection is dropped.
 const WAITING_MAX: usize = 8_192;
 
-/// How long the two may take to greet each other, and the pause after a failure.
+/// The time limit for the handshake, and the pause before the next connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 
 type Sender = Arc<Mutex<Option<mpsc::Sender<PeerMessage>>>>;
 
-/// See the module.
+/// A handle for sending to the other sequencer.
 #[derive(Clone, Debug)]
 pub(super) struct Link(Sender);
 
 impl Link {
-    /// Connects for ever: the member of the higher position asks, the other listens.
+    /// Keeps a connection open forever. Sequencer 0 listens, and the other one connects.
     pub(super) fn start(
         settings: &Settings,
         listener: TcpListener,
@@ -100,7 +100,7 @@ impl Link {
     }
 }
 
-/// Each end signs what the other drew.
+/// Authenticates both ends: each signs the other's nonce.
 async fn handshake(socket: &mut TcpStream, settings: &Settings) -> io::Result<()> {
     let mut own_nonce = [0; 32];
     getrandom::fill(&mut own_nonce).map_err(|error| io::Error::other(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! Asks several replicas, so that one that is paused or slow delays an answer by a moment at most.
+//! Sends hedged requests, so that a paused or slow replica delays an answer only briefly.
 
 use super::log_warning;
 use std::{collections::VecDeque, fmt::Display, time::Duration};
@@ -8,21 +8,21 @@ use tokio::{task::JoinSet, time::sleep};
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Whom to ask, and when.
+/// The order and pace in which replicas are asked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Race {
-    /// How many replicas there are, and the one to ask first.
+    /// The number of replicas, and the one to ask first.
     pub(super) replicas: usize,
     pub(super) first: usize,
-    /// The most that are asked at a time: one more than may be faulty.
+    /// The most attempts in flight: one more than the number of replicas that may be faulty.
     pub(super) concurrency: usize,
-    /// How long those that were asked have before another one is.
+    /// The time before another replica is also asked.
     pub(super) head_start: Duration,
 }
 
 impl Race {
-    /// The first success, and whose it is. A replica that fails is asked again after all others,
-    /// while a silent one keeps its try. It never gives up.
+    /// Returns the first replica that succeeds, with its result. A replica that fails is retried
+    /// after all others; the attempt at a silent one stays open. The race never gives up.
     pub(super) async fn run<T, E, F>(self, context: &str, ask: impl Fn(usize) -> F) -> (usize, T)
     where
         T: Send + 'static,

@@ -1,4 +1,4 @@
-//! A member that lies is convicted by its client, and cannot have an honest one convicted.
+//! A client can convict a Byzantine sequencer, which cannot get an honest one convicted.
 
 use crate::{
     base::{ORIGIN, key},
@@ -30,7 +30,7 @@ fn statements(net: &Network, request: &Request, answer: &SoftAnswer) -> Vec<(u8,
     Statement::of_answer(&net.base.policy, &sent, &received).unwrap()
 }
 
-/// What a client makes of its answer and of the quorum's outcome at that place.
+/// Builds the accusations that a client would, from its answer and the quorum's outcome.
 pub(crate) fn accuse(net: &Network, request: &Request, answer: &SoftAnswer) -> Vec<Accusation> {
     let Some(quorum) = net.sequencer(1).quorum_outcome(answer.receipt.place) else {
         return Vec::new();
@@ -51,7 +51,7 @@ fn signed(seal: &Seal, word: Word) -> Signature {
     key(Role::Client, 0).sign(seal.text(word, ORIGIN).as_bytes())
 }
 
-/// A pair that s0 leads, and an answer from the middle of a batch.
+/// Returns a pair that s0 leads, and an answer from the middle of a batch.
 fn answered() -> (Network, Request, SoftAnswer) {
     let mut net = pair(20);
     net.base_up = false;
@@ -66,7 +66,7 @@ fn answered() -> (Network, Request, SoftAnswer) {
     (net, request, answer)
 }
 
-/// The answer with another status, as s0 would promise it.
+/// Changes an answer's status, and signs the result as s0's promise.
 fn falsified(net: &Network, request: &Request, mut answer: SoftAnswer) -> SoftAnswer {
     answer.response.status = 403;
     let (sent, received) = exchange(request, &answer);
@@ -113,6 +113,7 @@ fn an_accusation_with_any_changed_byte_convicts_nobody() {
     }
 }
 
+/// Rule `equivocation-bans`.
 #[test]
 fn two_receipts_for_one_position_end_the_lease() {
     let (mut net, request, answer) = answered();
@@ -138,7 +139,7 @@ fn two_receipts_for_one_position_end_the_lease() {
     net.until("the standby leads", |net| net.leader() == Some(1));
 }
 
-/// The first record of a chain as a leader sends it, with the outcome that follows from its word.
+/// Builds the leader's message with the first record of a chain, and the matching outcome.
 fn piece_of(term: u64, record: &Record, forced: Option<(Index, Request)>) -> Input {
     let executor = Executor::new(Box::new(Kv), "dev.localhost");
     let mut chain = Chain::new(executor, ChainPoint::START, State::new(), KeyTable::default());
@@ -181,6 +182,7 @@ fn a_standby_seals_nothing_that_could_convict_it_later() {
     }
 }
 
+/// Rule `total-derivation`.
 #[test]
 fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     let mut net = pair(22);

@@ -1,4 +1,4 @@
-//! A base layer in one value: one slot a request, real signatures of three replicas out of four.
+//! An in-memory base layer: one slot per request, with real signatures by three of four replicas.
 
 use crate::programs::Program;
 use quorate_crypto::{Role, SecretKey};
@@ -31,10 +31,10 @@ use std::{
 /// NAME/quorate/CHAIN/MODEL of every test.
 pub(crate) const ORIGIN: &str = "dev.localhost/quorate/0123456789abcdef/bft";
 
-/// When the chain begins.
+/// The agreed time at which the chain begins.
 const GENESIS: u64 = 1_760_000_000_000;
 
-/// A key that is the same in every run.
+/// Returns a key that is the same in every run.
 pub(crate) fn key(role: Role, number: u8) -> SecretKey {
     static KEYS: Mutex<BTreeMap<[u8; 2], SecretKey>> = Mutex::new(BTreeMap::new());
     let name = [role as u8, number];
@@ -42,7 +42,7 @@ pub(crate) fn key(role: Role, number: u8) -> SecretKey {
     KEYS.lock().unwrap().entry(name).or_insert_with(make).clone()
 }
 
-/// A request with the signature of a client, made at this time. Clients 0 and 1 are the sequencers.
+/// Signs a request as a client at this time. Clients 0 and 1 are the sequencers.
 pub(crate) fn signed(mut request: Request, client: u8, time: UnixMillis) -> Request {
     let key = key(Role::Client, client);
     if request.field("idempotency-key").is_none() {
@@ -56,7 +56,6 @@ pub(crate) fn signed(mut request: Request, client: u8, time: UnixMillis) -> Requ
     Request { signature: Some(signature), ..request }
 }
 
-/// The members of layer 2.
 pub(crate) fn sequencers() -> Vec<LayerMember> {
     let sequencer = |number| LayerMember {
         name: format!("s{number}"),
@@ -68,7 +67,7 @@ pub(crate) fn sequencers() -> Vec<LayerMember> {
 /// The key window of [`TestBase::with_small_window`].
 pub(crate) const SMALL_WINDOW: u64 = 24;
 
-/// The policy of four replicas and two members.
+/// Returns the policy of four replicas and two sequencers.
 pub(crate) fn policy() -> Policy {
     policy_with("")
 }
@@ -85,14 +84,13 @@ fn policy_with(line: &str) -> Policy {
     Policy::parse(&(comments + line + &text)).unwrap()
 }
 
-/// See the module.
 pub(crate) struct TestBase {
     service: Layered,
-    /// Where the service runs outside: layer 2, and the instance behind it.
+    /// Layer 2 and the instance behind it, if the service is a program.
     pub(crate) hosted: Option<(Hosted, Program)>,
     /// Whether the instances agree on no answer to the next batch.
     pub(crate) disputes: bool,
-    /// Whether the replicas run a build that cannot read the step `Upgrade`.
+    /// Whether the replicas run a build that cannot decode the step `Upgrade`.
     pub(crate) is_old_build: bool,
     /// The state in the last answer to a message.
     pub(crate) layer: LayerState,
@@ -109,7 +107,7 @@ impl TestBase {
         Self::with_policy(&POLICY, is_program)
     }
 
-    /// A chain that remembers keys for [`SMALL_WINDOW`] positions, and as many signed ones.
+    /// Creates a chain that remembers keys for [`SMALL_WINDOW`] positions, and as many signed keys.
     pub(crate) fn with_small_window(is_program: bool) -> Self {
         static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| {
             let line = format!("# quorate-replay-table/1 {SMALL_WINDOW} {SMALL_WINDOW}\n");
@@ -137,11 +135,11 @@ impl TestBase {
         }
     }
 
-    /// Orders a request in a slot of its own, at this time after the beginning.
+    /// Orders a request in a slot of its own, `now` milliseconds after genesis.
     pub(crate) fn order(&mut self, now: u64, request: Request) -> (Response, BatchProof) {
         self.time = UnixMillis((GENESIS + now).max(self.time.0 + 1));
         if self.log.size().is_multiple_of(3) {
-            // A replica that was started again has nothing but the state.
+            // A restarted replica has only the replicated state.
             self.service = Layered::new(Box::new(Kv), sequencers(), self.policy.clone());
         }
         let index = Index(self.log.size());
@@ -166,7 +164,7 @@ impl TestBase {
         let (epoch, time) = (Epoch(0), self.time);
         let entry = Entry { index, epoch, time, state, kind: EntryKind::Exchange(digest) };
         let path = self.log.append(&[entry.leaf()]).remove(0);
-        // Signatures take most of a seed's time, and members look at those of batches alone.
+        // Signing takes most of a seed's time, and sequencers verify only the proofs of batches.
         let is_batch = request.path.ends_with("/batch");
         let proof = if is_batch { self.prove(&entry, &path) } else { String::new() };
         let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
@@ -177,12 +175,12 @@ impl TestBase {
         (response, proof)
     }
 
-    /// The batch that a proof is about.
+    /// Returns the batch that a proof covers.
     pub(crate) fn batch(&self, proof: &BatchProof) -> Batch {
         executed(&self.exchanges[&proof.facts.index.0].0).unwrap()
     }
 
-    /// How many entries the log has.
+    /// The number of entries in the log.
     pub(crate) fn size(&self) -> u64 {
         self.log.size()
     }
@@ -231,12 +229,12 @@ impl TestBase {
         self.post(now, "step", &signed.to_wire()).0
     }
 
-    /// The exchange in an entry.
+    /// Returns the exchange in an entry.
     pub(crate) fn exchange(&self, entry: Index) -> Option<Exchange> {
         self.exchanges.get(&entry.0).map(|(exchange, _)| exchange.clone())
     }
 
-    /// A request that waits.
+    /// Fetches a waiting forced request.
     pub(crate) fn forced(&mut self, now: u64, entry: Index) -> Option<Request> {
         let path = format!("{PREFIX}forced/{entry}");
         let request = signed(drive::request("GET", &path, ""), 0, self.time);
@@ -247,7 +245,7 @@ impl TestBase {
         (response.status == 200).then(|| read(&response)).flatten()
     }
 
-    /// What was executed from an entry on.
+    /// Returns the records that were executed in `from` and later.
     pub(crate) fn read(&mut self, from: Index) -> Vec<DerivedRecords> {
         let mut entries: Vec<_> = self
             .exchanges

@@ -1,4 +1,4 @@
-//! Rule 7: any bytes on the base layer have a defined meaning.
+//! Rule `total-derivation`: any bytes on the base layer have a defined meaning.
 
 use crate::base::TestBase;
 use proptest::prelude::*;
@@ -10,7 +10,7 @@ fn posts() -> impl Strategy<Value = Vec<(&'static str, Vec<u8>)>> {
     prop::collection::vec((path, prop::collection::vec(any::<u8>(), 0..300)), 1..8)
 }
 
-/// No file remembers what failed: the seed is in the message.
+/// Writes no regression file, because the failure message has the seed.
 fn settings() -> ProptestConfig {
     ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() }
 }

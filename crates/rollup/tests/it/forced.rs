@@ -1,4 +1,4 @@
-//! Replicas order ticks while forced requests wait, and only then.
+//! Rule `tick-while-forced`: replicas order ticks while forced requests wait, and only then.
 
 use crate::base::TestBase;
 use quorate_rollup::{

@@ -1,5 +1,5 @@
-//! Layer 2 without sockets and disks: the real members, the real service of the base layer, a
-//! network and disks that a seed drives.
+//! Tests layer 2 with the real sequencers and the real base layer service, over a simulated network
+//! and simulated disks.
 
 mod accusations;
 mod base;

@@ -1,4 +1,4 @@
-//! Two members, their disks, their link, and clients, on virtual time that a seed drives.
+//! Simulates two sequencers with their disks, link and clients, in virtual time from a seed.
 
 use crate::{
     base::{TestBase, key, sequencers},
@@ -22,14 +22,14 @@ use quorate_service::{Kv, Rng, drive};
 use quorate_types::{Digest, Refusal, Request, Salt, Wire as _};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A member's machine.
+/// A sequencer's machine.
 struct Machine {
     sequencer: Option<Sequencer>,
-    /// What survives, and what a crash may take.
+    /// The writes that survive a crash, and those that a crash may lose.
     wal: Vec<WalRecord>,
     unsynced: VecDeque<(u64, WalRecord)>,
     checkpoint: Checkpoint,
-    /// Grows with every start: what was on its way to the process before does not reach it.
+    /// Grows with each start and crash, so that events for an earlier process are dropped.
     incarnation: u64,
 }
 
@@ -41,7 +41,7 @@ enum Event {
     Fetch { from: usize, start: u64, entry: quorate_types::Index },
 }
 
-/// A request, and what became of it.
+/// A request and its answer.
 pub(crate) struct ClientRequest {
     pub(crate) request: Request,
     pub(crate) answer: Option<Result<Box<SoftAnswer>, Refusal>>,
@@ -56,16 +56,16 @@ pub(crate) struct Network {
     pub(crate) base_up: bool,
     pub(crate) link_up: bool,
     thresholds: Thresholds,
-    /// Whether each sequencer syncs its disk before it answers, from its next start on.
+    /// Whether each sequencer syncs its disk before it answers. Applies at its next start.
     pub(crate) synced: [bool; 2],
-    /// How long a post may be on its way.
+    /// The longest random delay of a post.
     pub(crate) post_ms_max: u64,
-    /// How long the answer to a post is on its way.
+    /// The delay of the answer to a post.
     pub(crate) answer_ms: u64,
     machines: [Machine; 2],
-    /// The members' instances of a service that runs outside.
+    /// The sequencers' instances, if the service is a program.
     pub(crate) programs: [Program; 2],
-    /// For how long after its start each instance listens, and loses what it is sent.
+    /// How long each instance listens after its start but loses the requests that it gets.
     pub(crate) starting_ms: [u64; 2],
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
@@ -74,11 +74,11 @@ pub(crate) struct Network {
     pub(crate) logs: Vec<String>,
     /// The entries in which operators accept a difference.
     pub(crate) accepted: Vec<quorate_types::Index>,
-    /// How often evidence held.
+    /// The number of times that the base layer accepted evidence.
     pub(crate) convicted: usize,
-    /// Messages between the members that are lost.
+    /// Selects the messages between the sequencers that are lost.
     pub(crate) drops: fn(&PeerMessage) -> bool,
-    /// The order that each member sealed in each epoch: the digest at each place.
+    /// The chain digest that was sealed, by sequencer, term and position.
     pub(crate) sealed: BTreeMap<(usize, u64, u64), Digest>,
 }
 
@@ -87,12 +87,12 @@ impl Network {
         Self::with(seed, false)
     }
 
-    /// The same with a service that runs outside, or not.
+    /// Creates a network whose service is a program, or a Rust service.
     pub(crate) fn with(seed: u64, is_program: bool) -> Self {
         Self::on(seed, TestBase::new(is_program), Thresholds::MAX)
     }
 
-    /// The same on this base layer, with these thresholds.
+    /// Creates a network on this base layer, with these thresholds.
     pub(crate) fn on(seed: u64, base: TestBase, thresholds: Thresholds) -> Self {
         let mut digest = Digest::ZERO;
         digest.0[..8].copy_from_slice(&seed.to_be_bytes());
@@ -143,12 +143,12 @@ impl Network {
         self.machines[number].checkpoint.point.next
     }
 
-    /// What is on a sequencer's disk.
+    /// The synced part of a sequencer's write-ahead log.
     pub(crate) fn disk(&mut self, number: usize) -> &mut Vec<WalRecord> {
         &mut self.machines[number].wal
     }
 
-    /// Starts a member from its disk.
+    /// Starts a sequencer from its disk.
     pub(crate) fn boot(&mut self, number: usize) {
         let settings = Settings {
             me: u8::try_from(number).unwrap(),
@@ -174,7 +174,7 @@ impl Network {
         self.connect();
     }
 
-    /// `kill -9` and a power failure: what was not synced is gone, or only a part of it.
+    /// Simulates a power failure, which loses some or all of the unsynced writes.
     pub(crate) fn kill(&mut self, number: usize) {
         let survives = self.rng.below(3);
         let machine = &mut self.machines[number];
@@ -186,7 +186,7 @@ impl Network {
         self.connect();
     }
 
-    /// Tells both ends of the link whether there is one.
+    /// Reports the link's state to both ends.
     pub(crate) fn connect(&mut self) {
         let both = self.machines.iter().all(|machine| machine.sequencer.is_some());
         for number in 0..2 {
@@ -204,13 +204,13 @@ impl Network {
         self.schedule(after, Event::Input(number, start, Box::new(input)));
     }
 
-    /// Sends a `PUT` of a fresh key to a member; the ticket names it.
+    /// Sends a `PUT` with a fresh idempotency key to a sequencer, and returns its ticket.
     pub(crate) fn put(&mut self, number: usize) -> Ticket {
         let request = self.request((self.requests.len() + 1).to_string().into());
         self.send(number, request)
     }
 
-    /// A `PUT` under a fresh key.
+    /// Builds a `PUT` with a fresh idempotency key.
     pub(crate) fn request(&mut self, body: Vec<u8>) -> Request {
         let path = format!("/kv/{}", self.rng.below(20));
         let mut request = drive::request("PUT", &path, body);
@@ -220,19 +220,19 @@ impl Network {
         request
     }
 
-    /// Sends a request to the base layer; tells the path of its answer.
+    /// Sends a forced request to the base layer, and returns the path of its answer.
     pub(crate) fn force(&mut self, path: &str) -> String {
         let mut request = drive::request("PUT", path, "forced");
         request.salt = Salt(self.rng.bytes());
         self.base.order(self.now, request).0.field("location").unwrap().to_owned()
     }
 
-    /// The status of a `GET` at the base layer.
+    /// Returns the status of a `GET` at the base layer.
     pub(crate) fn base_status(&mut self, path: &str) -> u16 {
         self.base.order(self.now, drive::request("GET", path, "")).0.status
     }
 
-    /// Lets time pass until something holds, a minute at most.
+    /// Runs until a condition is true. Panics after one virtual minute.
     #[track_caller]
     pub(crate) fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let began = self.now;
@@ -244,7 +244,7 @@ impl Network {
         }
     }
 
-    /// Whether a pair stands, and all that it ordered is final.
+    /// Whether a pair exists, and all its records are final.
     pub(crate) fn is_settled(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let [one, other] = [leader, 1 - leader].map(|id| self.sequencer(id).status());
@@ -263,7 +263,7 @@ impl Network {
         ticket
     }
 
-    /// Lets time pass, in steps in which members look around.
+    /// Advances time, with a timer input for both sequencers every 20 ms.
     pub(crate) fn run(&mut self, for_ms: u64) {
         let until = self.now + for_ms;
         while self.now < until {
@@ -283,7 +283,7 @@ impl Network {
         }
     }
 
-    /// Lets time pass for one sequencer, while the other one is paused and still seems to lead.
+    /// Runs one sequencer, while the other one is paused but still seems to lead.
     pub(crate) fn run_only(&mut self, number: usize, for_ms: u64) {
         let paused = self.machines[1 - number].sequencer.take();
         let status = paused.as_ref().expect("it runs").status();
@@ -317,7 +317,7 @@ impl Network {
                 }
                 self.handle(number, Input::Persisted(written));
             }
-            // The driver sends a post again until it is answered.
+            // The driver resends a post until it is answered.
             event if !self.base_up => self.schedule(50, event),
             Event::Post { from, start, post, path, body } => {
                 let (answer, proof) = self.base.post(self.now, path, &body);
@@ -408,7 +408,7 @@ impl Network {
         }
     }
 
-    /// No member ever signs what would convict it.
+    /// Asserts that no sequencer signs two orders for one position in one term.
     fn check_seal(&mut self, number: usize, effect: &Effect) {
         let seal = match effect {
             Effect::Answer(_, Ok(answer)) => answer.receipt.seal,
@@ -430,12 +430,11 @@ impl Network {
         }
     }
 
-    /// Which member leads.
     pub(crate) fn leader(&self) -> Option<usize> {
         (0..2).find(|number| self.leads(*number))
     }
 
-    /// The soft answers that were given.
+    /// Returns the soft answers so far.
     pub(crate) fn soft(&self) -> impl Iterator<Item = (&ClientRequest, &SoftAnswer)> {
         self.requests.values().filter_map(|asked| match &asked.answer {
             Some(Ok(answer)) => Some((asked, &**answer)),
@@ -443,7 +442,7 @@ impl Network {
         })
     }
 
-    /// Every soft answer of a pair is final, at its place, and what was promised.
+    /// Asserts that each soft answer of a pair is final as promised, and returns their number.
     pub(crate) fn check_promises(&self) -> usize {
         let leader = self.leader().expect("somebody leads");
         let (mut count, mut verified) = (0, None);
@@ -457,7 +456,7 @@ impl Network {
             };
             assert_eq!(receipt.place, answer.receipt.place, "it moved: {:#?}", self.logs);
             let exchange = exchange(&asked.request, answer);
-            // The signatures of one batch are checked, and the way to the root of each.
+            // Check the signatures of only one batch, but the Merkle path of every receipt.
             let exchange = (&exchange.0, &exchange.1);
             let policy = &self.base.policy;
             let signers = verified.get_or_insert_with(|| {
@@ -475,7 +474,7 @@ impl Network {
     }
 }
 
-/// What a client sent and received.
+/// Returns the request and response as the client saw them.
 pub(crate) fn exchange(request: &Request, answer: &SoftAnswer) -> (SentRequest, ReceivedResponse) {
     let Request { method, path, query, fields, body, .. } = request.clone();
     let sent = SentRequest { method, path, query, fields, body };

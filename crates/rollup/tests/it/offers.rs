@@ -1,4 +1,4 @@
-//! Requests that are offered again pass the admission of clients' requests, and expire.
+//! Rule `offers-pass-admission`: offered requests are admitted like clients' requests, and expire.
 
 use crate::{base::signed, net::Network, rules::pair};
 use quorate_rollup::{

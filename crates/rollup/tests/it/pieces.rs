@@ -1,4 +1,4 @@
-//! A tail that is sealed again is sealed in pieces, so that every batch fits into a request.
+//! Rule `seal-in-pieces`: a tail is sealed again in pieces, so that each batch fits in a request.
 
 use crate::{
     base::{ORIGIN, TestBase, key},
@@ -21,7 +21,7 @@ fn write(net: &mut Network, sizes: &[usize]) {
     assert_eq!(net.soft().count(), sizes.len(), "{:#?}", net.logs);
 }
 
-/// Every soft answer is final as it was given, also those of a sequencer alone.
+/// Asserts that each soft answer is final as it was given, even those of a leader without a pair.
 fn check_all(net: &Network) {
     for (_, answer) in net.soft() {
         let Fate::Final(receipt) = net.sequencer(0).request_status(&answer.id) else {

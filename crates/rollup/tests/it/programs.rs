@@ -1,11 +1,11 @@
-//! A service that runs outside: its instances take their time, crash, and differ.
+//! Tests layer 2 with a program, whose instances are slow, crash, and differ.
 
 use crate::{accusations::accuse, net::Network};
 use quorate_rollup::{accusation::Unfounded, layered::PendingEntry, member::Fate};
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{Call, Digest, Index, Response, Salt, UnixMillis};
 
-/// An instance of the key-value service that tells its number at `/who`, and dies at `/crash`.
+/// A key-value instance that returns its own number at `/who`, and crashes at `/crash`.
 pub(crate) struct Program {
     number: usize,
     state: State,
@@ -49,7 +49,7 @@ pub(crate) fn pair(seed: u64) -> Network {
     net
 }
 
-/// The status of s0's answer, or the code of its refusal.
+/// Sends a request to s0, and returns the answer's status or the refusal's code.
 pub(crate) fn ask(net: &mut Network, method: &str, path: &str) -> Result<u16, String> {
     let mut request = drive::request(method, path, "");
     request.salt = Salt(net.rng.bytes());

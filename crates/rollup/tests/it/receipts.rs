@@ -1,4 +1,4 @@
-//! Receipts hold for what they are about, and for nothing else.
+//! A receipt is valid only for its own exchange, and only if it is unchanged.
 
 use crate::{
     base::key,
@@ -12,7 +12,7 @@ use quorate_proof::{
 use quorate_rollup::{layer::SkipReason, member::Fate, message::Evidence};
 use quorate_types::{Digest, Wire as _};
 
-/// An answer of a pair, with both receipts.
+/// Returns an answer of a pair, with both receipts.
 fn answered() -> (Network, SentRequest, ReceivedResponse, FinalReceipt) {
     let mut net = Network::new(70);
     net.run(3_000);
@@ -40,7 +40,7 @@ fn a_soft_receipt_with_any_changed_byte_is_invalid() {
     let (net, sent, received, _) = answered();
     let value = received.fields.iter().find(|(name, _)| name == "quorate-soft").unwrap().1.clone();
     assert!(soft(&net.base.policy, &sent, &value, &received), "{value}");
-    // The name of the receipt is no more than a way to ask for it.
+    // The id only serves to request the final receipt, so no signature covers it.
     let covered = value.find(", place=").unwrap();
     for at in covered..value.len() {
         for byte in [b'0', b'A', b' '] {
@@ -112,6 +112,7 @@ fn a_receipt_is_about_one_request_and_one_response() {
     assert_eq!(error.code(), "receipt-no-layer");
 }
 
+/// Rule `equivocation-bans`.
 #[test]
 fn two_signed_orders_for_one_position_convict_their_signer() {
     let (mut net, ..) = answered();
@@ -144,7 +145,7 @@ fn two_signed_orders_for_one_position_convict_their_signer() {
     let both = evidence(signed(1, Word::Seal), signed(2, Word::Promise));
     let (answer, _) = net.base.post(net.now, "convict", &both);
     assert_eq!(answer.skipped, None);
-    // Its lease is over: the other one takes over, and what it orders counts.
+    // Its lease has ended, so the other sequencer takes over and answers.
     net.run(10_000);
     assert_eq!(net.leader(), Some(1 - leader), "{:#?}", net.logs);
     let before = net.soft().count();

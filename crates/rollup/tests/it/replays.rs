@@ -1,11 +1,11 @@
-//! A sequencer's instance that replays the records differently does not serve.
+//! A sequencer whose instance replays the records differently does not serve.
 
 use crate::{
     net::Network,
     programs::{ask, pair},
 };
 
-/// Restarts both sequencers, whose instances lose what they get for so long after a start.
+/// Restarts both sequencers. Their instances lose requests for `starting_ms` after each start.
 fn restart(net: &mut Network, starting_ms: [u64; 2]) {
     net.until("all final", Network::is_settled);
     net.starting_ms = starting_ms;

@@ -1,4 +1,4 @@
-//! The ten rules of layer 2, and what a client may rely on. `tests/it/net.rs` has the network.
+//! Tests the rules of layer 2, and the guarantees for clients. `net.rs` has the simulation.
 
 use crate::{base::key, net::Network};
 use quorate_crypto::Role;
@@ -11,7 +11,7 @@ use quorate_rollup::{
 use quorate_service::drive;
 use quorate_types::Digest;
 
-/// A pair that answers.
+/// Returns a network in which a pair has formed.
 pub(crate) fn pair(seed: u64) -> Network {
     let mut net = Network::new(seed);
     net.run(3_000);
@@ -43,7 +43,7 @@ fn an_idle_sequencer_adds_nothing_to_the_log_and_still_keeps_its_promises() {
     let before = net.base.size();
     net.run(120_000);
     assert_eq!((net.base.size(), net.leader()), (before, Some(leader)));
-    // Somebody else wrote there: one entry tells the leader how the layer stands.
+    // Another client writes to the log, so the leader reads the layer's state with a tick.
     net.base.order(net.now, drive::request("GET", "/", ""));
     net.run(10_000);
     assert!((before + 2..before + 12).contains(&net.base.size()), "{}", net.base.size() - before);
@@ -53,7 +53,7 @@ fn an_idle_sequencer_adds_nothing_to_the_log_and_still_keeps_its_promises() {
     }
     net.run(1_000);
     assert_eq!(net.check_promises(), 11);
-    // As soon as nobody answers, nobody is promised anything after a while.
+    // Once the base layer has been silent for a while, the leader promises nothing.
     net.base_up = false;
     net.run(12_000);
     let late = net.put(leader);
@@ -61,6 +61,7 @@ fn an_idle_sequencer_adds_nothing_to_the_log_and_still_keeps_its_promises() {
     assert!(matches!(net.requests[&late].answer, Some(Err(_))));
 }
 
+/// Rule `newest-state-leads`.
 #[test]
 fn only_a_sequencer_with_the_newest_certified_state_may_lead() {
     let mut net = pair(2);
@@ -69,7 +70,7 @@ fn only_a_sequencer_with_the_newest_certified_state_may_lead() {
     net.run(500);
     net.kill(new);
     net.run(1_000);
-    // The standby is behind now, and then the sequencer is cut off.
+    // The standby falls behind, and then the leader dies.
     for _ in 0..20 {
         net.put(old);
         net.run(5);
@@ -83,6 +84,7 @@ fn only_a_sequencer_with_the_newest_certified_state_may_lead() {
     assert_eq!(status.soft, 21, "it leads with all that was certified: {:#?}", net.logs);
 }
 
+/// Rule `durable-before-answer`.
 #[test]
 fn a_record_is_durable_before_it_is_answered() {
     for seed in 0..20 {
@@ -92,7 +94,7 @@ fn a_record_is_durable_before_it_is_answered() {
             net.put(leader);
             net.run(1);
         }
-        // Both lose power at once: what was answered is on both disks.
+        // Both lose power at once. Every answered record is on both disks.
         net.kill(leader);
         net.kill(1 - leader);
         net.run(200);
@@ -104,6 +106,7 @@ fn a_record_is_durable_before_it_is_answered() {
     }
 }
 
+/// Rule `health-is-progress`.
 #[test]
 fn a_standby_that_lags_far_behind_catches_up_and_pairs_again() {
     let mut net = pair(3);
@@ -116,12 +119,13 @@ fn a_standby_that_lags_far_behind_catches_up_and_pairs_again() {
     }
     net.boot(standby);
     net.run(6_000);
-    // It lagged far behind, was left alone until it had caught up, and is the standby again.
+    // It lagged far behind, was allowed to catch up, and is the standby again.
     assert_eq!(net.sequencer(standby).status().role, SequencerRole::Following);
     assert_eq!(net.sequencer(standby).status().soft, 300, "{:#?}", net.logs);
     assert!(net.sequencer(leader).status().paired);
 }
 
+/// Rule `base-errors-delay-posts`.
 #[test]
 fn errors_of_the_base_layer_delay_only_posts() {
     let mut net = pair(4);
@@ -137,6 +141,7 @@ fn errors_of_the_base_layer_delay_only_posts() {
     assert_eq!(net.check_promises(), 100);
 }
 
+/// Rule `bounded-tail`.
 #[test]
 fn intake_stops_before_a_promise_is_at_risk() {
     let mut net = pair(5);
@@ -146,7 +151,7 @@ fn intake_stops_before_a_promise_is_at_risk() {
         net.put(leader);
         net.run(40);
     }
-    // A minute in all.
+    // The outage lasts one minute in total.
     net.run(40_000);
     let refused = net.requests.values().filter_map(|asked| asked.answer.as_ref()?.as_ref().err());
     let refused: Vec<_> = refused.collect();
@@ -158,10 +163,11 @@ fn intake_stops_before_a_promise_is_at_risk() {
     );
     net.base_up = true;
     net.run(3_000);
-    // The clock of the layer stood while the base layer did, so that no promise is broken.
+    // The layer clock stood still during the outage, so no promise is broken.
     assert!(net.check_promises() > 100);
 }
 
+/// Rule `base-decides-after-restart`.
 #[test]
 fn after_a_restart_the_base_layer_determines_what_was_posted() {
     let mut net = pair(6);
@@ -180,6 +186,7 @@ fn after_a_restart_the_base_layer_determines_what_was_posted() {
     assert!(net.check_promises() >= 40);
 }
 
+/// Rule `forced-inclusion`.
 #[test]
 fn the_base_layer_serves_a_client_that_the_sequencers_ignore() {
     let mut net = pair(8);
@@ -188,7 +195,7 @@ fn the_base_layer_serves_a_client_that_the_sequencers_ignore() {
     let (reply, _) = net.base.order(net.now, request);
     assert_eq!(reply.status, 202);
     let path = reply.field("location").unwrap().to_owned();
-    // An honest sequencer takes it at the next look.
+    // An honest leader orders it after its next poll.
     net.run(5_000);
     let (answer, _) = net.base.order(net.now, drive::request("GET", &path, ""));
     assert_eq!(answer.status, 201, "{:?}\n{:#?}", answer, net.logs);
@@ -204,7 +211,7 @@ fn the_base_layer_serves_a_client_that_the_sequencers_ignore() {
         net.base.order(net.now, drive::request("GET", &path, "")).0.status
     });
     assert!(answers.any(|status| status == 204));
-    // Sequencers that come back go on behind it.
+    // Sequencers that return continue after that request.
     net.boot(0);
     net.boot(1);
     net.run(5_000);
@@ -214,6 +221,7 @@ fn the_base_layer_serves_a_client_that_the_sequencers_ignore() {
     assert_eq!(net.check_promises(), 1);
 }
 
+/// Rule `offer-again`.
 #[test]
 fn requests_that_became_void_are_offered_again() {
     let mut net = pair(9);
@@ -221,7 +229,7 @@ fn requests_that_became_void_are_offered_again() {
     net.link_up = false;
     net.connect();
     net.run(700);
-    // The sequencer answers alone, and dies before it has posted.
+    // The leader answers alone, and dies before it has posted.
     net.base_up = false;
     let ticket = net.put(old);
     net.run(20);
@@ -252,7 +260,7 @@ fn a_standby_convicts_a_leader_that_orders_two_records_at_one_position() {
     net.put(byzantine);
     net.run(7);
     let Some(Ok(answer)) = &net.requests[&1].answer else { panic!("{:#?}", net.logs) };
-    // Another record at the same place, sealed as if the first had never been.
+    // The leader seals a second record for the same position.
     let request = drive::request("PUT", "/kv/other", "");
     let (time, deadline) = (answer.receipt.time, answer.receipt.seal.end);
     let record = Record { asked: Asked::Here(request), time, deadline }.encode();
@@ -289,7 +297,7 @@ fn a_sequencer_that_dies_under_load_breaks_no_promise_and_is_replaced_within_two
             net.run(20);
             assert!(net.now - died < 2_000, "seed {seed}: {:#?}", net.logs);
         }
-        // Clients that got no answer send the same again, and learn it.
+        // Clients that got no answer retry, and get one.
         let retries: Vec<_> =
             unanswered.into_iter().map(|request| net.send(new, request)).collect();
         net.put(new);

@@ -1,4 +1,5 @@
-//! What a standby seals for a Byzantine leader, and how it keeps its promises alone.
+//! Rule `standby-checks-seals`: what a standby seals for a Byzantine leader, and how it keeps its
+//! promises alone.
 
 use crate::{
     base::{ORIGIN, key},
@@ -23,7 +24,7 @@ use quorate_rollup::{
 use quorate_service::{Kv, State};
 use quorate_types::{Digest, UnixMillis, Wire as _};
 
-/// A pair whose standby gets its records from the test, under the leader's key.
+/// A pair whose standby gets its records from the test, signed with the leader's key.
 struct ByzantineLeader {
     net: Network,
     chain: Chain,
@@ -38,7 +39,7 @@ impl ByzantineLeader {
         }
     }
 
-    /// A record as an honest leader makes it.
+    /// Builds a record as an honest leader would.
     fn record(&mut self, bytes: usize) -> Record {
         let asked = Asked::Here(self.net.request(vec![1; bytes]));
         Record {
@@ -143,7 +144,7 @@ fn a_standby_refuses_records_that_fit_in_no_batch() {
         let records: Vec<_> = sizes.iter().map(|size| leader.record(*size)).collect();
         assert_eq!(leader.gets_sealed(&records, |_| {}), is_sealed, "{} records", sizes.len());
     }
-    // A small piece is far from the last seal when the one before it was refused.
+    // If the previous piece was refused, even a small piece is too far from the last seal.
     let mut leader = ByzantineLeader::new();
     let (large, small) = (leader.record(1 << 21), leader.record(1));
     assert!(!leader.gets_sealed(&[large], |seal| seal.hold = 0));
@@ -156,7 +157,7 @@ fn a_standby_refuses_a_deadline_after_a_forced_request_is_due() {
         let mut leader = ByzantineLeader::new();
         leader.net.force("/kv/forced");
         leader.tick(9);
-        // Only the standby gets the time to learn of it.
+        // Only the standby gets time to learn of the forced request.
         leader.net.run_only(1, 200);
         let due = leader.net.base.layer.waiting[0].due;
         let record = Record { deadline: due + excess, ..leader.record(1) };
@@ -213,13 +214,14 @@ fn a_receipt_says_synced_only_if_both_disks_are() {
     assert!(leader.net.logs.last().unwrap().contains("`synced`"), "{:#?}", leader.net.logs);
 }
 
+/// Rule `durable-seals`.
 #[test]
 fn a_standby_that_restarts_posts_what_it_sealed_within_the_notice_period() {
     for restarts in [false, true] {
         let mut leader = ByzantineLeader::new();
         let record = leader.record(1);
         assert!(leader.gets_sealed(&[record], |_| {}));
-        // The leader ends the pair, says nothing more to the standby, and keeps its lease.
+        // The leader ends the pair, sends the standby nothing more, and keeps its lease.
         let net = &mut leader.net;
         net.kill(0);
         if restarts {

@@ -1,5 +1,5 @@
-//! Seeds that draw faults: members die, their link breaks, the base layer stands still, a standby's
-//! seals get lost, and clients force requests. `QUORATE_LAYER2_SEEDS=FIRST..END` runs others.
+//! Injects random faults: sequencers die, their link breaks, the base layer stalls, a standby's
+//! seals are lost, and clients force requests. `QUORATE_LAYER2_SEEDS=FIRST..END` selects seeds.
 
 use crate::{
     accusations::accuse,
@@ -43,7 +43,7 @@ fn a_standby_that_kept_a_record_which_the_leader_lost_pairs_again() {
     assert!(matches!(net.sequencer(0).request_status(&id), Fate::Final(_)));
 }
 
-/// Half of the seeds draw thresholds that a few requests cross.
+/// Half of the seeds draw thresholds that a few requests exceed.
 fn draw_thresholds(seed: u64) -> Thresholds {
     let mut rng = Rng::new(quorate_proof::sha256(&seed.to_be_bytes()));
     let mut draw = |small: u64, usual: u64| match seed % 4 >= 2 && rng.below(2) == 0 {
@@ -64,7 +64,7 @@ fn draw_thresholds(seed: u64) -> Thresholds {
     }
 }
 
-/// A pair. For some seeds its table of keys is small, and about to forget the oldest ones.
+/// Returns a pair. For some seeds its key table is small, and about to forget the oldest keys.
 fn start(seed: u64) -> Network {
     let (is_program, is_small) = (seed.is_multiple_of(3), seed.is_multiple_of(10));
     let base =
@@ -103,8 +103,8 @@ fn run(seed: u64) {
     for path in forced {
         net.until("a forced answer", |net| matches!(net.base_status(&path), 201 | 204));
     }
-    // Who got no answer asks again. Every request is final in the end, the void ones too.
-    // Behind a full tail a void request waits in memory, and is lost if its holder dies.
+    // Clients without an answer retry. In the end every request is final, even the void ones. While
+    // the tail is full, a void request waits in memory, and is lost if its sequencer dies.
     let Thresholds { tail_bytes, tail_records, .. } = draw_thresholds(seed);
     let may_wait = tail_bytes <= 1_000 || tail_records <= 6;
     let is_safe = |answer: &SoftAnswer| !may_wait || answer.receipt.second.is_some();

@@ -16,7 +16,7 @@ use quorate_rollup::{
 use quorate_service::drive;
 use quorate_types::{Request, Wire as _};
 
-/// A base layer of this version that s0 leads alone.
+/// Returns a base layer of this version that s0 leads alone.
 fn base_with_leader(version: u32) -> TestBase {
     let mut base = TestBase::new(false);
     base.step(0, 0, Step::Lead, 0);
@@ -84,6 +84,7 @@ fn an_upgrade_under_load_and_crashes_breaks_no_promise() {
     }
 }
 
+/// Rule `tick-renews-once`.
 #[test]
 fn a_tick_renews_the_lease_once_from_version_2_on() {
     for (version, is_renewed) in [(1, true), (2, false)] {
@@ -102,6 +103,7 @@ fn a_tick_renews_the_lease_once_from_version_2_on() {
     }
 }
 
+/// Rule `private-forced-requests`.
 #[test]
 fn only_sequencers_read_a_waiting_forced_request_from_version_2_on() {
     for (version, to_others) in [(1, 200), (2, 404)] {
@@ -133,7 +135,7 @@ fn a_key_without_quotes_is_accepted_from_version_2_on() {
     }
 }
 
-/// Orders so many requests that the window has passed all earlier ones.
+/// Orders enough requests to push all earlier ones out of the key window.
 fn fill(net: &mut Network) {
     for _ in 0..2 * SMALL_WINDOW {
         net.put(net.leader().unwrap());
@@ -151,7 +153,7 @@ fn restart_both(net: &mut Network) {
     net.until("a pair", Network::is_settled);
 }
 
-/// Sends a request to the leader, and tells whether it got a new position.
+/// Sends a request to the leader, and returns whether it got a new position.
 fn is_ordered(net: &mut Network, request: &Request) -> bool {
     let (leader, before) = (net.leader().unwrap(), net.sequencer(0).status().soft);
     net.send(leader, request.clone());
@@ -161,6 +163,7 @@ fn is_ordered(net: &mut Network, request: &Request) -> bool {
     net.sequencer(0).status().soft > before
 }
 
+/// Rule `signed-keys-kept`.
 #[test]
 fn a_signed_request_is_executed_once_while_its_signature_is_valid_from_version_2_on() {
     for is_old in [true, false] {
@@ -205,6 +208,7 @@ fn signed_requests_are_refused_while_their_table_is_full_and_it_empties_with_tim
     assert_eq!(sizes[0], sizes[2], "expired keys leave the base layer's state");
 }
 
+/// Rule `date-by-request`.
 #[test]
 fn a_leader_dates_an_answer_of_the_base_layer_by_when_it_asked() {
     let mut net = pair(53);
@@ -217,7 +221,7 @@ fn a_leader_dates_an_answer_of_the_base_layer_by_when_it_asked() {
     net.answer_ms = 9_000;
     net.run(200);
     net.answer_ms = 10;
-    // While the answer is on its way, the clock runs and the other sequencer takes over.
+    // While the answer is in flight, the clock advances and the other sequencer takes over.
     net.base_up = false;
     for _ in 0..36 {
         net.run(250);
