@@ -92,13 +92,13 @@ pub enum Unfounded {
     #[error("the accused did not sign this outcome")]
     Unsigned,
     /// The proof of the batch, or the path to it, is wrong.
-    #[error("no quorum proves this outcome at this place")]
+    #[error("no quorum proves this outcome at this position")]
     Unproven,
     /// The two outcomes are equal.
     #[error("both outcomes are the same")]
     SameOutcome,
     /// The two statements are about different positions or terms.
-    #[error("the receipts are not about the same place in the same epoch")]
+    #[error("the receipts are not about the same position in the same term")]
     Unrelated,
     /// The batch may have other records.
     #[error("the promise is void, and nothing shows that the quorum executed the promised order")]

@@ -371,7 +371,9 @@ impl Sequencer {
             Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(out),
             // Only silence causes a takeover, not the age of records (rule `health-is-progress`).
             Role::Following if self.is_peer_silent() || !self.peer.leading => {
-                out.push(Effect::Log("the sequencer is silent: taking over".to_owned()));
+                out.push(Effect::Log(
+                    "the leader is silent or has stepped down: taking over".to_owned(),
+                ));
                 self.role = Role::Claiming;
             }
             Role::Following if self.keeps_sealed_tail && !self.has_sealed_tail() => {

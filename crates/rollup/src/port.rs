@@ -68,7 +68,7 @@ pub struct DerivedRecords {
 }
 
 /// An action for the driver, which performs them in order.
-#[expect(clippy::large_enum_variant, reason = "each is carried out at once")]
+#[expect(clippy::large_enum_variant, reason = "each is applied at once")]
 #[derive(Debug)]
 pub enum Effect {
     /// Answer a client.

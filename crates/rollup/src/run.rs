@@ -336,7 +336,7 @@ impl Driver {
     fn convict(&self, evidence: &Evidence) {
         let path = self.data.join("evidence.json");
         let kept = std::fs::write(&path, evidence.json());
-        warn!(path = %path.display(), kept = kept.is_ok(), "the other member ordered two things");
+        warn!(path = %path.display(), kept = kept.is_ok(), "the peer sealed two different orders");
         let (base, body) = (self.base.clone(), evidence.to_wire().into());
         tokio::spawn(async move { base.post("convict", body).await });
     }

@@ -160,7 +160,7 @@ impl Sequencer {
     fn seal_defect(&self, seal: &Seal) -> Option<&'static str> {
         let Seal { first, next, clock, end, hold, synced, .. } = *seal;
         if synced && !self.settings.synced {
-            return Some("it says `synced`, and this sequencer syncs later");
+            return Some("it says `synced`, but this sequencer defers its syncs");
         }
         if !self.is_piece(first, next) {
             return Some("it covers more than a piece");
@@ -209,10 +209,10 @@ impl Sequencer {
             return None;
         }
         if clock + NOTICE_MS > self.layer.clock + FORCED_MS {
-            return Some("a forced request that is not known here may be due");
+            return Some("an unknown forced request may be due");
         }
         if self.chain.record(first).is_some_and(|record| record.deadline < clock + POST_MS) {
-            return Some("the deadline of the tail is too near");
+            return Some("the deadline of the tail is too close");
         }
         self.chain.records_between(from, next).find_map(|record| {
             if record.deadline < clock + NOTICE_MS {

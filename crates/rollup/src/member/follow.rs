@@ -170,7 +170,7 @@ impl Sequencer {
         leaves.extend(self.execute_piece(&piece, known));
         let after = self.chain.point(seal.next).map(|point| point.chain);
         if (after, merkle_root(&leaves)) != (Some(seal.chain), seal.outcomes) {
-            let note = "the sequencer claims another outcome than this member computes: not sealed";
+            let note = "the peer's outcomes differ from those computed here: not sealing them";
             out.push(Effect::Log(note.to_owned()));
             self.roll_back(tip.next, out);
             return;

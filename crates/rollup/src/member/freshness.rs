@@ -84,7 +84,7 @@ impl Sequencer {
         let layer = LayerState { ended_pair, ..answer.layer.clone() };
         let term = std::mem::replace(&mut self.layer, layer).term;
         if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
-            out.push(Effect::Log("another member leads now".to_owned()));
+            out.push(Effect::Log("another sequencer leads now".to_owned()));
             self.step_down(out);
             self.read_base(out);
         } else if self.role == Role::Leading && self.layer.term != term {

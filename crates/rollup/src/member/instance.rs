@@ -275,7 +275,7 @@ impl Sequencer {
         };
         let Some(position) = positions.find(differs) else { return };
         out.push(Effect::Log(format!(
-            "the instance's answer at place {position} is not the quorum's"
+            "the instance's answer at position {position} is not the quorum's"
         )));
         if self.now >= self.instance.restore_after {
             self.instance.restore_after = self.now + RESTORE_INTERVAL_MS;

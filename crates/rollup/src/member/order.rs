@@ -446,7 +446,7 @@ impl Sequencer {
 }
 
 fn answered_before() -> Refusal {
-    let detail = "the request took effect, and its answer is no longer kept here";
+    let detail = "the request took effect, but this sequencer no longer has its answer";
     Refusal::new(410, "layer2-answered-before", detail)
 }
 

@@ -123,12 +123,12 @@ impl Sequencer {
     fn post_tail_or_pairing(&mut self, out: &mut Vec<Effect>) {
         let term = self.layer.term;
         if self.is_paired() && self.is_peer_silent() {
-            out.push(Effect::Log("the standby is silent: going on alone".to_owned()));
+            out.push(Effect::Log("the standby is silent: continuing alone".to_owned()));
             return self.post_step(Step::Drop, Vec::new(), out);
         }
         let waited = self.unsealed_since.map_or(0, |since| self.now.saturating_sub(since));
         if self.is_paired() && waited > SEAL_TIMEOUT_MS {
-            out.push(Effect::Log("the standby seals nothing: going on alone".to_owned()));
+            out.push(Effect::Log("the standby does not seal: continuing alone".to_owned()));
             self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
             return self.post_step(Step::Drop, Vec::new(), out);
         }
@@ -309,7 +309,7 @@ impl Sequencer {
         self.peer.leading = false;
         self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
-        out.push(Effect::Log(format!("leading in epoch {}", self.layer.term)));
+        out.push(Effect::Log(format!("leading in term {}", self.layer.term)));
         self.send_hello(out);
         self.reseal(out);
     }

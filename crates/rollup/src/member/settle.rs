@@ -68,10 +68,10 @@ impl Sequencer {
             .collect();
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
         if leaves.len() != count || merkle_root(&leaves) != outcomes {
-            let positions = format!("places {first} to {}", next.saturating_sub(1));
+            let positions = format!("positions {first} to {}", next.saturating_sub(1));
             out.push(Effect::Log(format!(
-                "the quorum computed something else than this member at {positions}: it answers \
-                 nothing any more"
+                "the outcomes at {positions} differ from the quorum's: this sequencer stops \
+                 answering"
             )));
             self.step_down(out);
             self.role = Role::Broken;
@@ -168,7 +168,7 @@ impl Sequencer {
                 continue;
             }
             let Some(before) = self.chain.point(position) else {
-                out.push(Effect::Log(format!("the base layer's place {position} comes too soon")));
+                out.push(Effect::Log(format!("the log has a gap before position {position}")));
                 return false;
             };
             let after = chain_digest(&before.chain, &bytes);

@@ -61,7 +61,9 @@ impl Sequencer {
         self.switch_version(upgrade, out);
         self.persist(&WalRecord::Upgraded(upgrade), out);
         let Upgrade { version, since } = upgrade;
-        out.push(Effect::Log(format!("version {version} of layer 2 holds from position {since}")));
+        out.push(Effect::Log(format!(
+            "version {version} of layer 2 applies from position {since}"
+        )));
         if self.role == Role::Following && self.chain.tip() != tip {
             self.request_records(out);
         }

@@ -126,7 +126,7 @@ impl Base {
         let answer = self.order(&self.client, call).await?;
         let text = String::from_utf8_lossy(&answer.response.body).into_owned();
         let parsed = BaseAnswer::parse(&text).filter(|_| answer.response.status == 200);
-        let parsed = parsed.ok_or_else(|| BaseError(format!("it said: {text}")))?;
+        let parsed = parsed.ok_or_else(|| BaseError(format!("unexpected answer: {text}")))?;
         let proof = BatchProof::of(&self.policy, &answer.sent, &answer.response);
         let proof = proof.map_err(|error| BaseError(error.to_string()))?;
         Ok((Box::new(parsed), Box::new(proof)))
@@ -160,7 +160,7 @@ impl Base {
             }
         };
         let result = timeout(KEY_TIMEOUT, race.run("a replica did not order a request", ask)).await;
-        let (replica, answer) = result.map_err(|_| BaseError("no quorum answers".to_owned()))?;
+        let (replica, answer) = result.map_err(|_| BaseError("no quorum answered".to_owned()))?;
         self.fastest.store(replica, Ordering::Relaxed);
         Ok(answer)
     }
@@ -184,13 +184,13 @@ impl Base {
                     let (status, body) = (answer.response.status, answer.response.body);
                     if !matches!(status, 200 | 404) {
                         log_warning(
-                            "a forced request is not shown",
+                            "the replicas refused to show a forced request",
                             &String::from_utf8_lossy(&body),
                         );
                     }
                     return Request::from_wire(&body, body.len()).ok().filter(|_| status == 200);
                 }
-                Err(error) => log_warning("a forced request cannot be had", &error),
+                Err(error) => log_warning("cannot fetch a forced request", &error),
             }
             sleep(PAUSE).await;
         }
@@ -243,7 +243,7 @@ impl Base {
         match response.status {
             200 | 404 => Ok(parse_exchange(&response.body)),
             status => {
-                Err(BaseError(format!("{endpoint} shows entry {index} with status {status}")))
+                Err(BaseError(format!("{endpoint} answered exchange/{index} with status {status}")))
             }
         }
     }
@@ -319,7 +319,7 @@ impl Base {
             200 => Ok(resolve_dispute(&exchange, &String::from_utf8_lossy(&response.body))),
             // The service is no program, so the 502 was the service's own answer.
             404 => Ok(exchange),
-            status => Err(BaseError(format!("entry/{index} is answered with status {status}"))),
+            status => Err(BaseError(format!("entry/{index} was answered with status {status}"))),
         }
     }
 
@@ -368,7 +368,9 @@ impl Base {
             && fields.response(request, response.clone()) == *response
             && is_signature_valid(request, &self.policy.origin().name);
         if !is_covered || exchange_digest(&request.salt, &base) != *digest {
-            return Err(BaseError(format!("{endpoint} shows another exchange than was agreed")));
+            return Err(BaseError(format!(
+                "{endpoint} sent an exchange that differs from the log"
+            )));
         }
         let proof = self.proof_of(endpoint, entry).await?;
         let Entry { index, epoch, time, state, .. } = *entry;
@@ -382,13 +384,14 @@ impl Base {
         let response = response.map_err(|error| BaseError(error.to_string()))?;
         match response.status {
             200 => Ok(response.body),
-            status => Err(BaseError(format!("{endpoint} answers {path} with status {status}"))),
+            status => Err(BaseError(format!("{endpoint} answered {path} with status {status}"))),
         }
     }
 
     async fn exchange(&self, endpoint: &Endpoint, index: u64) -> Result<Exchange, BaseError> {
         let json = self.fetch(endpoint, &format!("exchange/{index}")).await?;
-        parse_exchange(&json).ok_or_else(|| BaseError(format!("entry {index} is no exchange")))
+        parse_exchange(&json)
+            .ok_or_else(|| BaseError(format!("entry {index} has no valid exchange")))
     }
 
     /// Fetches the texts of the entries in the bundle that holds `from`.

@@ -29,7 +29,7 @@ pub struct DiskFailure {
 
 impl DiskFailure {
     pub(super) fn stopped() -> Self {
-        Self { code: "layer2-stopped", message: "the member's loop has ended".to_owned() }
+        Self { code: "layer2-stopped", message: "the sequencer's event loop has ended".to_owned() }
     }
 }
 
@@ -214,7 +214,7 @@ impl Writer {
                 Err(threads::RecvTimeoutError::Disconnected) => return,
             };
             if let Err(failure) = self.run_jobs(waiting) {
-                log_warning("the disk refuses", &failure);
+                log_warning("a disk operation failed", &failure);
                 let _ = self.inbox.blocking_send(Event::Failed(failure));
                 return;
             }

@@ -56,7 +56,7 @@ impl Link {
                 if let Ok(socket) = socket
                     && let Err(error) = task_link.serve(socket, &settings, &inbox).await
                 {
-                    log_warning("the link between the members broke", &error);
+                    log_warning("the link between the sequencers failed", &error);
                 }
                 tokio::time::sleep(PAUSE).await;
             }
@@ -120,7 +120,9 @@ async fn handshake(socket: &mut TcpStream, settings: &Settings) -> io::Result<()
     let is_valid = |key| Strict.check(&key, &text(&own_nonce, other), &Signature(signature));
     match key.is_some_and(is_valid) {
         true => Ok(()),
-        false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is not the other member")),
+        false => {
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer's signature is wrong"))
+        }
     }
 }
 

@@ -202,7 +202,7 @@ impl TestBase {
 
     /// Orders a message of layer 2.
     pub(crate) fn post(&mut self, now: u64, path: &str, body: &[u8]) -> (BaseAnswer, BatchProof) {
-        assert!(body.len() <= BATCH_BYTES_MAX, "a gateway refuses {} bytes for ever", body.len());
+        assert!(body.len() <= BATCH_BYTES_MAX, "a gateway refuses {} bytes forever", body.len());
         let is_upgrade = |signed: SignedStep| matches!(signed.step, Step::Upgrade(_));
         let is_unknown =
             self.is_old_build && SignedStep::from_wire(body, 4096).is_ok_and(is_upgrade);
@@ -215,7 +215,7 @@ impl TestBase {
         }
         assert_eq!(response.status, 200, "every message has an answer");
         let text = std::str::from_utf8(&response.body).unwrap();
-        let answer = BaseAnswer::parse(text).expect("an answer has one form");
+        let answer = BaseAnswer::parse(text).expect("the answer is well-formed");
         self.layer = answer.layer.clone();
         (answer, proof)
     }

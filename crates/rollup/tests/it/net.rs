@@ -131,7 +131,7 @@ impl Network {
     }
 
     pub(crate) fn sequencer(&self, number: usize) -> &Sequencer {
-        self.machines[number].sequencer.as_ref().expect("it runs")
+        self.machines[number].sequencer.as_ref().expect("the sequencer is running")
     }
 
     pub(crate) fn is_running(&self, number: usize) -> bool {
@@ -239,7 +239,12 @@ impl Network {
         while !condition(self) {
             let statuses =
                 || [0, 1].map(|id| self.is_running(id).then(|| self.sequencer(id).status()));
-            assert!(self.now - began < 60_000, "never {what}: {:?} {:#?}", statuses(), self.logs);
+            assert!(
+                self.now - began < 60_000,
+                "timed out waiting for {what:?}: {:?} {:#?}",
+                statuses(),
+                self.logs
+            );
             self.run(200);
         }
     }
@@ -286,7 +291,7 @@ impl Network {
     /// Runs one sequencer, while the other one is paused but still seems to lead.
     pub(crate) fn run_only(&mut self, number: usize, for_ms: u64) {
         let paused = self.machines[1 - number].sequencer.take();
-        let status = paused.as_ref().expect("it runs").status();
+        let status = paused.as_ref().expect("the sequencer is running").status();
         let hello = PeerMessage::Hello { term: status.epoch, leading: true, next: status.soft };
         self.handle(number, Input::Message(hello));
         self.run(for_ms);
@@ -349,7 +354,7 @@ impl Network {
             self.check_seal(number, &effect);
             match effect {
                 Effect::Answer(ticket, answer) => {
-                    let asked = self.requests.get_mut(&ticket).expect("it was asked");
+                    let asked = self.requests.get_mut(&ticket).expect("the ticket exists");
                     assert!(asked.answer.is_none(), "a request is answered once");
                     (asked.answer, asked.answered_at) = (Some(answer), self.now);
                 }
@@ -454,7 +459,11 @@ impl Network {
             let Fate::Final(receipt) = fate else {
                 panic!("{} at {} is {fate:?}\n{:#?}", answer.id, asked.answered_at, self.logs);
             };
-            assert_eq!(receipt.place, answer.receipt.place, "it moved: {:#?}", self.logs);
+            assert_eq!(
+                receipt.place, answer.receipt.place,
+                "the position changed: {:#?}",
+                self.logs
+            );
             let exchange = exchange(&asked.request, answer);
             // Check the signatures of only one batch, but the Merkle path of every receipt.
             let exchange = (&exchange.0, &exchange.1);

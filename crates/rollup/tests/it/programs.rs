@@ -110,7 +110,9 @@ fn sequencers_continue_after_a_batch_on_which_the_instances_disagreed() {
     net.base.disputes = true;
     assert_eq!(ask(&mut net, "PUT", "/kv/b"), Ok(201));
     let id = net.soft().last().unwrap().1.id;
-    net.until("its fate", |net| matches!(net.sequencer(0).request_status(&id), Fate::Unconfirmed));
+    net.until("it is unconfirmed", |net| {
+        matches!(net.sequencer(0).request_status(&id), Fate::Unconfirmed)
+    });
     net.boot(1);
     net.until("a pair", Network::is_settled);
     net.run(1_000);

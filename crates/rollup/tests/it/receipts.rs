@@ -137,7 +137,7 @@ fn two_signed_orders_for_one_position_convict_their_signer() {
     let evidence = |a, b| Evidence { member: sequencer, seals: [a, b] }.to_wire();
     let same = evidence(signed(1, Word::Seal), signed(1, Word::Promise));
     let (answer, _) = net.base.post(net.now, "convict", &same);
-    assert_eq!(answer.skipped, Some(SkipReason::Unsigned), "the same order twice is no lie");
+    assert_eq!(answer.skipped, Some(SkipReason::Unsigned), "equal orders are no evidence");
     let mut forged = signed(2, Word::Seal);
     forged.0.chain = Digest([3; 32]);
     let (answer, _) = net.base.post(net.now, "convict", &evidence(signed(1, Word::Seal), forged));

@@ -128,7 +128,7 @@ fn a_standby_refuses_a_record_with_a_false_deadline_or_an_old_time_and_all_later
         leader.net.boot(1);
         leader.net.run(600);
         let sealed = leader.gets_sealed(&[later], |_| {});
-        assert!(case == 0 || !sealed, "behind case {case}");
+        assert!(case == 0 || !sealed, "the record after case {case}");
     }
 }
 

@@ -116,7 +116,7 @@ fn run(seed: u64) {
     net.until("an answer for all", |net| {
         let leader = net.leader().unwrap_or(0);
         let tickets: Vec<_> = retries.drain(..).map(|request| net.send(leader, request)).collect();
-        net.until("a word", |net| {
+        net.until("a response to each retry", |net| {
             tickets.iter().all(|ticket| net.requests[ticket].answer.is_some())
         });
         let asked = tickets.iter().map(|ticket| &net.requests[ticket]);

@@ -230,7 +230,7 @@ fn a_leader_dates_an_answer_of_the_base_layer_by_when_it_asked() {
     assert_eq!((net.sequencer(0).status().settled, net.base.layer.leader), (2, Some(1)));
     let late = net.put(0);
     net.run(100);
-    assert!(matches!(net.requests[&late].answer, Some(Err(_))), "it promised by an old state");
+    assert!(matches!(net.requests[&late].answer, Some(Err(_))), "it promised with a stale state");
 }
 
 proptest! {
