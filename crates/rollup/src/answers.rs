@@ -75,7 +75,7 @@ pub struct FinalBatch {
 #[derive(Debug, Default)]
 pub struct AnswerCache {
     thresholds: Thresholds,
-    answer: BTreeMap<u64, CachedAnswer>,
+    answers: BTreeMap<u64, CachedAnswer>,
     bytes: usize,
     batches: VecDeque<FinalBatch>,
     position_count: u64,
@@ -103,17 +103,17 @@ impl AnswerCache {
     /// Returns the answer at a position.
     #[must_use]
     pub fn get(&self, position: u64) -> Option<&CachedAnswer> {
-        self.answer.get(&position)
+        self.answers.get(&position)
     }
 
     /// Adds an answer, and drops the oldest ones if the cache is full.
     pub fn insert(&mut self, position: u64, answer: CachedAnswer) {
         self.bytes += answer.response.body.len() + 1024;
-        self.answer.insert(position, answer);
-        while self.answer.len() as u64 > self.thresholds.answers_kept
+        self.answers.insert(position, answer);
+        while self.answers.len() as u64 > self.thresholds.answers_kept
             || self.bytes > ANSWER_BYTES_MAX
         {
-            let Some((_, oldest)) = self.answer.pop_first() else { break };
+            let Some((_, oldest)) = self.answers.pop_first() else { break };
             self.bytes -= oldest.response.body.len() + 1024;
         }
     }
@@ -121,14 +121,14 @@ impl AnswerCache {
     /// Attaches a fully signed seal to the answers that it covers.
     pub fn seal(&mut self, sealed: &Arc<SealedRecords>) {
         let positions = sealed.seal.first..sealed.seal.next;
-        for (_, answer) in self.answer.range_mut(positions) {
+        for (_, answer) in self.answers.range_mut(positions) {
             answer.sealed = Some(Arc::clone(sealed));
         }
     }
 
     /// Drops the answers at `next` and later.
     pub fn rewind(&mut self, next: u64) {
-        let undone = self.answer.split_off(&next);
+        let undone = self.answers.split_off(&next);
         self.bytes -=
             undone.values().map(|answer| answer.response.body.len() + 1024).sum::<usize>();
     }

@@ -202,7 +202,7 @@ impl Layered {
             tx.pending.calls.push_back((self.executor.call(at, request.clone()), is_forced));
         }
         if is_forced {
-            tx.keep_answer(
+            tx.save_answer(
                 RequestId::of(request),
                 response.unwrap_or_else(forced::pending_response),
             );
@@ -220,7 +220,7 @@ impl Layered {
                 break;
             }
             if tx.pending.follows_silence {
-                tx.give_up(waiting.entry);
+                tx.abandon(waiting.entry);
                 break;
             }
             let record = Record { asked: Asked::Forced(waiting.entry), time, deadline: clock };
@@ -291,7 +291,7 @@ impl Layered {
             .keys
             .take()
             .filter(|(chain, keys)| *chain == layer.chain && keys.next() == layer.next);
-        let load = || stored::keys(state, KeyWindow::of(&self.policy), &layer);
+        let load = || stored::load_keys(state, KeyWindow::of(&self.policy), &layer);
         let keys = cached.map_or_else(load, |(_, keys)| keys);
         let before = layer.next;
         layer.advance(now);

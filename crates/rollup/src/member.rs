@@ -327,7 +327,7 @@ impl Sequencer {
             }
             PeerMessage::CatchUp { next, chain } => self.send_missing(next, &chain, out),
             PeerMessage::Diverged => self.on_diverged(out),
-            PeerMessage::Piece(copied) => self.on_piece(copied, out),
+            PeerMessage::Piece(piece) => self.on_piece(piece, out),
             PeerMessage::Ack { seal, signature } => self.on_ack(&seal, signature),
             PeerMessage::Unconfirmed(seal) => self.on_unconfirmed(&seal, out),
             PeerMessage::Settled(proof) => self.on_settled(*proof, out),

@@ -174,7 +174,7 @@ pub fn start(parts: Parts) -> Result<(Handle, Driver), DiskFailure> {
     let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
     let acceptances = AcceptanceReader::new(quorate_proof::Policy::clone(&settings.policy));
     let sequencer = Sequencer::new(settings, executor, opened.checkpoint, opened.records);
-    let running = Driver {
+    let driver = Driver {
         sequencer,
         started_at: Instant::now(),
         events,
@@ -190,7 +190,7 @@ pub fn start(parts: Parts) -> Result<(Handle, Driver), DiskFailure> {
         next_ticket: 0,
         waiting: Vec::new(),
     };
-    Ok((Handle(inbox), running))
+    Ok((Handle(inbox), driver))
 }
 
 impl Driver {
@@ -270,26 +270,26 @@ impl Driver {
             }
             Effect::Checkpoint(checkpoint) => self.disk.save(*checkpoint),
             Effect::Send(message) => self.link.send(message),
-            Effect::Post { post, path, body } => self.ask_base(|base| async move {
+            Effect::Post { post, path, body } => self.spawn_request(|base| async move {
                 let (answer, proof) = base.post(path, body).await;
                 Input::PostAnswered { post, answer, proof }
             }),
             Effect::ReadLogSize => {
-                self.ask_base(|base| async move { Input::LogSize(base.size().await) })
+                self.spawn_request(|base| async move { Input::LogSize(base.size().await) })
             }
             Effect::FetchForced(entry) => {
                 let signer = self.signer.clone();
-                self.ask_base(|base| async move {
+                self.spawn_request(|base| async move {
                     Input::Fetched(entry, base.forced(entry, signer).await)
                 });
             }
-            Effect::ReadBase(from) => self.ask_base(|base| async move {
+            Effect::ReadBase(from) => self.spawn_request(|base| async move {
                 let (derived, answer) = base.read(from).await;
                 Input::BaseRead(derived, answer)
             }),
             Effect::ReadAcceptance(entry) => {
                 let acceptances = self.acceptances.clone();
-                self.ask_base(|base| async move {
+                self.spawn_request(|base| async move {
                     Input::Acceptance(entry, acceptances.is_accepted(&base, entry).await)
                 });
             }
@@ -308,7 +308,7 @@ impl Driver {
     }
 
     /// Spawns a request to the base layer, whose result becomes an input.
-    fn ask_base<F>(&self, query: impl FnOnce(Base) -> F)
+    fn spawn_request<F>(&self, query: impl FnOnce(Base) -> F)
     where
         F: Future<Output = Input> + Send + 'static,
     {

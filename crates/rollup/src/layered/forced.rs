@@ -62,14 +62,14 @@ impl Transaction<'_> {
     }
 
     /// Removes a request that the instances fail to answer, and stores an error as its answer.
-    pub(super) fn give_up(&mut self, entry: Index) {
+    pub(super) fn abandon(&mut self, entry: Index) {
         let Some(request) = self.take_forced(entry) else { return };
         let detail = "too few of the service's instances answered; the forced request was given up";
-        self.keep_answer(RequestId::of(&request), Response::problem(502, "copies-silent", detail));
+        self.save_answer(RequestId::of(&request), Response::problem(502, "copies-silent", detail));
     }
 
     /// Stores an answer, which its client fetches from the base layer.
-    pub(super) fn keep_answer(&mut self, id: RequestId, response: Response) {
+    pub(super) fn save_answer(&mut self, id: RequestId, response: Response) {
         store_answer(self.state, id, response);
         self.layer.answered.retain(|other| *other != id);
         self.layer.answered.push(id);

@@ -51,7 +51,7 @@ fn first_block(window: KeyWindow, next: u64) -> u64 {
 }
 
 /// Loads the key table.
-pub(super) fn keys(state: &State, window: KeyWindow, layer: &LayerState) -> KeyTable {
+pub(super) fn load_keys(state: &State, window: KeyWindow, layer: &LayerState) -> KeyTable {
     let first = first_block(window, layer.next);
     let mut keys = KeyTable::starting_at(window, first);
     for number in first..layer.next.div_ceil(window.block_size()) {

@@ -61,7 +61,7 @@ impl Sequencer {
         let mut from = next;
         while from < until {
             let next = self.chain.piece_end(from, until, &self.settings.thresholds);
-            let Some((piece, _)) = self.piece(from, next) else { break };
+            let Some((piece, _)) = self.sign_piece(from, next) else { break };
             from = next;
             out.push(Effect::Send(PeerMessage::Piece(piece)));
         }

@@ -265,7 +265,7 @@ impl Sequencer {
     }
 
     fn send_group(&mut self, first: u64, next: u64, out: &mut Vec<Effect>) {
-        let Some((piece, leaves)) = self.piece(first, next) else { return };
+        let Some((piece, leaves)) = self.sign_piece(first, next) else { return };
         self.persist_as(&super::WalRecord::Group(Box::new(piece.clone())), true, out);
         self.sealing.checked = self.sealing.checked.max(next);
         if self.peer.is_following {
@@ -277,7 +277,7 @@ impl Sequencer {
     }
 
     /// Signs the records in `first..next` as a piece, and returns it with their outcomes.
-    pub(super) fn piece(&self, first: u64, next: u64) -> Option<(Piece, Vec<Digest>)> {
+    pub(super) fn sign_piece(&self, first: u64, next: u64) -> Option<(Piece, Vec<Digest>)> {
         let (before, after) = (self.chain.point(first)?, self.chain.point(next)?);
         let range = || self.chain.records_between(first, next);
         let leaves: Vec<_> = range().map(|record| record.leaf).collect();

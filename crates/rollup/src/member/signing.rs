@@ -18,12 +18,12 @@ use quorate_types::{Index, Request};
 use std::collections::BTreeSet;
 
 /// The most forced requests that are fetched, or kept, for the peer's records.
-const VOUCHED_MAX: usize = 256;
+const FETCHED_MAX: usize = 256;
 
 impl Sequencer {
     /// Whether the sequencer may seal in the newest term that it knows.
     pub(super) fn may_seal(&self) -> bool {
-        self.closed_term.is_some_and(|spent| spent < self.layer.term)
+        self.closed_term.is_some_and(|closed| closed < self.layer.term)
     }
 
     /// The text that a non-leader signs when it hands over records. It differs from a seal's text,
@@ -50,7 +50,7 @@ impl Sequencer {
         out: &mut Vec<Effect>,
     ) -> bool {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
-        let (mut named, mut is_known) = (BTreeSet::new(), true);
+        let (mut referenced, mut is_known) = (BTreeSet::new(), true);
         for bytes in piece.records.iter().skip(known) {
             let Some((record, _)) = self.chain.executor().decode(bytes) else { continue };
             if record.time.0 > latest {
@@ -58,7 +58,7 @@ impl Sequencer {
                 return false;
             }
             let Asked::Forced(entry) = record.asked else { continue };
-            if !named.insert(entry) || self.chain.has_forced(entry) {
+            if !referenced.insert(entry) || self.chain.has_forced(entry) {
                 return false;
             }
             let sent = piece
@@ -71,14 +71,14 @@ impl Sequencer {
                 Some(_) => return false,
                 None => {
                     is_known = false;
-                    if self.fetching.len() < VOUCHED_MAX && self.fetching.insert(entry) {
+                    if self.fetching.len() < FETCHED_MAX && self.fetching.insert(entry) {
                         out.push(Effect::FetchForced(entry));
                     }
                 }
             }
         }
         if is_known {
-            self.fetched.retain(|entry, _| !named.contains(entry));
+            self.fetched.retain(|entry, _| !referenced.contains(entry));
         }
         is_known
     }
@@ -93,7 +93,7 @@ impl Sequencer {
     ) {
         let Some(request) = request else { return self.read_base(out) };
         self.fetched.insert(entry, request);
-        if self.fetched.len() > VOUCHED_MAX {
+        if self.fetched.len() > FETCHED_MAX {
             self.fetched.pop_first();
         }
         if matches!(self.role, Role::Following | Role::Looking(_)) {
