@@ -10,7 +10,7 @@
 
 use crate::{
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, sealers, signers},
-    record::chain_digest,
+    record::fold_digest,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -147,8 +147,7 @@ impl Statement {
 }
 
 impl Computed {
-    /// Checks the proof of this outcome at `position`, and returns the replicas' answer to the
-    /// batch.
+    /// Verifies this outcome at `position`, and returns the replicas' answer to the batch.
     ///
     /// # Errors
     /// [`AccusationError::Unproven`].
@@ -228,10 +227,7 @@ impl Accusation {
                 (seal.epoch, &seal.chain) == (promised.epoch, executed)
                     && is_sealed(seal, (self.member, *signature), policy)
             }
-            Tie::Records(records) => {
-                records.iter().fold(promised.chain, |chain, record| chain_digest(&chain, record))
-                    == *executed
-            }
+            Tie::Records(records) => fold_digest(promised.chain, records) == *executed,
         }
     }
 
@@ -244,8 +240,7 @@ impl Accusation {
         serde_json::json!({ "id": self.member, "evidence": evidence }).to_string() + "\n"
     }
 
-    /// Decodes an accusation from the two messages in its JSON. Returns `None` if they are
-    /// malformed.
+    /// Decodes an accusation from the two messages in its JSON, if they are well-formed.
     #[must_use]
     pub fn of_messages(sequencer: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
         Some(Self {

@@ -62,6 +62,13 @@ pub struct CachedAnswer {
     pub sealed: Option<Arc<SealedRecords>>,
 }
 
+impl CachedAnswer {
+    /// An estimate of the memory that it uses.
+    fn bytes(&self) -> usize {
+        self.response.body.len() + 1024
+    }
+}
+
 /// A batch that the quorum executed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug)]
 pub struct FinalBatch {
@@ -108,13 +115,13 @@ impl AnswerCache {
 
     /// Adds an answer, and drops the oldest ones if the cache is full.
     pub fn insert(&mut self, position: u64, answer: CachedAnswer) {
-        self.bytes += answer.response.body.len() + 1024;
+        self.bytes += answer.bytes();
         self.answers.insert(position, answer);
         while self.answers.len() as u64 > self.thresholds.answers_kept
             || self.bytes > ANSWER_BYTES_MAX
         {
             let Some((_, oldest)) = self.answers.pop_first() else { break };
-            self.bytes -= oldest.response.body.len() + 1024;
+            self.bytes -= oldest.bytes();
         }
     }
 
@@ -129,8 +136,7 @@ impl AnswerCache {
     /// Drops the answers at `next` and later.
     pub fn rewind(&mut self, next: u64) {
         let undone = self.answers.split_off(&next);
-        self.bytes -=
-            undone.values().map(|answer| answer.response.body.len() + 1024).sum::<usize>();
+        self.bytes -= undone.values().map(CachedAnswer::bytes).sum::<usize>();
     }
 
     /// Stores the proof of a batch with its outcomes.
@@ -140,11 +146,8 @@ impl AnswerCache {
         outcomes: impl Iterator<Item = (Digest, UnixMillis, Salt)>,
         proof: BatchProof,
     ) {
-        let (mut leaves, mut times_and_salts) = (Vec::new(), Vec::new());
-        for (leaf, time, salt) in outcomes {
-            leaves.push(leaf);
-            times_and_salts.push((time, salt));
-        }
+        let (leaves, times_and_salts): (Vec<_>, _) =
+            outcomes.map(|(leaf, time, salt)| (leaf, (time, salt))).unzip();
         self.position_count += leaves.len() as u64;
         self.batches.push_back(FinalBatch { first, leaves, times_and_salts, proof });
         while self.batches.len() as u64 > self.thresholds.batches_kept

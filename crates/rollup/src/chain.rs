@@ -64,6 +64,8 @@ pub struct Execution {
     pub outcome: Outcome,
     /// The request's id.
     pub id: RequestId,
+    /// The salt of the exchange.
+    pub salt: Salt,
     /// The response. `None` if the record was skipped, or a program must execute it.
     pub response: Option<Response>,
 }
@@ -82,28 +84,15 @@ pub struct Chain {
     forced: BTreeMap<Index, u64>,
     upgrade: Option<Upgrade>,
     tip: ChainPoint,
-    bytes: usize,
 }
 
 impl Chain {
     /// Creates a chain that continues from a checkpoint.
     #[must_use]
-    pub fn new(executor: Executor, point: ChainPoint, state: State, keys: KeyTable) -> Self {
-        let start = (point, state.clone());
-        let (records, bytes) = (VecDeque::new(), 0);
-        let (next_start, forced, upgrade) = (None, BTreeMap::new(), None);
-        Self {
-            executor,
-            start,
-            next_start,
-            state,
-            keys,
-            records,
-            forced,
-            upgrade,
-            tip: point,
-            bytes,
-        }
+    pub fn new(executor: Executor, tip: ChainPoint, state: State, keys: KeyTable) -> Self {
+        let start = (tip, state.clone());
+        let (next_start, records, forced, upgrade) = Default::default();
+        Self { executor, start, next_start, state, keys, records, forced, upgrade, tip }
     }
 
     /// The newest known upgrade.
@@ -119,9 +108,8 @@ impl Chain {
 
     /// The version under which the next record is executed.
     fn version(&self) -> u32 {
-        self.upgrade
-            .filter(|upgrade| upgrade.since <= self.tip.next)
-            .map_or(1, |upgrade| upgrade.version)
+        let upgrade = self.upgrade.filter(|upgrade| upgrade.since <= self.tip.next);
+        upgrade.map_or(1, |upgrade| upgrade.version)
     }
 
     /// Whether the request would reach the service if it were the next record.
@@ -166,10 +154,10 @@ impl Chain {
         Some(self.executor.call(Placement { position, time: record.after.time }, request))
     }
 
-    /// Returns the hash that tells a retry from another request with the same key.
+    /// Whether the records before position `next` have this digest.
     #[must_use]
-    pub fn fingerprint(&self, request: &Request) -> RequestId {
-        self.executor.fingerprint(request)
+    pub fn has(&self, next: u64, digest: &Digest) -> bool {
+        self.point(next).is_some_and(|point| point.chain == *digest)
     }
 
     /// Returns the point before position `next`, if the chain has it.
@@ -253,8 +241,8 @@ impl Chain {
         forced: Option<(Index, Request)>,
     ) -> Execution {
         let position = self.tip.next;
-        let (record, claim) =
-            (record.map(|claimed| &claimed.0), record.and_then(|claimed| claimed.1));
+        let claim = record.and_then(|(_, claim)| *claim);
+        let record = record.map(|(record, _)| record);
         let timed = record.filter(|record| record.time >= self.tip.time);
         let time = timed.map_or(self.tip.time, |record| record.time);
         let at = Placement { position, time };
@@ -263,27 +251,19 @@ impl Chain {
             Some(Asked::Forced(_)) => forced.as_ref().map(|(_, request)| request),
             None => None,
         };
-        let executed = match request {
-            Some(request) => {
-                let version = self.version();
-                let (state, keys) = (&mut self.state, &mut self.keys);
-                let (outcome, response) =
-                    self.executor.execute(at, version, request, claim, state, keys);
-                Execution { outcome, id: RequestId::of(request), response }
-            }
-            None => {
-                let outcome = Executor::skip(at, &mut self.keys);
-                Execution { outcome, id: RequestId::default(), response: None }
-            }
+        let (version, state, keys) = (self.version(), &mut self.state, &mut self.keys);
+        let (outcome, response) = match request {
+            Some(request) => self.executor.execute(at, version, request, claim, state, keys),
+            None => (Executor::skip(at, keys), None),
         };
-        let needs_call = request.is_some() && executed.response.is_none();
+        let id = request.map(RequestId::of).unwrap_or_default();
+        let needs_call = request.is_some() && response.is_none();
         let salt = request.map_or(Salt([0; 16]), |request| request.salt);
         let after =
             ChainPoint { next: position + 1, chain: chain_digest(&self.tip.chain, &bytes), time };
         self.tip = after;
-        self.bytes += bytes.len();
         let deadline = record.map_or(0, |record| record.deadline);
-        let leaf = executed.outcome.leaf();
+        let leaf = outcome.leaf();
         let offset = self.offset();
         if let Some((entry, _)) = forced.as_ref().filter(|_| timed.is_some()) {
             self.forced.entry(*entry).or_insert(position);
@@ -299,7 +279,7 @@ impl Chain {
             needs_call,
             has_valid_time: timed.is_some(),
         });
-        executed
+        Execution { outcome, id, salt, response }
     }
 
     /// Removes the records at `next` and later, and returns their requests and deadlines. Returns
@@ -316,7 +296,6 @@ impl Chain {
         self.keys.rewind(self.start.0.next);
         self.next_start = None;
         self.forced.clear();
-        self.bytes = 0;
         for record in records {
             match record.has_valid_time {
                 true => _ = self.push(record.bytes, record.forced),
@@ -337,29 +316,18 @@ impl Chain {
         if self.executor.is_program() {
             return false;
         }
-        if let Some((point, _)) = &self.next_start {
-            if point.next > settled {
-                return false;
-            }
-            let count = point.next - self.start.0.next;
-            for _ in 0..count {
-                if let Some(record) = self.records.pop_front() {
-                    self.bytes -= record.bytes.len();
-                }
-            }
-            if let Some(next_start) = self.next_start.take() {
-                self.start = next_start;
-                let ChainPoint { next, time, .. } = self.start.0;
-                self.keys.allow_rewind_to(next);
-                self.keys.signed.forget_expired(time);
-                self.forced.retain(|_, position| *position >= next);
-            }
+        if let Some(start) = self.next_start.take_if(|(point, _)| point.next <= settled) {
+            let ChainPoint { next, time, .. } = start.0;
+            self.records.retain(|record| record.after.next > next);
+            self.start = start;
+            self.keys.allow_rewind_to(next);
+            self.keys.signed.forget_expired(time);
+            self.forced.retain(|_, position| *position >= next);
             return true;
         }
-        let records = self.tip.next - self.start.0.next;
-        if self.bytes as u64 >= thresholds.checkpoint_bytes
-            || records >= thresholds.checkpoint_records
-        {
+        let is_due = self.bytes_from(self.start.0.next) >= thresholds.checkpoint_bytes
+            || self.records.len() as u64 >= thresholds.checkpoint_records;
+        if is_due && self.next_start.is_none() {
             self.next_start = Some((self.tip, self.state.clone()));
         }
         false

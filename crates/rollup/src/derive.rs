@@ -66,22 +66,12 @@ pub fn derive(
         derived.push(DerivedRecords { entry, records: records.collect(), first, proof: None });
     }
     if let Some(batch) = executed(exchange) {
+        let first = batch.first;
         let records = batch.records.into_iter().map(|bytes| {
-            let asked = Record::decode_claimed(&bytes).map(|(record, _)| record.asked);
-            let forced_request = match asked {
-                Some(Asked::Forced(source)) if source < entry => {
-                    forced(source).map(|request| (source, request))
-                }
-                _ => None,
-            };
-            (bytes, forced_request)
+            let source = Record::forced_entry(&bytes).filter(|source| *source < entry);
+            (bytes, source.and_then(|source| Some((source, forced(source)?))))
         });
-        derived.push(DerivedRecords {
-            entry,
-            records: records.collect(),
-            first: batch.first,
-            proof,
-        });
+        derived.push(DerivedRecords { entry, records: records.collect(), first, proof });
     }
     derived
 }

@@ -19,7 +19,7 @@ use crate::{
         BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BaseAnswer, Batch, Evidence, OVERDUE_HEADER, Overdue,
         PREFIX, SignedStep, sealers,
     },
-    record::{Asked, ClaimedRecord, Record, RequestId, chain_digest},
+    record::{Asked, ClaimedRecord, Record, RequestId, chain_digest, fold_digest},
 };
 use quorate_proof::{
     Frontier, Policy,
@@ -28,6 +28,8 @@ use quorate_proof::{
 use quorate_service::{Context, Service, State};
 use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
 use std::sync::Arc;
+
+type Reply = Result<BaseAnswer, SkipReason>;
 
 /// Runs the user's service behind layer 2.
 #[derive(Debug)]
@@ -79,7 +81,7 @@ impl Layered {
             return tx.enqueue(request);
         };
         let result = match (request.method.as_str(), path.split_once('/')) {
-            ("POST", None) if path == "batch" => self.handle_batch(tx, &request.body),
+            ("POST", None) if path == "batch" => self.execute_batch(tx, &request.body),
             ("POST", None) if path == "step" => self.handle_step(tx, &request.body),
             ("POST", None) if path == "convict" => self.convict(tx, &request.body),
             ("GET" | "HEAD", Some(("forced", entry))) => {
@@ -93,6 +95,8 @@ impl Layered {
                 return Response::problem(404, "not-found", detail);
             }
         };
+        let result =
+            result.unwrap_or_else(|skip| BaseAnswer { skipped: Some(skip), ..Default::default() });
         let answer = BaseAnswer { overdue, layer: tx.layer.clone(), ..result };
         Response::new(200).with_body("text/plain; charset=utf-8", answer.text())
     }
@@ -104,13 +108,6 @@ impl Layered {
         sequencers
             .any(|(id, sequencer)| Some(sequencer.key) == key && !tx.layer.banned.contains(&id))
             && is_signature_valid(request, &self.policy.origin().name)
-    }
-
-    fn handle_batch(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> BaseAnswer {
-        match self.admit(tx, body) {
-            Ok((batch, records)) => self.execute_batch(tx, &batch, records),
-            Err(skip) => BaseAnswer { skipped: Some(skip), ..BaseAnswer::default() },
-        }
     }
 
     /// Checks a batch and decodes its records. The first failed check determines the reason.
@@ -125,8 +122,7 @@ impl Layered {
         if count == 0 || count > BATCH_RECORDS_MAX {
             return Err(SkipReason::Malformed);
         }
-        let chain =
-            batch.records.iter().fold(batch.before, |chain, record| chain_digest(&chain, record));
+        let chain = fold_digest(batch.before, &batch.records);
         let next = batch.first.checked_add(count as u64).ok_or(SkipReason::Malformed)?;
         if (batch.seal.next, batch.seal.chain) != (next, chain) {
             return Err(SkipReason::Malformed);
@@ -150,12 +146,8 @@ impl Layered {
         Ok((batch, records))
     }
 
-    fn execute_batch(
-        &mut self,
-        tx: &mut Transaction<'_>,
-        batch: &Batch,
-        records: Vec<Option<ClaimedRecord>>,
-    ) -> BaseAnswer {
+    fn execute_batch(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> Reply {
+        let (batch, records) = self.admit(tx, body)?;
         let mut outcomes = Frontier::new();
         for (position, record) in (batch.first..).zip(&records) {
             let outcome = self.execute_record(tx, position, record.as_ref());
@@ -166,7 +158,8 @@ impl Layered {
         }
         tx.layer.record_batch(batch.seal.next, batch.seal.chain);
         let count = records.len() as u64;
-        BaseAnswer { first: batch.first, count, outcomes: outcomes.root(), ..BaseAnswer::default() }
+        let (first, outcomes) = (batch.first, outcomes.root());
+        Ok(BaseAnswer { first, count, outcomes, ..BaseAnswer::default() })
     }
 
     /// Executes one record. A record that cannot be executed still fills its position.
@@ -202,10 +195,8 @@ impl Layered {
             tx.pending.calls.push_back((self.executor.call(at, request.clone()), is_forced));
         }
         if is_forced {
-            tx.save_answer(
-                RequestId::of(request),
-                response.unwrap_or_else(forced::pending_response),
-            );
+            let response = response.unwrap_or_else(forced::pending_response);
+            tx.save_answer(RequestId::of(request), response);
         }
         outcome
     }
@@ -237,45 +228,39 @@ impl Layered {
         overdue
     }
 
-    fn handle_step(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> BaseAnswer {
-        let skipped = |skip| BaseAnswer { skipped: Some(skip), ..BaseAnswer::default() };
-        let Ok(signed) = SignedStep::from_wire(body, 4096) else {
-            return skipped(SkipReason::Malformed);
-        };
+    fn handle_step(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> Reply {
+        let signed = SignedStep::from_wire(body, 4096).map_err(|_| SkipReason::Malformed)?;
         let is_valid = signed.is_valid(&self.sequencers, self.policy.origin_text());
         let signer = match signed.step {
             // Older builds cannot decode this step, and their logs must replay equally.
             Step::Upgrade(version) if !is_valid || version > VERSION => {
-                return skipped(SkipReason::Malformed);
+                return Err(SkipReason::Malformed);
             }
             // Anybody may advance the clock. A tick that names a future entry counts as anonymous,
             // because it would keep later ticks from renewing the lease.
             Step::Tick if !is_valid || tx.layer.version() > 1 && signed.next >= tx.entry.0 => {
                 u8::MAX
             }
-            _ if !is_valid => return skipped(SkipReason::Unsigned),
+            _ if !is_valid => return Err(SkipReason::Unsigned),
             _ => signed.sequencer,
         };
-        let skipped =
-            tx.layer.step(signed.step, signer, signed.term, signed.next, &signed.chain).err();
-        BaseAnswer { skipped, ..BaseAnswer::default() }
+        tx.layer.step(signed.step, signer, signed.term, signed.next, &signed.chain)?;
+        Ok(BaseAnswer::default())
     }
 
-    fn convict(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> BaseAnswer {
+    fn convict(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> Reply {
         if let Ok(accusation) = Accusation::from_wire(body, BATCH_BYTES_MAX)
             && accusation.check(&self.policy).is_ok()
         {
             tx.layer.ban(accusation.member);
-            return BaseAnswer::default();
+            return Ok(BaseAnswer::default());
         }
-        match Evidence::from_wire(body, 4096) {
-            Ok(evidence) if evidence.holds(&self.sequencers, self.policy.origin_text()) => {
-                tx.layer.ban(evidence.member);
-                BaseAnswer::default()
-            }
-            Ok(_) => BaseAnswer { skipped: Some(SkipReason::Unsigned), ..BaseAnswer::default() },
-            Err(_) => BaseAnswer { skipped: Some(SkipReason::Malformed), ..BaseAnswer::default() },
+        let evidence = Evidence::from_wire(body, 4096).map_err(|_| SkipReason::Malformed)?;
+        if !evidence.holds(&self.sequencers, self.policy.origin_text()) {
+            return Err(SkipReason::Unsigned);
         }
+        tx.layer.ban(evidence.member);
+        Ok(BaseAnswer::default())
     }
 
     fn handle_entry(

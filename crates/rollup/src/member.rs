@@ -221,9 +221,7 @@ impl Sequencer {
         self.now = now.max(self.now);
         match input {
             Input::Request { ticket, request } => self.submit(Source::Client(ticket), request, out),
-            Input::Persisted(number) => {
-                self.persisted = self.persisted.max(number);
-            }
+            Input::Persisted(number) => self.persisted = self.persisted.max(number),
             Input::Message(message) => self.on_message(message, out),
             Input::Link(is_up) => {
                 self.peer = Peer { is_up, heard_at: self.now, ..Peer::default() };
@@ -322,9 +320,7 @@ impl Sequencer {
     fn on_message(&mut self, message: PeerMessage, out: &mut Vec<Effect>) {
         self.peer.heard_at = self.now;
         match message {
-            PeerMessage::Hello { term, leading, next } => {
-                self.on_hello(term, leading, next, out);
-            }
+            PeerMessage::Hello { term, leading, next } => self.on_hello(term, leading, next, out),
             PeerMessage::CatchUp { next, chain } => self.send_missing(next, &chain, out),
             PeerMessage::Diverged => self.on_diverged(out),
             PeerMessage::Piece(piece) => self.on_piece(piece, out),
@@ -429,21 +425,15 @@ impl Sequencer {
         self.sealing.cancel();
         self.unsealed_since = None;
         self.peer.is_following = false;
-        self.refuse_all(out);
+        for ticket in std::mem::take(&mut self.tickets).into_values().flatten() {
+            out.push(Effect::Answer(ticket, Err(not_leading())));
+        }
     }
 
     fn read_base(&mut self, out: &mut Vec<Effect>) {
         if self.reading_since.is_none() {
             self.reading_since = Some(self.now);
             out.push(Effect::ReadBase(self.cursor));
-        }
-    }
-
-    fn refuse_all(&mut self, out: &mut Vec<Effect>) {
-        for (_, tickets) in std::mem::take(&mut self.tickets) {
-            for ticket in tickets {
-                out.push(Effect::Answer(ticket, Err(not_leading())));
-            }
         }
     }
 }

@@ -2,8 +2,8 @@
 //! request below [`PREFIX`], so its answer has an ordinary proof.
 
 use crate::{
-    layer::{LayerState, SkipReason, Step, Upgrade, UpgradeState},
-    record::{RECORD_BYTES_MAX, chain_digest},
+    layer::{ForcedRequest, LayerState, Pair, SkipReason, Step, Upgrade, UpgradeState},
+    record::{RECORD_BYTES_MAX, fold_digest},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -43,10 +43,7 @@ impl Batch {
     pub(crate) fn skip_to(&mut self, next: u64) {
         let count = usize::try_from(next.saturating_sub(self.first)).unwrap_or(usize::MAX);
         if count < self.records.len() {
-            self.before = self
-                .records
-                .drain(..count)
-                .fold(self.before, |digest, record| chain_digest(&digest, &record));
+            self.before = fold_digest(self.before, self.records.drain(..count).as_slice());
             self.first = self.first.max(next);
         }
     }
@@ -168,17 +165,15 @@ impl Evidence {
     #[must_use]
     pub fn holds(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let [(a, ..), (b, ..)] = &self.seals;
-        let key = sequencers.get(usize::from(self.member)).map(|sequencer| &sequencer.key);
-        let signed = self.seals.iter().all(|(seal, kind, signature)| {
-            let text = seal.text(*kind, origin);
-            key.is_some_and(|key| Strict.check(key, text.as_bytes(), signature))
+        let is_signed = self.seals.iter().all(|(seal, kind, signature)| {
+            !signers(sequencers, &seal.text(*kind, origin), &[(self.member, *signature)]).is_empty()
         });
-        signed && a.epoch == b.epoch && a.next == b.next && a.chain != b.chain
+        is_signed && a.epoch == b.epoch && a.next == b.next && a.chain != b.chain
     }
 }
 
 /// The forced requests that the base layer executed itself, because no sequencer did in time.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Overdue {
     /// The time that the service saw.
     pub time: UnixMillis,
@@ -196,20 +191,27 @@ impl Overdue {
     /// `None` if nothing was overdue.
     #[must_use]
     pub fn to_header(&self, first: u64) -> Option<String> {
-        let entries: String = self.entries.iter().map(|entry| format!(" {entry}")).collect();
-        let (time, clock) = (self.time, self.clock);
-        (!self.entries.is_empty()).then(|| format!("{first} {time} {clock}{entries}"))
+        (!self.entries.is_empty()).then(|| format!("{first} {}", self.text()))
     }
 
     /// Parses the header's value into the first position and the requests.
     #[must_use]
     pub fn from_header(value: &str) -> Option<(u64, Self)> {
-        let mut parts = value.split(' ');
-        let first = parts.next()?.parse().ok()?;
+        let (first, rest) = value.split_once(' ')?;
+        Some((first.parse().ok()?, Self::parse(rest)?))
+    }
+
+    fn text(&self) -> String {
+        let entries: String = self.entries.iter().map(|entry| format!(" {entry}")).collect();
+        format!("{} {}{entries}", self.time, self.clock)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split(' ');
         let time = UnixMillis(parts.next()?.parse().ok()?);
         let clock = parts.next()?.parse().ok()?;
         let entries = parts.map(|entry| entry.parse().map(Index)).collect::<Result<_, _>>().ok()?;
-        Some((first, Self { time, clock, entries }))
+        Some(Self { time, clock, entries })
     }
 }
 
@@ -235,8 +237,7 @@ pub struct BaseAnswer {
 
 impl Default for BaseAnswer {
     fn default() -> Self {
-        let overdue = Overdue { time: UnixMillis(0), clock: 0, entries: Vec::new() };
-        let (outcomes, layer) = (Digest::ZERO, LayerState::default());
+        let (outcomes, overdue, layer) = (Digest::ZERO, Overdue::default(), LayerState::default());
         Self { skipped: None, first: 0, count: 0, outcomes, overdue, layer, unconfirmed: None }
     }
 }
@@ -269,11 +270,10 @@ impl BaseAnswer {
             .iter()
             .map(|forced| format!(" {}:{}", forced.entry, forced.due))
             .collect();
-        let entries: String = overdue.entries.iter().map(|entry| format!(" {entry}")).collect();
         format!(
             "quorate-batch/1\nresult {result}\nfirst {first}\ncount {count}\noutcomes {}\n\
              epoch {}\nleader {leader}\npair {pair}\nclock {}\nlease {}\nnotice {}\nnext {}\n\
-             chain {}\nseen {}\nwaiting{waiting}\noverdue {} {}{entries}\n{unconfirmed}\
+             chain {}\nseen {}\nwaiting{waiting}\noverdue {}\n{unconfirmed}\
              {version}",
             digest(outcomes),
             layer.term,
@@ -283,8 +283,7 @@ impl BaseAnswer {
             layer.next,
             digest(&layer.chain),
             layer.agreed_time,
-            overdue.time,
-            overdue.clock,
+            overdue.text(),
         )
     }
 
@@ -319,14 +318,9 @@ impl BaseAnswer {
         for waiting in next("waiting")?.split_whitespace() {
             let (entry, due) = waiting.split_once(':')?;
             let (entry, due) = (Index(entry.parse().ok()?), due.parse().ok()?);
-            layer.waiting.push(crate::layer::ForcedRequest { entry, due, client: 0, bytes: 0 });
+            layer.waiting.push(ForcedRequest { entry, due, client: 0, bytes: 0 });
         }
-        let mut parts = next("overdue ")?.split(' ');
-        let overdue = Overdue {
-            time: UnixMillis(parts.next()?.parse().ok()?),
-            clock: parts.next()?.parse().ok()?,
-            entries: parts.map(|entry| entry.parse().map(Index)).collect::<Result<_, _>>().ok()?,
-        };
+        let overdue = Overdue::parse(next("overdue ")?)?;
         let positions =
             |line: &str| line.split_whitespace().map(str::parse).collect::<Result<_, _>>();
         let unconfirmed = next("unconfirmed").map(positions).transpose().ok()?;
@@ -339,10 +333,10 @@ impl BaseAnswer {
     }
 }
 
-fn parse_pair(text: &str) -> Option<crate::layer::Pair> {
+fn parse_pair(text: &str) -> Option<Pair> {
     let mut parts = text.split(' ');
     let sequencers = [parts.next()?.parse().ok()?, parts.next()?.parse().ok()?];
-    Some(crate::layer::Pair { sequencers, since: parts.next()?.parse().ok()? })
+    Some(Pair { sequencers, since: parts.next()?.parse().ok()? })
 }
 
 const _: () = assert!(RECORD_BYTES_MAX > BATCH_BYTES_MAX);

@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use quorate_proof::{ChainRules, sha256};
+use quorate_proof::{ChainRules, receipt::soft::is_id, sha256};
 use quorate_replica::replay::ReplayKey;
 use quorate_types::{Digest, Index, Request, UnixMillis, Wire as _, WireError};
 use sha2::{Digest as _, Sha256};
@@ -58,6 +58,14 @@ impl Record {
         Some((Self::decode(record).ok()?, Some(Digest(*claim))))
     }
 
+    /// Returns the log entry that an encoded record refers to, if its request is forced.
+    pub(crate) fn forced_entry(bytes: &[u8]) -> Option<Index> {
+        match Self::decode_claimed(bytes)?.0.asked {
+            Asked::Forced(entry) => Some(entry),
+            Asked::Here(_) => None,
+        }
+    }
+
     /// Decodes a record without a claim.
     ///
     /// # Errors
@@ -75,6 +83,11 @@ pub type ClaimedRecord = (Record, Option<Digest>);
 pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {
     let hash = Sha256::new().chain_update(b"quorate-record/1").chain_update(before.0);
     Digest(hash.chain_update(record).finalize().into())
+}
+
+/// Extends the chain digest `before` by several records.
+pub(crate) fn fold_digest(before: Digest, records: &[Bytes]) -> Digest {
+    records.iter().fold(before, |digest, record| chain_digest(&digest, record))
 }
 
 /// Identifies a request in the key table and in receipts. It is derived from the client and its
@@ -110,15 +123,8 @@ impl RequestId {
     /// Parses 32 lower-case hex digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        if !quorate_proof::receipt::soft::is_id(text) {
-            return None;
-        }
-        let byte = |index: usize| u8::from_str_radix(text.get(2 * index..2 * index + 2)?, 16).ok();
-        let mut id = [0; 16];
-        for (index, slot) in id.iter_mut().enumerate() {
-            *slot = byte(index)?;
-        }
-        Some(Self(id))
+        let id = u128::from_str_radix(text, 16).ok()?;
+        is_id(text).then_some(Self(id.to_be_bytes()))
     }
 }
 

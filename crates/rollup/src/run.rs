@@ -76,8 +76,7 @@ pub enum InstanceJob {
     Call {
         /// The request.
         call: Call,
-        /// Whether the request has no position yet. One that has must succeed, so it gets more
-        /// time.
+        /// Whether the request has no position yet. A replayed request gets more time.
         is_first: bool,
         /// Dropped if the instance does not answer.
         reply: oneshot::Sender<Response>,
@@ -223,38 +222,23 @@ impl Driver {
     }
 
     fn handle(&mut self, event: Event, out: &mut Vec<Effect>) -> Result<(), DiskFailure> {
-        let input = match event {
-            Event::Input(input) => input,
+        let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        match event {
+            Event::Input(input) => self.sequencer.handle(now, input, out),
             Event::Request(request, reply) => {
                 self.next_ticket += 1;
                 self.tickets.insert(self.next_ticket, reply);
-                Input::Request { ticket: self.next_ticket, request: *request }
+                let input = Input::Request { ticket: self.next_ticket, request: *request };
+                self.sequencer.handle(now, input, out);
             }
-            Event::RequestStatus(id, reply) => {
-                let _ = reply.send(self.sequencer.request_status(&id));
-                return Ok(());
-            }
-            Event::WaitFinal(id, reply) => {
-                match self.sequencer.request_status(&id) {
-                    request_status @ (Fate::Final(_) | Fate::Unconfirmed) => {
-                        _ = reply.send(request_status)
-                    }
-                    _ => self.waiting.push((id, reply)),
-                }
-                return Ok(());
-            }
+            Event::RequestStatus(id, reply) => _ = reply.send(self.sequencer.request_status(&id)),
+            Event::WaitFinal(id, reply) => self.reply_when_final(id, reply),
             Event::QuorumOutcome(position, reply) => {
-                let _ = reply.send(self.sequencer.quorum_outcome(position));
-                return Ok(());
+                _ = reply.send(self.sequencer.quorum_outcome(position))
             }
-            Event::Status(reply) => {
-                let _ = reply.send(self.sequencer.status());
-                return Ok(());
-            }
+            Event::Status(reply) => _ = reply.send(self.sequencer.status()),
             Event::Failed(failure) => return Err(failure),
-        };
-        let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.sequencer.handle(now, input, out);
+        }
         Ok(())
     }
 
@@ -303,7 +287,11 @@ impl Driver {
             }
             Effect::Convict(evidence) => self.convict(&evidence),
             Effect::Log(note) => info!(note, "layer 2"),
-            Effect::Final(_) => self.notify_final(),
+            Effect::Final(_) => {
+                for (id, reply) in std::mem::take(&mut self.waiting) {
+                    self.reply_when_final(id, reply);
+                }
+            }
         }
     }
 
@@ -341,15 +329,11 @@ impl Driver {
         tokio::spawn(async move { base.post("convict", body).await });
     }
 
-    fn notify_final(&mut self) {
-        for (id, reply) in std::mem::take(&mut self.waiting) {
-            match self.sequencer.request_status(&id) {
-                request_status @ (Fate::Final(_) | Fate::Unconfirmed) => {
-                    _ = reply.send(request_status)
-                }
-                _ if reply.is_closed() => {}
-                _ => self.waiting.push((id, reply)),
-            }
+    fn reply_when_final(&mut self, id: RequestId, reply: oneshot::Sender<Fate>) {
+        match self.sequencer.request_status(&id) {
+            status @ (Fate::Final(_) | Fate::Unconfirmed) => _ = reply.send(status),
+            _ if reply.is_closed() => {}
+            _ => self.waiting.push((id, reply)),
         }
     }
 }

@@ -54,11 +54,14 @@ impl Transaction<'_> {
     pub(super) fn take_forced(&mut self, entry: Index) -> Option<Request> {
         let index = self.layer.waiting.iter().position(|forced| forced.entry == entry)?;
         self.layer.waiting.remove(index);
-        let name = stored::request_name(entry);
-        let request =
-            self.state.get(&name).and_then(|bytes| Request::from_wire(bytes, bytes.len()).ok());
-        self.state.delete(&name);
+        let request = self.load_request(entry);
+        self.state.delete(stored::request_name(entry));
         request
+    }
+
+    fn load_request(&self, entry: Index) -> Option<Request> {
+        let bytes = self.state.get(stored::request_name(entry))?;
+        Request::from_wire(bytes, bytes.len()).ok()
     }
 
     /// Removes a request that the instances fail to answer, and stores an error as its answer.
@@ -97,12 +100,9 @@ impl Transaction<'_> {
         {
             return response;
         }
-        let is_waiting = self.layer.waiting.iter().any(|forced| {
-            let request = self.state.get(stored::request_name(forced.entry));
-            let request = request.and_then(|bytes| Request::from_wire(bytes, bytes.len()).ok());
-            request.is_some_and(|request| RequestId::of(&request).to_string() == id)
-        });
-        if is_waiting {
+        let mut waiting =
+            self.layer.waiting.iter().filter_map(|forced| self.load_request(forced.entry));
+        if waiting.any(|request| RequestId::of(&request).to_string() == id) {
             return pending_response();
         }
         let detail = "no forced request has this name, or its answer is no longer kept";

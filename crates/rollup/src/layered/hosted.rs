@@ -131,8 +131,7 @@ impl PendingEntry<'_> {
             self.unconfirmed.push(outcome.place);
         }
         if is_forced {
-            // This response is later served as an entry's answer, where sequencers trust this
-            // header.
+            // This later becomes an entry's answer, in which sequencers trust this header.
             response.fields.retain(|(name, _)| name != OVERDUE_HEADER);
             store_answer(&mut self.layer.state, RequestId::of(&call.request), response);
         }

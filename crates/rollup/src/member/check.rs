@@ -132,7 +132,7 @@ impl Sequencer {
             return Verdict::Ignore;
         }
         let (next, chain) = (self.layer.next, self.layer.chain);
-        if next > self.settled && self.chain.point(next).is_none_or(|point| point.chain != chain) {
+        if next > self.settled && !self.chain.has(next, &chain) {
             self.read_base(out);
             return Verdict::Wait;
         }
@@ -203,8 +203,7 @@ impl Sequencer {
         &Seal { first: sealed, next, .. }: &Seal,
     ) -> Option<&'static str> {
         let (from, clock) = (first.max(self.sealing.checked), self.clock());
-        // A seal with outcomes yields receipts, so the tail's deadline matters even for checked
-        // records.
+        // Outcomes yield receipts, so the tail's deadline matters even for checked records.
         if next <= first || from >= next && sealed == next {
             return None;
         }

@@ -2,7 +2,7 @@
 
 use super::{Role, Sequencer, WalRecord, not_leading, order::merkle_root};
 use crate::{
-    answers::{CachedAnswer, SealedRecords},
+    answers::SealedRecords,
     layer::Step,
     message::{BaseAnswer, Evidence, SignedStep},
     port::{Effect, PeerMessage, Piece},
@@ -13,7 +13,7 @@ use quorate_proof::{
     Strict,
     receipt::{BatchProof, Word},
 };
-use quorate_types::{Digest, Signature};
+use quorate_types::Digest;
 
 impl Sequencer {
     /// Becomes the peer's standby.
@@ -35,10 +35,7 @@ impl Sequencer {
     pub(super) fn on_hello(&mut self, term: u64, leading: bool, next: u64, out: &mut Vec<Effect>) {
         (self.peer.leading, self.peer.next) = (leading, Some(next));
         self.peer.term = term;
-        if !leading {
-            return;
-        }
-        if self.role == Role::Leading && term > self.layer.term {
+        if leading && self.role == Role::Leading && term > self.layer.term {
             // The base layer chose a new leader while this sequencer was cut off.
             self.step_down(out);
             self.read_base(out);
@@ -48,7 +45,7 @@ impl Sequencer {
     /// Sends the peer the records that it lacks. A leader also sends it all later records.
     pub(super) fn send_missing(&mut self, next: u64, chain: &Digest, out: &mut Vec<Effect>) {
         let leads = self.role == Role::Leading;
-        if self.chain.point(next).is_none_or(|point| point.chain != *chain) {
+        if !self.chain.has(next, chain) {
             self.peer.is_following = false;
             out.push(Effect::Send(PeerMessage::Diverged));
             return;
@@ -94,11 +91,8 @@ impl Sequencer {
     /// Whether the tail has records that both sealed. They must be posted, and may be dropped only
     /// after their deadline.
     pub(super) fn has_sealed_tail(&self) -> bool {
-        !self.is_void()
-            && self
-                .seals
-                .iter()
-                .any(|sealed| sealed.signatures.len() > 1 && sealed.seal.next > self.settled)
+        let mut seals = self.seals.iter().filter(|sealed| sealed.seal.next > self.settled);
+        !self.is_void() && seals.any(|sealed| sealed.signatures.len() > 1)
     }
 
     /// Removes the records at `next` and later, and queues their requests to be ordered again.
@@ -168,8 +162,7 @@ impl Sequencer {
         }
         self.peer.term = self.peer.term.max(seal.epoch);
         leaves.extend(self.execute_piece(&piece, known));
-        let after = self.chain.point(seal.next).map(|point| point.chain);
-        if (after, merkle_root(&leaves)) != (Some(seal.chain), seal.outcomes) {
+        if !self.chain.has(seal.next, &seal.chain) || merkle_root(&leaves) != seal.outcomes {
             let note = "the peer's outcomes differ from those computed here: not sealing them";
             out.push(Effect::Log(note.to_owned()));
             self.roll_back(tip.next, out);
@@ -209,11 +202,10 @@ impl Sequencer {
     /// Returns evidence if the leader sealed another order for the same positions in this term.
     fn find_evidence(&self, piece: &Piece) -> Option<Evidence> {
         let (seal, sequencer) = (piece.seal, self.other());
-        let mut before = self.seals.iter().filter(|sealed| {
+        let before = self.seals.iter().find(|sealed| {
             let same = (sealed.seal.epoch, sealed.seal.next) == (seal.epoch, seal.next);
             same && sealed.seal.chain != seal.chain
-        });
-        let before = before.next()?;
+        })?;
         let (_, signature) = before.signatures.iter().find(|(signer, _)| *signer == sequencer)?;
         let first = (before.seal, Word::Seal, *signature);
         Some(Evidence { member: sequencer, seals: [first, (seal, Word::Seal, piece.signature)] })
@@ -241,24 +233,15 @@ impl Sequencer {
     pub(super) fn execute_piece(&mut self, piece: &Piece, known: usize) -> Vec<Digest> {
         let mut leaves = Vec::with_capacity(piece.records.len());
         for bytes in piece.records.iter().skip(known) {
-            let position = self.chain.tip().next;
             let record = self.chain.executor().decode(bytes);
             let forced = match record.as_ref().map(|(record, _)| &record.asked) {
-                Some(Asked::Forced(source)) => {
-                    piece.forced.iter().find(|(entry, _)| entry == source)
-                }
+                Some(Asked::Forced(named)) => piece.forced.iter().find(|(entry, _)| entry == named),
                 _ => None,
             };
-            let forced = forced.cloned();
-            let executed = self.chain.push_decoded(bytes.clone(), record.as_ref(), forced);
-            leaves.push(executed.outcome.leaf());
-            self.ordered_at.push_back((position + 1, self.now));
-            let salt = self.chain.record(position).map(|record| record.salt);
-            if let (Some(response), Some(salt)) = (executed.response, salt) {
-                let (id, time) = (executed.id, executed.outcome.time);
-                self.answers
-                    .insert(position, CachedAnswer { id, time, salt, response, sealed: None });
-            }
+            let execution =
+                self.chain.push_decoded(bytes.clone(), record.as_ref(), forced.cloned());
+            leaves.push(execution.outcome.leaf());
+            self.track(execution, None);
         }
         leaves
     }
@@ -276,7 +259,7 @@ impl Sequencer {
         }
         let (step, sequencer) = (Step::Pair(self.settings.me), self.other());
         let signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
-        let signature: Signature = self.settings.key.sign(signed.text(self.origin()).as_bytes());
+        let signature = self.settings.key.sign(signed.text(self.origin()).as_bytes());
         out.push(Effect::Send(PeerMessage::Consent { term, signature }));
     }
 

@@ -201,8 +201,7 @@ impl Sequencer {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
                 out.push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
             }
-            // A forced request stays in `forced`, so it is not fetched again. The replicas execute
-            // it.
+            // A forced request stays in `forced`, which leaves it to the replicas.
             _ => {}
         }
     }

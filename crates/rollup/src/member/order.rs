@@ -2,14 +2,16 @@
 //! has stored the record (rule `durable-before-answer`).
 
 use super::{
-    Role, Sequencer,
+    Difference, Role, Sequencer,
     instance::{Source, busy},
     not_leading, unconfirmed,
 };
 use crate::{
     answers::{CachedAnswer, SealedRecords},
+    chain::Execution,
     execute::TOO_MANY_SIGNED,
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
+    message::sealers,
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Asked, Record, RequestId},
     thresholds::{BODY_BYTES_MAX, Thresholds},
@@ -44,14 +46,8 @@ impl Group {
     pub(super) fn order_only_piece(&self) -> Option<Piece> {
         let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.signatures.first()?);
         let (before, first, records, forced) = (seal.chain, seal.next, Vec::new(), Vec::new());
-        (seal != self.piece.seal).then_some(Piece {
-            before,
-            first,
-            records,
-            forced,
-            seal,
-            signature,
-        })
+        let piece = Piece { before, first, records, forced, seal, signature };
+        (seal != self.piece.seal).then_some(piece)
     }
 }
 
@@ -74,19 +70,19 @@ impl Sequencer {
         request: &Request,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let id = RequestId::of(request);
         let ticket = match source {
             Source::Client(ticket) => ticket,
             Source::Offer(expiry) => return self.admits_offer(request, expiry),
             Source::Forced(entry) => return self.admits_forced(entry),
         };
-        let refusal = match self.lookup(&id) {
-            _ if self.role != Role::Leading => self
-                .instance
-                .replay
-                .fatal_difference()
-                .map_or_else(not_leading, |difference| difference.refusal()),
-            Some((position, fingerprint)) if fingerprint == self.chain.fingerprint(request) => {
+        let difference = self.instance.replay.fatal_difference();
+        let refusal = match self.lookup(&RequestId::of(request)) {
+            _ if self.role != Role::Leading => {
+                difference.map_or_else(not_leading, Difference::refusal)
+            }
+            Some((position, fingerprint))
+                if fingerprint == self.chain.executor().fingerprint(request) =>
+            {
                 self.answer_retry(ticket, position, out);
                 return false;
             }
@@ -171,8 +167,7 @@ impl Sequencer {
         self.agreed_time().max(self.chain.tip().time)
     }
 
-    /// Gives a request the next position, and executes it unless `result` has the instance's
-    /// answer.
+    /// Gives a request the next position, and executes it unless the instance gave a `result`.
     pub(super) fn order(
         &mut self,
         source: Source,
@@ -191,16 +186,22 @@ impl Sequencer {
         let deadline = self.clock().saturating_add(FINALITY_MS).min(unknown_due).min(due);
         let record = Record { asked, time, deadline };
         let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
-        let executed = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
-        let salt = self.chain.record(position).map(|record| record.salt);
-        if let (Some(response), Some(salt)) = (executed.response.or(response), salt) {
-            let answer = CachedAnswer { id: executed.id, time, salt, response, sealed: None };
-            self.answers.insert(position, answer);
-        }
+        let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
+        self.track(execution, response);
         self.ungrouped += 1;
-        self.ordered_at.push_back((position + 1, self.now));
         if let Source::Client(ticket) = source {
             self.tickets.entry(position).or_default().push(ticket);
+        }
+    }
+
+    /// Notes the time of the record that was just appended, and caches its answer. `called` is the
+    /// response of a program's instance.
+    pub(super) fn track(&mut self, execution: Execution, called: Option<Response>) {
+        let Execution { outcome, id, salt, response } = execution;
+        let (position, time) = (outcome.place, outcome.time);
+        self.ordered_at.push_back((position + 1, self.now));
+        if let Some(response) = response.or(called) {
+            self.answers.insert(position, CachedAnswer { id, time, salt, response, sealed: None });
         }
     }
 
@@ -238,7 +239,11 @@ impl Sequencer {
         self.ungrouped = self.ungrouped.min(self.chain.tip().next - self.settled);
         // Records that arrive while the disk is busy share the next group, sync and seal.
         while self.ungrouped > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
-            self.cut_group(out);
+            let tip = self.chain.tip().next;
+            let first = tip - self.ungrouped;
+            let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
+            self.ungrouped = tip - next;
+            self.send_group(first, next, out);
         }
     }
 
@@ -255,13 +260,6 @@ impl Sequencer {
             next = self.chain.piece_end(next, answered, &self.settings.thresholds);
             self.send_group(next, next, out);
         }
-    }
-
-    fn cut_group(&mut self, out: &mut Vec<Effect>) {
-        let (tip, first) = (self.chain.tip().next, self.chain.tip().next - self.ungrouped);
-        let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
-        self.ungrouped = tip - next;
-        self.send_group(first, next, out);
     }
 
     fn send_group(&mut self, first: u64, next: u64, out: &mut Vec<Effect>) {
@@ -307,11 +305,7 @@ impl Sequencer {
     /// Adds the standby's signature to its group.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
         let other = self.other();
-        let key = self.settings.members.get(usize::from(other)).map(|sequencer| sequencer.key);
-        let text = seal.text(Word::Seal, self.origin());
-        let check = quorate_proof::SignatureCheck::check;
-        let is_valid = |key| check(&quorate_proof::Strict, &key, text.as_bytes(), &signature);
-        if !key.is_some_and(is_valid) {
+        if sealers(&self.settings.members, self.origin(), seal, &[(other, signature)]).is_empty() {
             return;
         }
         if let Some(group) = self.groups.iter_mut().find(|group| group.sealed.seal == *seal)
@@ -331,11 +325,8 @@ impl Sequencer {
         }
         let signature = self.sign(&order_only, Word::Seal);
         let Some(group) = self.groups.iter_mut().find(is_match) else { return };
-        group.sealed = SealedRecords {
-            seal: order_only,
-            leaves: Vec::new(),
-            signatures: vec![(self.settings.me, signature)],
-        };
+        let signatures = vec![(self.settings.me, signature)];
+        group.sealed = SealedRecords { seal: order_only, leaves: Vec::new(), signatures };
         out.extend(group.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 

@@ -58,8 +58,10 @@ impl Sequencer {
         if self.post.is_some() || self.now < self.post_after || self.role == Role::Broken {
             return;
         }
-        if self.role != Role::Leading {
-            self.rescue_tail(out);
+        // Post what the pair sealed once the leader is late, or the pair has ended. The peer cannot
+        // prevent this, either by silence or by making this sequencer read the base layer.
+        if self.role != Role::Leading && (!self.is_paired() || self.age_ms() > POST_TIMEOUT_MS) {
+            self.post_batch(out);
         }
         if self.post.is_some() || self.reading_since.is_some() {
             return;
@@ -74,15 +76,6 @@ impl Sequencer {
             Role::Leading => self.post_as_leader(out),
             Role::Following => self.post_as_standby(out),
             _ => {}
-        }
-    }
-
-    /// Posts what the pair sealed once the leader is late, or the pair has ended. The peer cannot
-    /// prevent this, either by silence or by making this sequencer read the base layer.
-    fn rescue_tail(&mut self, out: &mut Vec<Effect>) {
-        let is_due = !self.is_paired() || self.age_ms() > POST_TIMEOUT_MS;
-        if is_due {
-            self.post_batch(out);
         }
     }
 
@@ -180,21 +173,13 @@ impl Sequencer {
         if first > self.settled && before.chain != self.layer.chain {
             return;
         }
-        let mut best: Option<&Arc<SealedRecords>> = None;
-        let mut smallest: Option<&Arc<SealedRecords>> = None;
+        let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next;
+        let postable =
+            || self.seals.iter().filter(|sealed| end(sealed) > first && self.is_postable(sealed));
         let batch_end = self.batch_end(first);
-        for sealed in
-            self.seals.iter().filter(|sealed| sealed.seal.next > first && self.is_postable(sealed))
-        {
-            let next = sealed.seal.next;
-            if next <= batch_end && best.is_none_or(|best| next > best.seal.next) {
-                best = Some(sealed);
-            }
-            if smallest.is_none_or(|smallest| next < smallest.seal.next) {
-                smallest = Some(sealed);
-            }
-        }
-        let Some(sealed) = best.or(smallest) else { return };
+        // Take the longest batch within the limits, or else the shortest one.
+        let longest = postable().filter(|sealed| end(sealed) <= batch_end).rev().max_by_key(end);
+        let Some(sealed) = longest.or_else(|| postable().min_by_key(end)) else { return };
         let (seal, signatures) = (sealed.seal, sealed.signatures.clone());
         let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
         let bytes = self.chain.bytes_between(first, seal.next);

@@ -38,7 +38,7 @@ impl Difference {
         )
     }
 
-    pub(super) fn refusal(&self) -> Refusal {
+    pub(super) fn refusal(self) -> Refusal {
         Refusal::new(502, "replay-differs", self.reason())
     }
 }
@@ -46,8 +46,7 @@ impl Difference {
 /// The attempts to replay the records without a difference.
 #[derive(Debug)]
 pub(super) struct Replay {
-    /// The log entry of each batch, by its first position. It grows with the chain, as the records
-    /// do.
+    /// The log entry of each batch, by its first position. It grows with the chain.
     batches: BTreeMap<u64, Index>,
     /// The first differing position of each entry whose difference is not known to be accepted.
     unaccepted: BTreeMap<Index, u64>,
@@ -144,8 +143,7 @@ impl Sequencer {
         let replay = &mut self.instance.replay;
         replay.ask_after = 0;
         let Some(&position) = replay.unaccepted.get(&entry) else { return };
-        // A shorter wait may have caused the difference, and then more may differ than was
-        // accepted.
+        // A shorter wait may be the cause, and then more may differ than was accepted.
         if is_accepted && replay.had_longest_wait {
             replay.retries.resume();
             replay.unaccepted.remove(&entry);

@@ -2,7 +2,7 @@
 
 use super::{Checkpoint, Role, Sequencer, WalRecord, order::merkle_root};
 use crate::{
-    chain::{ChainPoint, ExecutedRecord},
+    chain::ExecutedRecord,
     execute::Placement,
     layer::AHEAD_MS_MAX,
     message::BaseAnswer,
@@ -10,11 +10,10 @@ use crate::{
     record::chain_digest,
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
-use quorate_types::{Digest, Salt, UnixMillis};
+use quorate_types::Digest;
 
 impl Sequencer {
-    /// Settles a batch that the replicas executed. If it does not continue the chain, reads the
-    /// log.
+    /// Settles an executed batch, or reads the log if the batch does not continue the chain.
     pub(super) fn settle_or_read(
         &mut self,
         answer: &BaseAnswer,
@@ -25,9 +24,7 @@ impl Sequencer {
         if next <= self.settled {
             return;
         }
-        if answer.first > self.settled
-            || self.chain.point(next).is_none_or(|point| point.chain != chain)
-        {
+        if answer.first > self.settled || !self.chain.has(next, &chain) {
             return self.read_base(out);
         }
         self.cursor = self.cursor.max(proof.facts.index.next());
@@ -60,10 +57,8 @@ impl Sequencer {
             Ok(_) => Placement { position, time: record.after.time }.outcome(Digest::ZERO).leaf(),
             Err(_) => record.leaf,
         };
-        let facts: Vec<(Digest, UnixMillis, Salt)> = self
-            .chain
-            .records_from(first)
-            .take(count)
+        let records = self.chain.records_from(first).take(count);
+        let facts: Vec<_> = records
             .map(|record| (leaf(record.after.next - 1, record), record.after.time, record.salt))
             .collect();
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
@@ -171,18 +166,12 @@ impl Sequencer {
                 out.push(Effect::Log(format!("the log has a gap before position {position}")));
                 return false;
             };
-            let after = chain_digest(&before.chain, &bytes);
-            let matches = |point: ChainPoint| point.chain == after;
-            if self.chain.point(position + 1).is_some_and(matches) {
+            if self.chain.has(position + 1, &chain_digest(&before.chain, &bytes)) {
                 continue;
             }
             self.roll_back(position, out);
-            if self
-                .chain
-                .executor()
-                .decode(&bytes)
-                .is_some_and(|(record, _)| record.time.0 > latest)
-            {
+            let record = self.chain.executor().decode(&bytes);
+            if record.is_some_and(|(record, _)| record.time.0 > latest) {
                 self.persist(&WalRecord::Skipped(before, bytes.clone()), out);
                 self.chain.push_skipped(bytes);
                 continue;

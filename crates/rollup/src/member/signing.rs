@@ -83,8 +83,7 @@ impl Sequencer {
         is_known
     }
 
-    /// Stores a forced request that the peer's records refer to. `None` means that it is not
-    /// waiting.
+    /// Stores a forced request that the peer's records refer to. `None` if it is not waiting.
     pub(super) fn store_fetched(
         &mut self,
         entry: Index,

@@ -11,7 +11,7 @@ use crate::{
     keys::{KeyTable, KeyWindow, SignedKey},
     layer::{LayerState, Upgrade},
     port::{Effect, Piece},
-    record::chain_digest,
+    record::fold_digest,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -154,13 +154,8 @@ impl Sequencer {
             WalRecord::Settled(proof, cursor) => {
                 self.cursor = self.cursor.max(cursor);
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
-                    self.settle(
-                        answer.first,
-                        answer.count,
-                        answer.outcomes,
-                        *proof,
-                        &mut Vec::new(),
-                    );
+                    let BatchAnswer { first, count, outcomes, .. } = answer;
+                    self.settle(first, count, outcomes, *proof, &mut Vec::new());
                 }
             }
             WalRecord::Disputed(first, next) => self.answers.mark_unconfirmed(first..next),
@@ -194,8 +189,7 @@ impl Sequencer {
 
     /// Marks a seal's records as checked. Returns whether the chain has them.
     fn recover_checked(&mut self, seal: &Seal) -> bool {
-        let has_records =
-            self.chain.point(seal.next).is_some_and(|point| point.chain == seal.chain);
+        let has_records = self.chain.has(seal.next, &seal.chain);
         if has_records {
             self.sealing.checked = self.sealing.checked.max(seal.next);
         }
@@ -225,11 +219,7 @@ impl Sequencer {
         if covered >= piece.records.len() {
             return None;
         }
-        let reached = piece
-            .records
-            .drain(..covered)
-            .fold(piece.before, |digest, record| chain_digest(&digest, &record));
-        if reached != start.chain {
+        if fold_digest(piece.before, piece.records.drain(..covered).as_slice()) != start.chain {
             // The piece was rolled back before the checkpoint was taken.
             return None;
         }

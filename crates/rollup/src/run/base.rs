@@ -10,6 +10,7 @@ use crate::{
     execute::is_signature_valid,
     message::{BaseAnswer, Batch, PREFIX, SignedStep},
     port::DerivedRecords,
+    record::Record,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -70,6 +71,12 @@ pub struct Base {
 #[derive(Debug)]
 pub(super) struct BaseError(String);
 
+impl<E: std::error::Error> From<E> for BaseError {
+    fn from(error: E) -> Self {
+        Self(error.to_string())
+    }
+}
+
 impl fmt::Display for BaseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -127,8 +134,7 @@ impl Base {
         let text = String::from_utf8_lossy(&answer.response.body).into_owned();
         let parsed = BaseAnswer::parse(&text).filter(|_| answer.response.status == 200);
         let parsed = parsed.ok_or_else(|| BaseError(format!("unexpected answer: {text}")))?;
-        let proof = BatchProof::of(&self.policy, &answer.sent, &answer.response);
-        let proof = proof.map_err(|error| BaseError(error.to_string()))?;
+        let proof = BatchProof::of(&self.policy, &answer.sent, &answer.response)?;
         Ok((Box::new(parsed), Box::new(proof)))
     }
 
@@ -140,7 +146,7 @@ impl Base {
     ) -> Result<quorate_client::Answer, BaseError> {
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(0);
         let is_large = call.body.len() > LARGE_BYTES;
-        let sent = client.prepare(call).map_err(|error| BaseError(error.to_string()))?;
+        let sent = client.prepare(call)?;
         let race = self.race(self.fastest.load(Ordering::Relaxed), HEAD_START * (1 + mebibytes));
         let tries = AtomicUsize::new(0);
         let ask = |replica: usize| {
@@ -152,8 +158,7 @@ impl Base {
                     // If the whole base layer is slow, a second copy only adds load. So a tick must
                     // first show that this gateway can get a request ordered.
                     let tick = post_call("step", SignedStep::anonymous_tick().to_wire().into());
-                    let tick =
-                        client.prepare(tick).map_err(|error| BaseError(error.to_string()))?;
+                    let tick = client.prepare(tick)?;
                     send(&client, &endpoint, tick).await?;
                 }
                 send(&client, &endpoint, sent).await
@@ -226,10 +231,8 @@ impl Base {
     /// Returns the size of the certified log at one gateway.
     pub(super) async fn size_of(&self, endpoint: &Endpoint) -> Result<u64, BaseError> {
         let head = self.fetch(endpoint, "log/checkpoint").await?;
-        let head = Checkpoint::parse(&String::from_utf8_lossy(&head));
-        let head = head.map_err(|error| BaseError(error.to_string()))?;
-        let verified = verify_checkpoint(&self.policy, &Strict, &head);
-        Ok(verified.map_err(|error| BaseError(error.to_string()))?.head.size)
+        let head = Checkpoint::parse(&String::from_utf8_lossy(&head))?;
+        Ok(verify_checkpoint(&self.policy, &Strict, &head)?.head.size)
     }
 
     /// Fetches an entry's exchange, without a proof. Returns `None` if the entry has no exchange.
@@ -238,8 +241,7 @@ impl Base {
         endpoint: &Endpoint,
         index: u64,
     ) -> Result<Option<Exchange>, BaseError> {
-        let response = self.client.fetch(endpoint, &format!("exchange/{index}")).await;
-        let response = response.map_err(|error| BaseError(error.to_string()))?;
+        let response = self.client.fetch(endpoint, &format!("exchange/{index}")).await?;
         match response.status {
             200 | 404 => Ok(parse_exchange(&response.body)),
             status => {
@@ -343,8 +345,8 @@ impl Base {
     async fn proof_of(&self, endpoint: &Endpoint, entry: &Entry) -> Result<String, BaseError> {
         let proof = self.fetch(endpoint, &format!("proof/{}", entry.index)).await?;
         let proof = String::from_utf8_lossy(&proof).into_owned();
-        let verified = verify_proof_text(&self.policy, &Strict, entry, &proof);
-        verified.map(|_| proof).map_err(|error| BaseError(error.to_string()))
+        verify_proof_text(&self.policy, &Strict, entry, &proof)?;
+        Ok(proof)
     }
 
     /// Verifies an exchange against its entry, and returns its proof.
@@ -360,10 +362,8 @@ impl Base {
             response.field("quorate-covers").and_then(|value| Coverage::parse(value).ok());
         let coverage = coverage.unwrap_or_default();
         let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
-        let base = fields.base(&self.policy.origin().name, request, response);
-        let base = base.map_err(|error| BaseError(error.to_string()))?;
-        // The digest covers additional headers only via the response, and not the client's
-        // signature.
+        let base = fields.base(&self.policy.origin().name, request, response)?;
+        // The digest covers extra headers only via the response, and no client signature.
         let is_covered = fields.check_request(request).is_ok()
             && fields.response(request, response.clone()) == *response
             && is_signature_valid(request, &self.policy.origin().name);
@@ -380,8 +380,7 @@ impl Base {
     }
 
     async fn fetch(&self, endpoint: &Endpoint, path: &str) -> Result<Bytes, BaseError> {
-        let response = self.client.fetch(endpoint, path).await;
-        let response = response.map_err(|error| BaseError(error.to_string()))?;
+        let response = self.client.fetch(endpoint, path).await?;
         match response.status {
             200 => Ok(response.body),
             status => Err(BaseError(format!("{endpoint} answered {path} with status {status}"))),
@@ -441,14 +440,8 @@ fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, BaseErro
 
 /// Returns the entries of the forced requests that a batch executed.
 fn forced_entries(exchange: &Exchange) -> Vec<Index> {
-    use crate::record::{Asked, Record};
     let records = executed(exchange).map(|batch| batch.records).unwrap_or_default();
-    let tasks = records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
-    let forced = tasks.filter_map(|(record, _)| match record.asked {
-        Asked::Forced(entry) => Some(entry),
-        Asked::Here(_) => None,
-    });
-    forced.collect()
+    records.iter().filter_map(|bytes| Record::forced_entry(bytes)).collect()
 }
 
 /// The body of a gateway's `exchange/N`.
@@ -486,14 +479,13 @@ struct ResponseJson {
 fn parse_exchange(json: &[u8]) -> Option<Exchange> {
     let ExchangeJson { salt, request, response } = serde_json::from_slice(json).ok()?;
     let bytes = |text: &str| STANDARD.decode(text).ok();
-    let signature = request.signature.map(|json| {
-        let key = PublicKey(bytes(&json.key)?.try_into().ok()?);
-        let signature = Signature(bytes(&json.signature)?.try_into().ok()?);
-        Some(ClientSignature { key, params: json.params, signature })
-    });
-    let signature = match signature {
+    let signature = match request.signature {
         None => None,
-        Some(read) => Some(read?),
+        Some(SignatureJson { key, params, signature }) => {
+            let key = PublicKey(bytes(&key)?.try_into().ok()?);
+            let signature = Signature(bytes(&signature)?.try_into().ok()?);
+            Some(ClientSignature { key, params, signature })
+        }
     };
     let RequestJson { method, path, query, fields, body, .. } = request;
     let (body, salt) = (bytes(&body)?.into(), Salt(bytes(&salt)?.try_into().ok()?));
