@@ -1,6 +1,11 @@
 //! A bounded cache of answers and final receipts. It drops the oldest first.
 
-use crate::{accusation::Computed, record::RequestId, thresholds::Thresholds};
+use crate::{
+    accusation::Computed,
+    record::RequestId,
+    thresholds::Thresholds,
+    units::{Position, SealRange as _},
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::{
     Frontier,
@@ -36,8 +41,8 @@ pub struct SealedRecords {
 impl SealedRecords {
     /// Returns the Merkle path from the outcome at `position` to the seal's root.
     #[must_use]
-    pub fn path(&self, position: u64) -> Vec<Digest> {
-        path(&self.leaves, position.saturating_sub(self.seal.first))
+    pub fn path(&self, position: Position) -> Vec<Digest> {
+        path(&self.leaves, position.since(self.seal.first()))
     }
 }
 
@@ -72,7 +77,7 @@ impl CachedAnswer {
 /// A batch that the quorum executed.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug)]
 pub struct FinalBatch {
-    first: u64,
+    first: Position,
     leaves: Vec<Digest>,
     times_and_salts: Vec<(UnixMillis, Salt)>,
     proof: BatchProof,
@@ -82,12 +87,12 @@ pub struct FinalBatch {
 #[derive(Debug, Default)]
 pub struct AnswerCache {
     thresholds: Thresholds,
-    answers: BTreeMap<u64, CachedAnswer>,
+    answers: BTreeMap<Position, CachedAnswer>,
     bytes: usize,
     batches: VecDeque<FinalBatch>,
     position_count: u64,
     /// Final positions at which the replicas' instances did not confirm the claim.
-    unconfirmed: BTreeSet<u64>,
+    unconfirmed: BTreeSet<Position>,
 }
 
 impl AnswerCache {
@@ -101,7 +106,7 @@ impl AnswerCache {
     /// Returns the newest batches that begin before a checkpoint. Their clients may not have asked
     /// for their final receipts yet.
     #[must_use]
-    pub fn to_save(&self, next: u64) -> Vec<FinalBatch> {
+    pub fn to_save(&self, next: Position) -> Vec<FinalBatch> {
         let end = self.batches.partition_point(|batch| batch.first < next);
         let recent = self.batches.range(end.saturating_sub(SAVED_BATCHES_MAX)..end);
         recent.filter(|batch| next - batch.first <= SAVED_POSITIONS_MAX).cloned().collect()
@@ -109,12 +114,12 @@ impl AnswerCache {
 
     /// Returns the answer at a position.
     #[must_use]
-    pub fn get(&self, position: u64) -> Option<&CachedAnswer> {
+    pub fn get(&self, position: Position) -> Option<&CachedAnswer> {
         self.answers.get(&position)
     }
 
     /// Adds an answer, and drops the oldest ones if the cache is full.
-    pub fn insert(&mut self, position: u64, answer: CachedAnswer) {
+    pub fn insert(&mut self, position: Position, answer: CachedAnswer) {
         self.bytes += answer.bytes();
         self.answers.insert(position, answer);
         while self.answers.len() as u64 > self.thresholds.answers_kept
@@ -127,14 +132,14 @@ impl AnswerCache {
 
     /// Attaches a fully signed seal to the answers that it covers.
     pub fn seal(&mut self, sealed: &Arc<SealedRecords>) {
-        let positions = sealed.seal.first..sealed.seal.next;
+        let positions = sealed.seal.first()..sealed.seal.next();
         for (_, answer) in self.answers.range_mut(positions) {
             answer.sealed = Some(Arc::clone(sealed));
         }
     }
 
     /// Drops the answers at `next` and later.
-    pub fn rewind(&mut self, next: u64) {
+    pub fn rewind(&mut self, next: Position) {
         let undone = self.answers.split_off(&next);
         self.bytes -= undone.values().map(CachedAnswer::bytes).sum::<usize>();
     }
@@ -142,7 +147,7 @@ impl AnswerCache {
     /// Stores the proof of a batch with its outcomes.
     pub fn settle(
         &mut self,
-        first: u64,
+        first: Position,
         outcomes: impl Iterator<Item = (Digest, UnixMillis, Salt)>,
         proof: BatchProof,
     ) {
@@ -159,7 +164,7 @@ impl AnswerCache {
     }
 
     /// Marks final positions that have no agreed answer.
-    pub fn mark_unconfirmed(&mut self, positions: impl IntoIterator<Item = u64>) {
+    pub fn mark_unconfirmed(&mut self, positions: impl IntoIterator<Item = Position>) {
         self.unconfirmed.extend(positions);
         while self.unconfirmed.len() as u64 > POSITIONS_MAX {
             self.unconfirmed.pop_first();
@@ -168,18 +173,18 @@ impl AnswerCache {
 
     /// Whether a position is final but has no agreed answer.
     #[must_use]
-    pub fn is_unconfirmed(&self, position: u64) -> bool {
+    pub fn is_unconfirmed(&self, position: Position) -> bool {
         self.unconfirmed.contains(&position)
     }
 
-    fn batch_of(&self, position: u64) -> Option<&FinalBatch> {
+    fn batch_of(&self, position: Position) -> Option<&FinalBatch> {
         let end = self.batches.partition_point(|batch| batch.first <= position);
         self.batches.get(end.checked_sub(1)?)
     }
 
     /// Returns the quorum's outcome at a position, if its batch is cached.
     #[must_use]
-    pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
+    pub fn quorum_outcome(&self, position: Position) -> Option<Computed> {
         let batch = self.batch_of(position)?;
         let index = position - batch.first;
         let leaf = *batch.leaves.get(usize::try_from(index).ok()?)?;
@@ -188,11 +193,11 @@ impl AnswerCache {
 
     /// Returns the final receipt for a position, if it is final and its batch is still cached.
     #[must_use]
-    pub fn final_receipt(&self, position: u64) -> Option<FinalReceipt> {
+    pub fn final_receipt(&self, position: Position) -> Option<FinalReceipt> {
         let batch = self.batch_of(position)?;
         let index = position - batch.first;
         let (time, salt) = *batch.times_and_salts.get(usize::try_from(index).ok()?)?;
         let path = path(&batch.leaves, index);
-        Some(FinalReceipt { place: position, time, salt, path, batch: batch.proof.clone() })
+        Some(FinalReceipt { place: position.0, time, salt, path, batch: batch.proof.clone() })
     }
 }

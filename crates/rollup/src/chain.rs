@@ -10,6 +10,7 @@ use crate::{
     layer::Upgrade,
     record::{Asked, ClaimedRecord, Record, RequestId, chain_digest},
     thresholds::Thresholds,
+    units::{LayerTime, Position},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ChainPoint {
     /// The next position.
-    pub next: u64,
+    pub next: Position,
     /// The digest over all records before it.
     pub chain: Digest,
     /// The time of the last record before it.
@@ -31,7 +32,7 @@ pub struct ChainPoint {
 
 impl ChainPoint {
     /// The empty chain.
-    pub const START: Self = Self { next: 0, chain: Digest::ZERO, time: UnixMillis(0) };
+    pub const START: Self = Self { next: Position(0), chain: Digest::ZERO, time: UnixMillis(0) };
 }
 
 /// A record with the result of its execution.
@@ -44,7 +45,7 @@ pub struct ExecutedRecord {
     /// The end of the chain after this record.
     pub after: ChainPoint,
     /// The time after which the record is void, unless it is final.
-    pub deadline: u64,
+    pub deadline: LayerTime,
     /// The salt of its exchange.
     pub salt: Salt,
     /// The hash of its outcome.
@@ -81,7 +82,7 @@ pub struct Chain {
     keys: KeyTable,
     records: VecDeque<ExecutedRecord>,
     /// The position of each forced request in `records`, by its log entry.
-    forced: BTreeMap<Index, u64>,
+    forced: BTreeMap<Index, Position>,
     upgrade: Option<Upgrade>,
     tip: ChainPoint,
 }
@@ -108,14 +109,14 @@ impl Chain {
 
     /// The version under which the next record is executed.
     fn version(&self) -> u32 {
-        let upgrade = self.upgrade.filter(|upgrade| upgrade.since <= self.tip.next);
+        let upgrade = self.upgrade.filter(|upgrade| upgrade.since <= self.tip.next.0);
         upgrade.map_or(1, |upgrade| upgrade.version)
     }
 
     /// Whether the request would reach the service if it were the next record.
     #[must_use]
     pub fn admits(&self, time: UnixMillis, request: &Request) -> bool {
-        let at = Placement { position: self.tip.next, time };
+        let at = Placement { position: self.tip.next.0, time };
         self.executor.admits(at, self.version(), request, &self.keys)
     }
 
@@ -145,25 +146,28 @@ impl Chain {
 
     /// Returns the call that a program's instance must execute for a position, if any.
     #[must_use]
-    pub fn call(&self, position: u64) -> Option<Call> {
+    pub fn call(&self, position: Position) -> Option<Call> {
         let record = self.record(position).filter(|record| record.needs_call)?;
         let request = match Record::decode_claimed(&record.bytes)?.0.asked {
             Asked::Here(request) => request,
             Asked::Forced(_) => record.forced.clone()?.1,
         };
-        Some(self.executor.call(Placement { position, time: record.after.time }, request))
+        Some(
+            self.executor
+                .call(Placement { position: position.0, time: record.after.time }, request),
+        )
     }
 
     /// Whether the records before position `next` have this digest.
     #[must_use]
-    pub fn has(&self, next: u64, digest: &Digest) -> bool {
+    pub fn has(&self, next: Position, digest: &Digest) -> bool {
         self.point(next).is_some_and(|point| point.chain == *digest)
     }
 
     /// Returns the point before position `next`, if the chain has it.
     #[must_use]
-    pub fn point(&self, next: u64) -> Option<ChainPoint> {
-        let offset = next.checked_sub(self.start.0.next)?;
+    pub fn point(&self, next: Position) -> Option<ChainPoint> {
+        let offset = next.0.checked_sub(self.start.0.next.0)?;
         match usize::try_from(offset).ok()?.checked_sub(1) {
             None => Some(self.start.0),
             Some(last) => self.records.get(last).map(|record| record.after),
@@ -171,33 +175,38 @@ impl Chain {
     }
 
     /// Returns the records at `next` and later.
-    pub fn records_from(&self, next: u64) -> impl Iterator<Item = &ExecutedRecord> {
-        let offset = next.saturating_sub(self.start.0.next);
+    pub fn records_from(&self, next: Position) -> impl Iterator<Item = &ExecutedRecord> {
+        let offset = next.since(self.start.0.next);
         self.records.range(usize::try_from(offset).unwrap_or(usize::MAX).min(self.records.len())..)
     }
 
     /// Returns the records in `first..next`.
-    pub fn records_between(&self, first: u64, next: u64) -> impl Iterator<Item = &ExecutedRecord> {
+    pub fn records_between(
+        &self,
+        first: Position,
+        next: Position,
+    ) -> impl Iterator<Item = &ExecutedRecord> {
         self.records_from(first).take_while(move |record| record.after.next <= next)
     }
 
     /// Returns the total size of the records at `next` and later.
     #[must_use]
-    pub fn bytes_from(&self, next: u64) -> u64 {
+    pub fn bytes_from(&self, next: Position) -> u64 {
         self.records_from(next).next().map_or(0, |first| self.offset() - first.offset)
     }
 
     /// Returns the total size of the records in `first..next`.
     #[must_use]
-    pub fn bytes_between(&self, first: u64, next: u64) -> u64 {
+    pub fn bytes_between(&self, first: Position, next: Position) -> u64 {
         self.bytes_from(first).saturating_sub(self.bytes_from(next))
     }
 
     /// Returns the end of the longest piece that begins at `first` and ends by `until`.
     #[must_use]
-    pub fn piece_end(&self, first: u64, until: u64, thresholds: &Thresholds) -> u64 {
-        let fits = |next: &u64| thresholds.is_piece(next - first, self.bytes_between(first, *next));
-        (first + 1..=until).take_while(fits).last().unwrap_or(first)
+    pub fn piece_end(&self, first: Position, until: Position, thresholds: &Thresholds) -> Position {
+        let fits =
+            |next: &Position| thresholds.is_piece(*next - first, self.bytes_between(first, *next));
+        (first + 1).until(until + 1).take_while(fits).last().unwrap_or(first)
     }
 
     fn offset(&self) -> u64 {
@@ -206,8 +215,8 @@ impl Chain {
 
     /// Returns the record at a position.
     #[must_use]
-    pub fn record(&self, position: u64) -> Option<&ExecutedRecord> {
-        self.records.get(usize::try_from(position.checked_sub(self.start.0.next)?).ok()?)
+    pub fn record(&self, position: Position) -> Option<&ExecutedRecord> {
+        self.records.get(usize::try_from(position.0.checked_sub(self.start.0.next.0)?).ok()?)
     }
 
     /// Whether a record refers to this forced request.
@@ -218,7 +227,7 @@ impl Chain {
 
     /// Whether a record before `position` refers to this forced request.
     #[must_use]
-    pub fn has_forced_before(&self, entry: Index, position: u64) -> bool {
+    pub fn has_forced_before(&self, entry: Index, position: Position) -> bool {
         self.forced.get(&entry).is_some_and(|taken| *taken < position)
     }
 
@@ -245,7 +254,7 @@ impl Chain {
         let record = record.map(|(record, _)| record);
         let timed = record.filter(|record| record.time >= self.tip.time);
         let time = timed.map_or(self.tip.time, |record| record.time);
-        let at = Placement { position, time };
+        let at = Placement { position: position.0, time };
         let request = match timed.map(|record| &record.asked) {
             Some(Asked::Here(request)) => Some(request),
             Some(Asked::Forced(_)) => forced.as_ref().map(|(_, request)| request),
@@ -262,7 +271,7 @@ impl Chain {
         let after =
             ChainPoint { next: position + 1, chain: chain_digest(&self.tip.chain, &bytes), time };
         self.tip = after;
-        let deadline = record.map_or(0, |record| record.deadline);
+        let deadline = record.map_or(LayerTime(0), |record| record.deadline);
         let leaf = outcome.leaf();
         let offset = self.offset();
         if let Some((entry, _)) = forced.as_ref().filter(|_| timed.is_some()) {
@@ -284,7 +293,7 @@ impl Chain {
 
     /// Removes the records at `next` and later, and returns their requests and deadlines. Returns
     /// `None` if the chain does not have that position.
-    pub fn rewind(&mut self, next: u64) -> Option<Vec<(Request, u64)>> {
+    pub fn rewind(&mut self, next: Position) -> Option<Vec<(Request, LayerTime)>> {
         self.point(next)?;
         if next == self.tip.next {
             return Some(Vec::new());
@@ -293,7 +302,7 @@ impl Chain {
         let keep = usize::try_from(next - self.start.0.next).ok()?;
         let undone = records.split_off(keep.min(records.len()));
         (self.tip, self.state) = self.start.clone();
-        self.keys.rewind(self.start.0.next);
+        self.keys.rewind(self.start.0.next.0);
         self.next_start = None;
         self.forced.clear();
         for record in records {
@@ -312,7 +321,7 @@ impl Chain {
     }
 
     /// Advances the checkpoint once enough records are final. Returns whether it advanced.
-    pub fn settle(&mut self, settled: u64, thresholds: &Thresholds) -> bool {
+    pub fn settle(&mut self, settled: Position, thresholds: &Thresholds) -> bool {
         if self.executor.is_program() {
             return false;
         }
@@ -320,7 +329,7 @@ impl Chain {
             let ChainPoint { next, time, .. } = start.0;
             self.records.retain(|record| record.after.next > next);
             self.start = start;
-            self.keys.allow_rewind_to(next);
+            self.keys.allow_rewind_to(next.0);
             self.keys.signed.forget_expired(time);
             self.forced.retain(|_, position| *position >= next);
             return true;

@@ -4,6 +4,7 @@ use crate::{
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, OVERDUE_HEADER, Overdue, PREFIX},
     port::DerivedRecords,
     record::{Asked, Record},
+    units::Position,
 };
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, receipt::BatchProof};
 use quorate_replica::was_called;
@@ -63,10 +64,11 @@ pub fn derive(
             let record = Record { asked: Asked::Forced(source), time, deadline: clock };
             (record.encode(), forced(source).map(|request| (source, request)))
         });
+        let first = Position(first);
         derived.push(DerivedRecords { entry, records: records.collect(), first, proof: None });
     }
     if let Some(batch) = executed(exchange) {
-        let first = batch.first;
+        let first = Position(batch.first);
         let records = batch.records.into_iter().map(|bytes| {
             let source = Record::forced_entry(&bytes).filter(|source| *source < entry);
             (bytes, source.and_then(|source| Some((source, forced(source)?))))

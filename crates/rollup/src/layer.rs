@@ -22,6 +22,7 @@
 //! tail first, and the step is accepted only when there is no pair and no notice period. The step
 //! begins a new term, which invalidates all earlier seals.
 
+use crate::units::LayerTime;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::receipt::Seal;
 use quorate_types::{Digest, Index, UnixMillis};
@@ -80,7 +81,7 @@ pub struct ForcedRequest {
     /// The log entry that holds the request.
     pub entry: Index,
     /// The time at which the replicas execute it themselves.
-    pub due: u64,
+    pub due: LayerTime,
     /// A hash of the client, for the quota.
     pub client: u64,
     /// The request's size.
@@ -91,7 +92,7 @@ pub struct ForcedRequest {
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct LayerState {
     /// The layer clock.
-    pub clock: u64,
+    pub clock: LayerTime,
     /// The agreed time at which the clock last advanced.
     pub agreed_time: UnixMillis,
     /// The current term.
@@ -103,9 +104,9 @@ pub struct LayerState {
     /// The last pair that ended.
     pub ended_pair: Option<Pair>,
     /// The end of the leader's lease.
-    pub lease_end: u64,
+    pub lease_end: LayerTime,
     /// The end of the notice period. Until then, only batches sealed by `ended_pair` are accepted.
-    pub notice_end: u64,
+    pub notice_end: LayerTime,
     /// The next position.
     pub next: u64,
     /// The digest over all records so far.
@@ -126,14 +127,14 @@ pub struct LayerState {
 impl Default for LayerState {
     fn default() -> Self {
         Self {
-            clock: 0,
+            clock: LayerTime(0),
             agreed_time: UnixMillis(0),
             term: 0,
             leader: None,
             pair: None,
             ended_pair: None,
-            lease_end: 0,
-            notice_end: 0,
+            lease_end: LayerTime(0),
+            notice_end: LayerTime(0),
             next: 0,
             chain: Digest::ZERO,
             time: UnixMillis(0),

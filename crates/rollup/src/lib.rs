@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`units`] | positions, and times on the two clocks |
 //! | [`record`] | an ordered request, with its time and deadline |
 //! | [`keys`] | idempotency keys, for at-most-once execution |
 //! | [`execute`] | the execution of one record, which is the same everywhere |
@@ -35,5 +36,6 @@ pub mod record;
 pub mod run;
 pub mod thresholds;
 pub mod ticker;
+pub mod units;
 
 pub use layered::Layered;

@@ -44,6 +44,7 @@ use crate::{
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
     thresholds::Thresholds,
+    units::{LocalTime, Position},
 };
 use instance::Source;
 use order::Group;
@@ -107,20 +108,20 @@ pub enum Role {
 #[derive(Debug, Default)]
 struct Peer {
     is_up: bool,
-    heard_at: u64,
+    heard_at: LocalTime,
     leading: bool,
     /// The newest term that it mentioned.
     term: u64,
     /// The position after its last record.
-    next: Option<u64>,
+    next: Option<Position>,
     is_tail_requested: bool,
     /// Whether it is sent each new piece.
     is_following: bool,
     /// A term, and its signed consent to become the standby in that term.
     consent: Option<(u64, Signature)>,
     /// When it was last asked to pair. A time in the future postpones the next request.
-    pair_asked_at: u64,
-    hello_sent_at: u64,
+    pair_asked_at: LocalTime,
+    hello_sent_at: LocalTime,
     /// Whether it seals before its disk is synced.
     is_unsynced: bool,
 }
@@ -130,7 +131,7 @@ struct Peer {
 pub struct Sequencer {
     settings: Settings,
     role: Role,
-    now: u64,
+    now: LocalTime,
     chain: Chain,
     answers: AnswerCache,
     instance: instance::Instance,
@@ -141,29 +142,29 @@ pub struct Sequencer {
     /// The first unread entry of the base layer's log.
     cursor: Index,
     /// The first position that is not final.
-    settled: u64,
+    settled: Position,
     peer: Peer,
     /// The number of executed records that are not in a group yet.
     ungrouped: u64,
     groups: VecDeque<Group>,
     /// When the current read of the base layer's log began.
-    reading_since: Option<u64>,
+    reading_since: Option<LocalTime>,
     /// Whether the leader has reported diverging records, and the log was read since.
     has_diverged: bool,
     /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
     keeps_sealed_tail: bool,
     /// The clients that wait for the answer at each position.
-    tickets: BTreeMap<u64, Vec<Ticket>>,
+    tickets: BTreeMap<Position, Vec<Ticket>>,
     /// The seals that cover records in the tail, oldest first.
     seals: VecDeque<Arc<SealedRecords>>,
     /// For each record in the tail, oldest first: the position after it, and when it was ordered.
-    ordered_at: VecDeque<(u64, u64)>,
+    ordered_at: VecDeque<(Position, LocalTime)>,
     /// The number of writes that were requested, and the number that are on disk.
     written: u64,
     persisted: u64,
     post: Option<Post>,
     post_count: u64,
-    post_after: u64,
+    post_after: LocalTime,
     /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
     offers: offers::Offers,
@@ -174,7 +175,7 @@ pub struct Sequencer {
     fetching: BTreeSet<Index>,
     fetched: BTreeMap<Index, Request>,
     /// When answers began to wait only for the standby's seal.
-    unsealed_since: Option<u64>,
+    unsealed_since: Option<LocalTime>,
 }
 
 /// The progress of a request.
@@ -218,7 +219,7 @@ pub struct MemberStatus {
 impl Sequencer {
     /// Handles one input. `now` is in milliseconds and never decreases.
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
-        self.now = now.max(self.now);
+        self.now = self.now.max(LocalTime(now));
         match input {
             Input::Request { ticket, request } => self.submit(Source::Client(ticket), request, out),
             Input::Persisted(number) => self.persisted = self.persisted.max(number),
@@ -263,14 +264,14 @@ impl Sequencer {
             _ if self.answers.is_unconfirmed(position) => Fate::Unconfirmed,
             Some(receipt) => Fate::Final(Box::new(receipt)),
             None if position < self.settled => Fate::Unknown,
-            None => Fate::Pending(position),
+            None => Fate::Pending(position.0),
         }
     }
 
     /// Returns the quorum's outcome at a position, if it is cached.
     #[must_use]
     pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
-        self.answers.quorum_outcome(position)
+        self.answers.quorum_outcome(Position(position))
     }
 
     /// Returns the status.
@@ -282,8 +283,8 @@ impl Sequencer {
             epoch: self.layer.term,
             leader: self.layer.leader,
             paired: self.is_paired(),
-            soft: self.chain.tip().next,
-            settled: self.settled,
+            soft: self.chain.tip().next.0,
+            settled: self.settled.0,
             unposted_bytes: self.chain.bytes_from(self.settled),
             age_ms: self.age_ms(),
             version: self.layer.version(),
@@ -292,12 +293,13 @@ impl Sequencer {
     }
 
     /// Returns the position and fingerprint of an executed request.
-    fn lookup(&self, id: &RequestId) -> Option<(u64, RequestId)> {
-        self.chain.keys().find(id, self.next_time())
+    fn lookup(&self, id: &RequestId) -> Option<(Position, RequestId)> {
+        let (position, fingerprint) = self.chain.keys().find(id, self.next_time())?;
+        Some((Position(position), fingerprint))
     }
 
     fn age_ms(&self) -> u64 {
-        self.ordered_at.front().map_or(0, |(_, since)| self.now.saturating_sub(*since))
+        self.ordered_at.front().map_or(0, |(_, since)| self.now.since(*since))
     }
 
     fn origin(&self) -> &str {
@@ -346,13 +348,12 @@ impl Sequencer {
     }
 
     fn is_peer_silent(&self) -> bool {
-        !self.peer.is_up || self.now.saturating_sub(self.peer.heard_at) > PEER_TIMEOUT_MS
+        !self.peer.is_up || self.now.since(self.peer.heard_at) > PEER_TIMEOUT_MS
     }
 
     /// Sends a hello if one is due, and changes the role if the peer's state requires it.
     fn update_role(&mut self, out: &mut Vec<Effect>) {
-        if self.peer.is_up && self.now.saturating_sub(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS
-        {
+        if self.peer.is_up && self.now.since(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS {
             self.send_hello(out);
         }
         let is_banned = self.layer.leader.is_none() && self.peer.term <= self.layer.term;
@@ -362,7 +363,7 @@ impl Sequencer {
         }
         match self.role {
             Role::Looking(since) if self.reading_since.is_none() => {
-                self.look_for_leader(since, out)
+                self.look_for_leader(LocalTime(since), out)
             }
             Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(out),
             // Only silence causes a takeover, not the age of records (rule `health-is-progress`).
@@ -385,8 +386,8 @@ impl Sequencer {
         }
     }
 
-    fn look_for_leader(&mut self, since: u64, out: &mut Vec<Effect>) {
-        let waited = self.now.saturating_sub(since);
+    fn look_for_leader(&mut self, since: LocalTime, out: &mut Vec<Effect>) {
+        let waited = self.now.since(since);
         if self.peer.leading && !self.is_peer_silent() {
             return self.follow(out);
         }
@@ -409,9 +410,7 @@ impl Sequencer {
 
     /// Asks the base layer who leads, because both sequencers claim to.
     fn check_leader(&mut self, out: &mut Vec<Effect>) {
-        if self.post.is_none()
-            && self.now.saturating_sub(self.freshness.answered_at) > PEER_TIMEOUT_MS
-        {
+        if self.post.is_none() && self.now.since(self.freshness.answered_at) > PEER_TIMEOUT_MS {
             self.post_step(Step::Tick, Vec::new(), out);
         }
     }
@@ -419,7 +418,7 @@ impl Sequencer {
     /// Stops leading, or trying to lead.
     fn step_down(&mut self, out: &mut Vec<Effect>) {
         if self.role != Role::Broken {
-            self.role = Role::Looking(self.now);
+            self.role = Role::Looking(self.now.0);
         }
         self.groups.clear();
         self.sealing.cancel();

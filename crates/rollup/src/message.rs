@@ -4,6 +4,7 @@
 use crate::{
     layer::{ForcedRequest, LayerState, Pair, SkipReason, Step, Upgrade, UpgradeState},
     record::{RECORD_BYTES_MAX, fold_digest},
+    units::LayerTime,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -178,7 +179,7 @@ pub struct Overdue {
     /// The time that the service saw.
     pub time: UnixMillis,
     /// The layer clock.
-    pub clock: u64,
+    pub clock: LayerTime,
     /// The requests' log entries, in order of execution.
     pub entries: Vec<Index>,
 }
@@ -209,7 +210,7 @@ impl Overdue {
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(' ');
         let time = UnixMillis(parts.next()?.parse().ok()?);
-        let clock = parts.next()?.parse().ok()?;
+        let clock = LayerTime(parts.next()?.parse().ok()?);
         let entries = parts.map(|entry| entry.parse().map(Index)).collect::<Result<_, _>>().ok()?;
         Some(Self { time, clock, entries })
     }
@@ -307,9 +308,9 @@ impl BaseAnswer {
             term,
             leader: leader.map(str::parse).transpose().ok()?,
             pair: pair.map(|text| parse_pair(text).ok_or(())).transpose().ok()?,
-            clock: next("clock ")?.parse().ok()?,
-            lease_end: next("lease ")?.parse().ok()?,
-            notice_end: next("notice ")?.parse().ok()?,
+            clock: LayerTime(next("clock ")?.parse().ok()?),
+            lease_end: LayerTime(next("lease ")?.parse().ok()?),
+            notice_end: LayerTime(next("notice ")?.parse().ok()?),
             next: next("next ")?.parse().ok()?,
             chain: digest(next("chain ")?)?,
             agreed_time: UnixMillis(next("seen ")?.parse().ok()?),
@@ -317,7 +318,7 @@ impl BaseAnswer {
         };
         for waiting in next("waiting")?.split_whitespace() {
             let (entry, due) = waiting.split_once(':')?;
-            let (entry, due) = (Index(entry.parse().ok()?), due.parse().ok()?);
+            let (entry, due) = (Index(entry.parse().ok()?), LayerTime(due.parse().ok()?));
             layer.waiting.push(ForcedRequest { entry, due, client: 0, bytes: 0 });
         }
         let overdue = Overdue::parse(next("overdue ")?)?;

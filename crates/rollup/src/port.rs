@@ -4,6 +4,7 @@ use crate::{
     member::Checkpoint,
     message::{BaseAnswer, Evidence},
     record::RequestId,
+    units::Position,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -62,7 +63,7 @@ pub struct DerivedRecords {
     /// The records in order, each with the forced request that it refers to, if any.
     pub records: Vec<(Bytes, Option<(Index, Request)>)>,
     /// The position of the first record.
-    pub first: u64,
+    pub first: Position,
     /// The proof, if the records are a batch.
     pub proof: Option<BatchProof>,
 }
@@ -78,7 +79,7 @@ pub enum Effect {
         /// The write's number for [`Input::Persisted`].
         number: u64,
         /// The write is needed until a checkpoint passes this position.
-        position: u64,
+        position: Position,
         /// Whether to sync at once. Otherwise the write can wait for the next sync.
         urgent: bool,
         /// The bytes.
@@ -113,7 +114,7 @@ pub enum Effect {
     /// Log a message for the operator.
     Log(String),
     /// The records before this position are final.
-    Final(u64),
+    Final(Position),
     /// Save a checkpoint, and drop the writes that it covers.
     Checkpoint(Box<Checkpoint>),
 }
@@ -135,7 +136,7 @@ pub struct Piece {
     /// The digest over all earlier records.
     pub before: Digest,
     /// The position of the first record.
-    pub first: u64,
+    pub first: Position,
     /// The records' bytes.
     pub records: Vec<Bytes>,
     /// The forced requests that they refer to.
@@ -156,12 +157,12 @@ pub enum PeerMessage {
         /// Whether it leads.
         leading: bool,
         /// The position after its last record.
-        next: u64,
+        next: Position,
     },
     /// Requests the records after this point.
     CatchUp {
         /// The next position.
-        next: u64,
+        next: Position,
         /// The digest over all records before it.
         chain: Digest,
     },

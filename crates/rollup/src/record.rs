@@ -1,5 +1,6 @@
 //! The unit that a sequencer orders: a request with a time and a deadline.
 
+use crate::units::LayerTime;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::{ChainRules, receipt::soft::is_id, sha256};
@@ -29,7 +30,7 @@ pub struct Record {
     /// The time that the service sees.
     pub time: UnixMillis,
     /// The time after which the record is void, unless it is final.
-    pub deadline: u64,
+    pub deadline: LayerTime,
 }
 
 impl Record {

@@ -250,7 +250,7 @@ impl Driver {
                 }
             }
             Effect::Persist { number, position, urgent, bytes } => {
-                self.disk.write(Write { number, position, urgent, bytes });
+                self.disk.write(Write { number, position: position.0, urgent, bytes });
             }
             Effect::Checkpoint(checkpoint) => self.disk.save(*checkpoint),
             Effect::Send(message) => self.link.send(message),

@@ -21,6 +21,7 @@ use crate::{
     layer::{FINALITY_MS, FORCED_MS, LEASE_MS, NOTICE_MS},
     port::{Effect, PeerMessage},
     thresholds::Thresholds,
+    units::{LayerTime, LocalTime, Position, SealRange as _},
 };
 use quorate_proof::receipt::{Seal, Word};
 use quorate_types::Signature;
@@ -36,11 +37,11 @@ const POST_MS: u64 = NOTICE_MS / 2;
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
     /// The leader's seals, each with its arrival time.
-    waiting: VecDeque<(SealedRecords, u64)>,
+    waiting: VecDeque<(SealedRecords, LocalTime)>,
     /// The standby's signatures, each with the number of the write that it waits for.
     signed: VecDeque<(u64, Seal, Signature)>,
     /// The position after the records that this sequencer has checked or ordered.
-    pub(super) checked: u64,
+    pub(super) checked: Position,
 }
 
 impl Sealing {
@@ -110,18 +111,19 @@ impl Sequencer {
         sealed.signatures.push((self.settings.me, signature));
         self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true, out);
         self.sealing.signed.push_back((self.written, seal, signature));
-        self.sealing.checked = self.sealing.checked.max(seal.next);
+        self.sealing.checked = self.sealing.checked.max(seal.next());
         let sealed = Arc::new(sealed);
         self.answers.seal(&sealed);
-        let mut later = self.seals.iter().rev().take_while(|sealed| sealed.seal.next >= seal.next);
-        let is_kept =
-            later.any(|sealed| (sealed.seal.epoch, sealed.seal.next) == (seal.epoch, seal.next));
-        if !is_kept && seal.next > self.settled {
+        let mut later =
+            self.seals.iter().rev().take_while(|sealed| sealed.seal.next() >= seal.next());
+        let is_kept = later
+            .any(|sealed| (sealed.seal.epoch, sealed.seal.next()) == (seal.epoch, seal.next()));
+        if !is_kept && seal.next() > self.settled {
             self.seals.push_back(sealed);
         }
     }
 
-    fn verdict(&mut self, seal: &Seal, since: u64, out: &mut Vec<Effect>) -> Verdict {
+    fn verdict(&mut self, seal: &Seal, since: LocalTime, out: &mut Vec<Effect>) -> Verdict {
         if seal.epoch > self.layer.term {
             // Wait until the base layer has been asked about that term.
             return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
@@ -131,7 +133,7 @@ impl Sequencer {
         if !is_standby || seal.epoch < self.layer.term {
             return Verdict::Ignore;
         }
-        let (next, chain) = (self.layer.next, self.layer.chain);
+        let (next, chain) = (Position(self.layer.next), self.layer.chain);
         if next > self.settled && !self.chain.has(next, &chain) {
             self.read_base(out);
             return Verdict::Wait;
@@ -146,11 +148,11 @@ impl Sequencer {
             }
             None => {}
         }
-        match self.confirms(seal.first..seal.next, since) {
+        match self.confirms(seal.first()..seal.next(), since) {
             None => Verdict::Wait,
-            Some(true) if self.can_post(first, seal.next) => Verdict::Seal,
+            Some(true) if self.can_post(first, seal.next()) => Verdict::Seal,
             // The previous piece may be unconfirmed, and get a seal for its order later.
-            Some(_) if seal.first < seal.next => Verdict::Unconfirmed,
+            Some(_) if seal.first() < seal.next() => Verdict::Unconfirmed,
             Some(_) => Verdict::Refuse("the records since the last seal are more than a piece"),
         }
     }
@@ -158,8 +160,9 @@ impl Sequencer {
     /// Returns what is wrong with the seal's own fields. A seal without outcomes is in no receipt,
     /// and a seal for final records promises nothing new.
     fn seal_defect(&self, seal: &Seal) -> Option<&'static str> {
-        let Seal { first, next, clock, end, hold, synced, .. } = *seal;
-        if synced && !self.settings.synced {
+        let (first, next) = (seal.first(), seal.next());
+        let [clock, end, hold] = [seal.clock, seal.end, seal.hold].map(LayerTime);
+        if seal.synced && !self.settings.synced {
             return Some("it says `synced`, but this sequencer defers its syncs");
         }
         if !self.is_piece(first, next) {
@@ -183,28 +186,24 @@ impl Sequencer {
 
     /// Checks a seal's `hold`. The leader's tail may begin a little before or after the standby's,
     /// even before the checkpoint.
-    fn is_hold_valid(&self, hold: u64, first: u64) -> bool {
+    fn is_hold_valid(&self, hold: LayerTime, first: Position) -> bool {
         let start = self.chain.start().0.next;
         let earliest = start.max(first.saturating_sub(Thresholds::MAX.tail_records));
         let is_before = |record: &ExecutedRecord| {
-            start > 0 && (self.layer.clock..record.deadline).contains(&hold)
+            start > Position(0) && (self.layer.clock..record.deadline).contains(&hold)
         };
-        (earliest..=first)
-            .rev()
-            .filter_map(|position| self.chain.record(position))
-            .any(|record| record.deadline == hold)
+        let positions = earliest.until(first + 1).rev();
+        let mut records = positions.filter_map(|position| self.chain.record(position));
+        records.any(|record| record.deadline == hold)
             || self.chain.record(start).is_some_and(is_before)
     }
 
     /// Returns what is wrong with a seal's records, in a tail that begins at `first`.
-    fn records_defect(
-        &self,
-        first: u64,
-        &Seal { first: sealed, next, .. }: &Seal,
-    ) -> Option<&'static str> {
+    fn records_defect(&self, first: Position, seal: &Seal) -> Option<&'static str> {
+        let next = seal.next();
         let (from, clock) = (first.max(self.sealing.checked), self.clock());
         // Outcomes yield receipts, so the tail's deadline matters even for checked records.
-        if next <= first || from >= next && sealed == next {
+        if next <= first || from >= next && seal.first() == next {
             return None;
         }
         if clock + NOTICE_MS > self.layer.clock + FORCED_MS {
@@ -229,19 +228,19 @@ impl Sequencer {
     }
 
     /// Whether at most one piece lies between `next` and the records that can already be posted.
-    fn can_post(&self, first: u64, next: u64) -> bool {
-        let mut before = self.seals.iter().rev().filter(|sealed| sealed.seal.next <= next);
+    fn can_post(&self, first: Position, next: Position) -> bool {
+        let mut before = self.seals.iter().rev().filter(|sealed| sealed.seal.next() <= next);
         next <= first
             || self.is_piece(first, next)
             || before
-                .any(|sealed| self.is_piece(sealed.seal.next, next) && self.is_postable(sealed))
+                .any(|sealed| self.is_piece(sealed.seal.next(), next) && self.is_postable(sealed))
     }
 
-    fn is_piece(&self, first: u64, next: u64) -> bool {
+    fn is_piece(&self, first: Position, next: Position) -> bool {
         Thresholds::MAX.is_piece(next - first, self.chain.bytes_between(first, next))
     }
 }
 
 fn log_refusal(seal: &Seal, reason: &str) -> Effect {
-    Effect::Log(format!("the records before position {} are not sealed: {reason}", seal.next))
+    Effect::Log(format!("the records before position {} are not sealed: {reason}", seal.next()))
 }

@@ -8,6 +8,7 @@ use crate::{
     port::{Effect, PeerMessage, Piece},
     record::{Asked, chain_digest},
     thresholds::{RECORD_BYTES_MAX, Thresholds},
+    units::{Position, SealRange as _},
 };
 use quorate_proof::{
     Strict,
@@ -32,7 +33,13 @@ impl Sequencer {
         out.push(Effect::Send(PeerMessage::CatchUp { next: tip.next, chain: tip.chain }));
     }
 
-    pub(super) fn on_hello(&mut self, term: u64, leading: bool, next: u64, out: &mut Vec<Effect>) {
+    pub(super) fn on_hello(
+        &mut self,
+        term: u64,
+        leading: bool,
+        next: Position,
+        out: &mut Vec<Effect>,
+    ) {
         (self.peer.leading, self.peer.next) = (leading, Some(next));
         self.peer.term = term;
         if leading && self.role == Role::Leading && term > self.layer.term {
@@ -43,7 +50,7 @@ impl Sequencer {
     }
 
     /// Sends the peer the records that it lacks. A leader also sends it all later records.
-    pub(super) fn send_missing(&mut self, next: u64, chain: &Digest, out: &mut Vec<Effect>) {
+    pub(super) fn send_missing(&mut self, next: Position, chain: &Digest, out: &mut Vec<Effect>) {
         let leads = self.role == Role::Leading;
         if !self.chain.has(next, chain) {
             self.peer.is_following = false;
@@ -75,7 +82,7 @@ impl Sequencer {
             return;
         }
         if !std::mem::replace(&mut self.has_diverged, true) {
-            self.role = Role::Looking(self.now);
+            self.role = Role::Looking(self.now.0);
             self.read_base(out);
             return;
         }
@@ -91,12 +98,12 @@ impl Sequencer {
     /// Whether the tail has records that both sealed. They must be posted, and may be dropped only
     /// after their deadline.
     pub(super) fn has_sealed_tail(&self) -> bool {
-        let mut seals = self.seals.iter().filter(|sealed| sealed.seal.next > self.settled);
+        let mut seals = self.seals.iter().filter(|sealed| sealed.seal.next() > self.settled);
         !self.is_void() && seals.any(|sealed| sealed.signatures.len() > 1)
     }
 
     /// Removes the records at `next` and later, and queues their requests to be ordered again.
-    pub(super) fn roll_back(&mut self, next: u64, out: &mut Vec<Effect>) {
+    pub(super) fn roll_back(&mut self, next: Position, out: &mut Vec<Effect>) {
         if next >= self.chain.tip().next {
             return;
         }
@@ -109,7 +116,7 @@ impl Sequencer {
         self.answers.rewind(next);
         self.sealing.cancel();
         self.sealing.checked = self.sealing.checked.min(next);
-        self.seals.retain(|sealed| sealed.seal.next <= next);
+        self.seals.retain(|sealed| sealed.seal.next() <= next);
         self.ordered_at.retain(|(position, _)| *position <= next);
         // Other records will take these positions, so the waiting clients must retry.
         for ticket in self.tickets.split_off(&next).into_values().flatten() {
@@ -126,9 +133,9 @@ impl Sequencer {
     /// Dissolves the groups, so that records without all signatures go into new ones.
     pub(super) fn ungroup(&mut self) {
         self.groups.clear();
-        let sealed = self.seals.iter().map(|sealed| sealed.seal.next).max();
-        let sealed = sealed.unwrap_or(0).max(self.settled);
-        self.ungrouped = self.chain.tip().next.saturating_sub(sealed);
+        let sealed = self.seals.iter().map(|sealed| sealed.seal.next()).max();
+        let sealed = sealed.unwrap_or_default().max(self.settled);
+        self.ungrouped = self.chain.tip().next.since(sealed);
     }
 
     /// Checks and executes a piece from the peer.
@@ -142,8 +149,8 @@ impl Sequencer {
         };
         let count = piece.records.len() as u64;
         let is_complete =
-            seal.first == piece.first && seal.first.checked_add(count) == Some(seal.next);
-        let is_saved = seal.first < self.chain.start().0.next && seal.next <= self.settled;
+            seal.first() == piece.first && seal.first.checked_add(count) == Some(seal.next);
+        let is_saved = seal.first() < self.chain.start().0.next && seal.next() <= self.settled;
         if !accepts || !is_complete || is_saved || !self.is_signed(&piece) {
             return;
         }
@@ -162,7 +169,7 @@ impl Sequencer {
         }
         self.peer.term = self.peer.term.max(seal.epoch);
         leaves.extend(self.execute_piece(&piece, known));
-        if !self.chain.has(seal.next, &seal.chain) || merkle_root(&leaves) != seal.outcomes {
+        if !self.chain.has(seal.next(), &seal.chain) || merkle_root(&leaves) != seal.outcomes {
             let note = "the peer's outcomes differ from those computed here: not sealing them";
             out.push(Effect::Log(note.to_owned()));
             self.roll_back(tip.next, out);
@@ -190,7 +197,7 @@ impl Sequencer {
         let Thresholds { tail_records, tail_bytes, .. } = Thresholds::MAX;
         let bytes = self.chain.bytes_from(self.settled) + sizes().sum::<usize>() as u64;
         // A leader takes one more record as long as the tail is below its limits.
-        let has_room = piece.seal.next.saturating_sub(self.settled) <= tail_records
+        let has_room = piece.seal.next().since(self.settled) <= tail_records
             && bytes <= tail_bytes + RECORD_BYTES_MAX as u64;
         if !has_room {
             // More records may be final than this sequencer knows.
@@ -203,7 +210,7 @@ impl Sequencer {
     fn find_evidence(&self, piece: &Piece) -> Option<Evidence> {
         let (seal, sequencer) = (piece.seal, self.other());
         let before = self.seals.iter().find(|sealed| {
-            let same = (sealed.seal.epoch, sealed.seal.next) == (seal.epoch, seal.next);
+            let same = (sealed.seal.epoch, sealed.seal.next()) == (seal.epoch, seal.next());
             same && sealed.seal.chain != seal.chain
         })?;
         let (_, signature) = before.signatures.iter().find(|(signer, _)| *signer == sequencer)?;

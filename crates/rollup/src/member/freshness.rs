@@ -9,6 +9,7 @@ use crate::{
     layer::{LayerState, NOTICE_MS, Pair, SLOT_MS_MAX},
     message::BaseAnswer,
     port::Effect,
+    units::{LayerTime, LocalTime},
 };
 use quorate_types::{Index, UnixMillis};
 
@@ -31,34 +32,34 @@ pub(super) struct Freshness {
     /// A lower bound for the size of the base layer's log in that state.
     pub(super) log_size: u64,
     /// When the last answered request was sent, and when its answer arrived.
-    pub(super) asked_at: u64,
-    pub(super) answered_at: u64,
+    pub(super) asked_at: LocalTime,
+    pub(super) answered_at: LocalTime,
     /// Whether a newer answer is needed.
     pub(super) is_stale: bool,
     /// An upper bound for the layer clock, and when it was valid.
-    ceiling: (u64, u64),
+    ceiling: (LayerTime, LocalTime),
     /// A lower bound for the agreed time, and when it was valid.
-    agreed: (UnixMillis, u64),
+    agreed: (UnixMillis, LocalTime),
     /// When the log's size was last requested.
-    polled_at: u64,
+    polled_at: LocalTime,
     is_polling: bool,
 }
 
 impl Sequencer {
     /// An upper bound for the layer clock, which never runs faster than real time.
-    pub(super) fn clock(&self) -> u64 {
+    pub(super) fn clock(&self) -> LayerTime {
         self.freshness.ceiling.0.saturating_add(self.staleness_ms()).max(self.layer.clock)
     }
 
     /// How long the base layer may have advanced unnoticed.
     pub(super) fn staleness_ms(&self) -> u64 {
-        self.now.saturating_sub(self.freshness.ceiling.1)
+        self.now.since(self.freshness.ceiling.1)
     }
 
     /// An estimate of the agreed time.
     pub(super) fn agreed_time(&self) -> UnixMillis {
         let (time, at) = self.freshness.agreed;
-        UnixMillis(time.0.saturating_add(self.now.saturating_sub(at)))
+        UnixMillis(time.0.saturating_add(self.now.since(at)))
     }
 
     /// Adopts the state in an answer of the base layer, unless it is older than the known one.
@@ -66,7 +67,7 @@ impl Sequencer {
     pub(super) fn adopt_state(
         &mut self,
         answer: &BaseAnswer,
-        asked_at: Option<u64>,
+        asked_at: Option<LocalTime>,
         entry: Option<Index>,
         out: &mut Vec<Effect>,
     ) {
@@ -93,7 +94,7 @@ impl Sequencer {
         }
     }
 
-    fn update_freshness(&mut self, layer: &LayerState, asked_at: Option<u64>) {
+    fn update_freshness(&mut self, layer: &LayerState, asked_at: Option<LocalTime>) {
         let is_prompt = asked_at.is_some_and(|asked_at| self.now - asked_at < SLOW_MS);
         if is_prompt && layer.agreed_time >= self.layer.agreed_time
             || layer.agreed_time > self.agreed_time()

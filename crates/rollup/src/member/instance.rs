@@ -17,6 +17,7 @@ use crate::{
     execute::Placement,
     port::{Effect, Ticket},
     record::RequestId,
+    units::{LocalTime, Position},
 };
 use quorate_types::{Call, Digest, Index, Refusal, Request, Response};
 use std::{
@@ -52,18 +53,18 @@ pub(super) struct Instance {
     executed: Option<ChainPoint>,
     job: Option<Job>,
     /// The requests that have no position yet, each with its arrival time.
-    waiting: VecDeque<(Source, Request, u64)>,
+    waiting: VecDeque<(Source, Request, LocalTime)>,
     /// The positions in the tail at which its answer differed from the claim.
-    mismatches: BTreeSet<u64>,
+    mismatches: BTreeSet<Position>,
     /// The earliest time at which an unconfirmed answer may cause another restore.
-    restore_after: u64,
+    restore_after: LocalTime,
     pub(super) replay: Replay,
 }
 
 impl Instance {
     pub(super) fn new(replay: Replay) -> Self {
-        let (waiting, mismatches) = Default::default();
-        Self { executed: None, job: None, waiting, mismatches, restore_after: 0, replay }
+        let (waiting, mismatches, restore_after) = Default::default();
+        Self { executed: None, job: None, waiting, mismatches, restore_after, replay }
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -161,7 +162,7 @@ impl Sequencer {
         if !self.admit(source, &request, out) {
             return;
         }
-        let at = Placement { position: self.chain.tip().next, time: self.next_time() };
+        let at = Placement { position: self.chain.tip().next.0, time: self.next_time() };
         if !self.chain.admits(at.time, &request) {
             return self.order(source, request, at.time, None);
         }
@@ -207,13 +208,14 @@ impl Sequencer {
     }
 
     fn compare(&mut self, call: &Call, answer: Response, out: &mut Vec<Effect>) {
-        let (position, time, request) = (call.index.0, call.time, &call.request);
+        let (position, time, request) = (Position(call.index.0), call.time, &call.request);
+        let at = Placement { position: position.0, time };
         let (response, exchange) = self.chain.executor().finish_call(request, answer);
-        let leaf = Placement { position, time }.outcome(exchange).leaf();
+        let leaf = at.outcome(exchange).leaf();
         let Some(claimed) = self.chain.record(position).map(|record| record.leaf) else { return };
         if claimed != leaf {
             // An overdue request that the replicas executed themselves has no claim.
-            let has_claim = claimed != Placement { position, time }.outcome(Digest::ZERO).leaf();
+            let has_claim = claimed != at.outcome(Digest::ZERO).leaf();
             if position >= self.settled {
                 self.instance.mismatches.insert(position);
             } else if has_claim && !self.answers.is_unconfirmed(position) {
@@ -228,13 +230,13 @@ impl Sequencer {
     }
 
     /// Whether the instance has yet to execute a position.
-    pub(super) fn is_unexecuted(&self, position: u64) -> bool {
+    pub(super) fn is_unexecuted(&self, position: Position) -> bool {
         self.chain.executor().is_program()
             && self.instance_point().is_none_or(|point| point.next <= position)
     }
 
     /// Whether the instance gave the claimed answers. Returns `None` while they are still awaited.
-    pub(super) fn confirms(&self, positions: Range<u64>, since: u64) -> Option<bool> {
+    pub(super) fn confirms(&self, positions: Range<Position>, since: LocalTime) -> Option<bool> {
         if positions.is_empty() {
             return Some(true);
         }
@@ -242,17 +244,17 @@ impl Sequencer {
             return Some(false);
         }
         if self.is_unexecuted(positions.end - 1) {
-            return (self.now.saturating_sub(since) > CONFIRM_TIMEOUT_MS).then_some(false);
+            return (self.now.since(since) > CONFIRM_TIMEOUT_MS).then_some(false);
         }
         let has_mismatch = self.instance.mismatches.range(positions.clone()).next().is_some();
-        let mut settled = positions.start..positions.end.min(self.settled);
+        let mut settled = positions.start.until(positions.end.min(self.settled));
         Some(!has_mismatch && !settled.any(|position| self.answers.is_unconfirmed(position)))
     }
 
     /// Compares the instance's verdicts on the claims in a final batch with the quorum's.
     pub(super) fn check_instance(
         &mut self,
-        mut positions: Range<u64>,
+        positions: Range<Position>,
         entry: Index,
         out: &mut Vec<Effect>,
     ) {
@@ -266,10 +268,10 @@ impl Sequencer {
             .range(positions.clone())
             .filter(|position| !self.answers.is_unconfirmed(**position));
         confirmed.for_each(|position| self.instance.replay.note_difference(*position));
-        positions.end = positions.end.min(executed.next);
+        let mut positions = positions.start.until(positions.end.min(executed.next));
         // The instance matched the claim but the quorum did not. The request may be
         // nondeterministic.
-        let differs = |position: &u64| {
+        let differs = |position: &Position| {
             !mismatches.contains(position) && self.answers.is_unconfirmed(*position)
         };
         let Some(position) = positions.find(differs) else { return };

@@ -10,6 +10,7 @@ use crate::{
     layer::FINALITY_MS,
     port::{Effect, PeerMessage},
     thresholds::{BODY_BYTES_MAX, RECORD_BYTES_MAX, Thresholds},
+    units::{LayerTime, Position},
 };
 use quorate_types::{Request, Wire as _};
 use std::collections::VecDeque;
@@ -23,9 +24,9 @@ const OVERHEAD_BYTES: usize = 64;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expiry {
     /// The last valid time.
-    clock: u64,
+    clock: LayerTime,
     /// The first position at which a retry may have been executed.
-    position: u64,
+    position: Position,
 }
 
 /// The queue of offers. It holds at most as much as a tail.
@@ -45,7 +46,7 @@ impl Offers {
     }
 
     /// Adds the requests, with their deadlines, of the records rolled back to `position`.
-    pub(super) fn push_undone(&mut self, position: u64, undone: Vec<(Request, u64)>) {
+    pub(super) fn push_undone(&mut self, position: Position, undone: Vec<(Request, LayerTime)>) {
         for (request, deadline) in undone {
             self.push(request, Expiry { clock: deadline.saturating_add(FINALITY_MS), position });
         }
@@ -104,7 +105,7 @@ impl Sequencer {
     fn is_expired(&self, request: &Request, Expiry { clock, position }: Expiry) -> bool {
         match valid_through_s(request) {
             Some(valid_s) => valid_s < self.next_time().seconds(),
-            None => clock < self.layer.clock || !self.chain.keys().remembers(position),
+            None => clock < self.layer.clock || !self.chain.keys().remembers(position.0),
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Asked, Record, RequestId},
     thresholds::{BODY_BYTES_MAX, Thresholds},
+    units::{LayerTime, Position, SealRange as _},
 };
 use quorate_proof::{
     Frontier,
@@ -45,7 +46,7 @@ impl Group {
     /// Returns the empty piece whose seal replaced the group's, if the standby did not confirm it.
     pub(super) fn order_only_piece(&self) -> Option<Piece> {
         let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.signatures.first()?);
-        let (before, first, records, forced) = (seal.chain, seal.next, Vec::new(), Vec::new());
+        let (before, first, records, forced) = (seal.chain, seal.next(), Vec::new(), Vec::new());
         let piece = Piece { before, first, records, forced, seal, signature };
         (seal != self.piece.seal).then_some(piece)
     }
@@ -136,7 +137,7 @@ impl Sequencer {
                 "the replicas are about to execute a forced request themselves".to_owned(),
             );
         }
-        let waiting = tip.saturating_sub(self.settled);
+        let waiting = tip.since(self.settled);
         let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
         let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
         // A restart resets the age of the tail, but not its deadline.
@@ -150,16 +151,16 @@ impl Sequencer {
     }
 
     /// The deadline of the first record that is not final.
-    pub(super) fn tail_deadline(&self) -> u64 {
-        self.chain.record(self.settled).map_or(u64::MAX, |record| record.deadline)
+    pub(super) fn tail_deadline(&self) -> LayerTime {
+        self.chain.record(self.settled).map_or(LayerTime::MAX, |record| record.deadline)
     }
 
     /// Returns the earliest due time of the known forced requests not ordered before `position`.
-    pub(super) fn first_due(&self, position: u64) -> u64 {
+    pub(super) fn first_due(&self, position: Position) -> LayerTime {
         let waiting = self.layer.waiting.iter();
         let untaken =
             waiting.filter(|forced| !self.chain.has_forced_before(forced.entry, position));
-        untaken.map(|forced| forced.due).min().unwrap_or(u64::MAX)
+        untaken.map(|forced| forced.due).min().unwrap_or(LayerTime::MAX)
     }
 
     /// The time of the next record.
@@ -198,7 +199,7 @@ impl Sequencer {
     /// response of a program's instance.
     pub(super) fn track(&mut self, execution: Execution, called: Option<Response>) {
         let Execution { outcome, id, salt, response } = execution;
-        let (position, time) = (outcome.place, outcome.time);
+        let (position, time) = (Position(outcome.place), outcome.time);
         self.ordered_at.push_back((position + 1, self.now));
         if let Some(response) = response.or(called) {
             self.answers.insert(position, CachedAnswer { id, time, salt, response, sealed: None });
@@ -206,7 +207,7 @@ impl Sequencer {
     }
 
     /// Gives a retry the first answer.
-    fn answer_retry(&mut self, ticket: Ticket, position: u64, out: &mut Vec<Effect>) {
+    fn answer_retry(&mut self, ticket: Ticket, position: Position, out: &mut Vec<Effect>) {
         match self.soft_answer(position) {
             _ if self.answers.is_unconfirmed(position) => {
                 out.push(Effect::Answer(ticket, Err(unconfirmed())))
@@ -262,7 +263,7 @@ impl Sequencer {
         }
     }
 
-    fn send_group(&mut self, first: u64, next: u64, out: &mut Vec<Effect>) {
+    fn send_group(&mut self, first: Position, next: Position, out: &mut Vec<Effect>) {
         let Some((piece, leaves)) = self.sign_piece(first, next) else { return };
         self.persist_as(&super::WalRecord::Group(Box::new(piece.clone())), true, out);
         self.sealing.checked = self.sealing.checked.max(next);
@@ -275,7 +276,11 @@ impl Sequencer {
     }
 
     /// Signs the records in `first..next` as a piece, and returns it with their outcomes.
-    pub(super) fn sign_piece(&self, first: u64, next: u64) -> Option<(Piece, Vec<Digest>)> {
+    pub(super) fn sign_piece(
+        &self,
+        first: Position,
+        next: Position,
+    ) -> Option<(Piece, Vec<Digest>)> {
         let (before, after) = (self.chain.point(first)?, self.chain.point(next)?);
         let range = || self.chain.records_between(first, next);
         let leaves: Vec<_> = range().map(|record| record.leaf).collect();
@@ -283,14 +288,17 @@ impl Sequencer {
         let end = range().map(|record| record.deadline).min().unwrap_or(hold);
         let seal = Seal {
             epoch: self.layer.term,
-            first,
-            next,
+            first: first.0,
+            next: next.0,
             chain: after.chain,
             outcomes: merkle_root(&leaves),
             // The estimate is an upper bound, and a receipt must leave time to post its record.
-            clock: self.clock().clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS)),
-            end,
-            hold,
+            clock: self
+                .clock()
+                .clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS))
+                .0,
+            end: end.0,
+            hold: hold.0,
             synced: self.settings.synced && !(self.peer.is_unsynced && self.is_paired()),
         };
         let signature = match self.role {
@@ -318,7 +326,8 @@ impl Sequencer {
     /// Handles a group whose outcomes the standby did not confirm. The leader seals only the order,
     /// so that the group can be posted, and its clients wait for the quorum.
     pub(super) fn on_unconfirmed(&mut self, seal: &Seal, out: &mut Vec<Effect>) {
-        let is_match = |group: &&mut Group| group.sealed.seal == *seal && seal.first < seal.next;
+        let is_match =
+            |group: &&mut Group| group.sealed.seal == *seal && seal.first() < seal.next();
         let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
         if self.role != Role::Leading {
             return;
@@ -337,7 +346,7 @@ impl Sequencer {
         }
         let is_ready = |sequencer: &Self, group: &Group| {
             let stored = group.written <= sequencer.persisted;
-            let Seal { end, next, .. } = group.sealed.seal;
+            let (end, next) = (LayerTime(group.sealed.seal.end), group.sealed.seal.next());
             // A seal by the leader alone is accepted only after the notice period.
             let earliest = sequencer.layer.clock.max(sequencer.layer.notice_end);
             let in_time =
@@ -351,7 +360,7 @@ impl Sequencer {
             self.persist(&super::WalRecord::Seal(sealed.seal, sealed.signatures.clone()), out);
             let promise = self.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
-            for (position, path) in (sealed.seal.first..).zip(paths) {
+            for (position, path) in (sealed.seal.first..).map(Position).zip(paths) {
                 let Some(tickets) = self.tickets.remove(&position) else { continue };
                 for ticket in tickets {
                     let answer = self.build_answer(position, &sealed, promise, path.clone());
@@ -385,17 +394,17 @@ impl Sequencer {
         }
     }
 
-    fn final_answer(&self, position: u64) -> Option<SoftAnswer> {
+    fn final_answer(&self, position: Position) -> Option<SoftAnswer> {
         let record = self.chain.record(position)?;
         let seal = Seal {
             epoch: self.layer.term,
-            first: position,
-            next: record.after.next,
+            first: position.0,
+            next: record.after.next.0,
             chain: record.after.chain,
             outcomes: record.leaf,
-            clock: self.layer.clock.min(record.deadline),
-            end: record.deadline,
-            hold: record.deadline,
+            clock: self.layer.clock.min(record.deadline).0,
+            end: record.deadline.0,
+            hold: record.deadline.0,
             synced: self.settings.synced,
         };
         let sealed = SealedRecords { seal, leaves: vec![record.leaf], signatures: Vec::new() };
@@ -403,7 +412,7 @@ impl Sequencer {
     }
 
     /// Rebuilds an earlier answer, with this sequencer's promise.
-    fn soft_answer(&self, position: u64) -> Option<SoftAnswer> {
+    fn soft_answer(&self, position: Position) -> Option<SoftAnswer> {
         let sealed = self.answers.get(position)?.sealed.clone()?;
         let promise = self.sign(&sealed.seal, Word::Promise);
         self.build_answer(position, &sealed, promise, sealed.path(position))
@@ -411,7 +420,7 @@ impl Sequencer {
 
     fn build_answer(
         &self,
-        position: u64,
+        position: Position,
         sealed: &SealedRecords,
         promise: Signature,
         path: Vec<Digest>,
@@ -424,7 +433,7 @@ impl Sequencer {
         let second = sealed.signatures.iter().find(|(sequencer, _)| *sequencer != self.settings.me);
         let receipt = SoftReceipt {
             id: answer.id.to_string(),
-            place: position,
+            place: position.0,
             time: answer.time,
             salt: answer.salt,
             path,

@@ -10,6 +10,7 @@ use crate::{
     message::{BATCH_RECORDS_MAX, BaseAnswer, Batch, SignedStep},
     port::{Effect, PeerMessage},
     thresholds::RECORD_BYTES_MAX,
+    units::{LocalTime, Position, SealRange as _},
 };
 use quorate_proof::receipt::BatchProof;
 use quorate_types::{Digest, Signature, Wire as _};
@@ -42,13 +43,13 @@ const SMALL_PACE_MS: u64 = 30;
 #[derive(Debug)]
 pub(super) struct Post {
     number: u64,
-    since: u64,
+    since: LocalTime,
     kind: PostKind,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum PostKind {
-    Batch { first: u64, next: u64, term: u64 },
+    Batch { first: Position, next: Position, term: u64 },
     Step(Step),
 }
 
@@ -81,7 +82,7 @@ impl Sequencer {
 
     fn post_as_standby(&mut self, out: &mut Vec<Effect>) {
         self.poll_log_size(out);
-        let is_quiet = self.now.saturating_sub(self.freshness.answered_at) > POST_TIMEOUT_MS;
+        let is_quiet = self.now.since(self.freshness.answered_at) > POST_TIMEOUT_MS;
         let is_late = is_quiet && self.age_ms() > POST_TIMEOUT_MS;
         if is_late || self.freshness.is_stale || self.peer.term > self.layer.term {
             self.post_after = self.now + PAUSE_MS;
@@ -106,7 +107,7 @@ impl Sequencer {
         // Each slot advances the layer clock only a little, so a waiting leader posts ticks.
         let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
-        if self.freshness.is_stale || self.now.saturating_sub(self.freshness.answered_at) >= pause {
+        if self.freshness.is_stale || self.now.since(self.freshness.answered_at) >= pause {
             self.post_step(Step::Tick, Vec::new(), out);
         } else {
             self.poll_log_size(out);
@@ -119,7 +120,7 @@ impl Sequencer {
             out.push(Effect::Log("the standby is silent: continuing alone".to_owned()));
             return self.post_step(Step::Drop, Vec::new(), out);
         }
-        let waited = self.unsealed_since.map_or(0, |since| self.now.saturating_sub(since));
+        let waited = self.unsealed_since.map_or(0, |since| self.now.since(since));
         if self.is_paired() && waited > SEAL_TIMEOUT_MS {
             out.push(Effect::Log("the standby does not seal: continuing alone".to_owned()));
             self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
@@ -137,7 +138,7 @@ impl Sequencer {
                 let other = self.other();
                 return self.post_step(Step::Pair(other), vec![(other, signature)], out);
             }
-            if !self.is_paired() && self.now.saturating_sub(self.peer.pair_asked_at) > PAUSE_MS {
+            if !self.is_paired() && self.now.since(self.peer.pair_asked_at) > PAUSE_MS {
                 self.peer.pair_asked_at = self.now;
                 let (next, chain) = (0, Digest::ZERO);
                 out.push(Effect::Send(PeerMessage::Pair { term, next, chain }));
@@ -168,12 +169,12 @@ impl Sequencer {
             return;
         }
         // The base layer may have more records than this sequencer has read.
-        let first = self.settled.max(self.layer.next);
+        let first = self.settled.max(Position(self.layer.next));
         let Some(before) = self.chain.point(first) else { return };
         if first > self.settled && before.chain != self.layer.chain {
             return;
         }
-        let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next;
+        let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next();
         let postable =
             || self.seals.iter().filter(|sealed| end(sealed) > first && self.is_postable(sealed));
         let batch_end = self.batch_end(first);
@@ -181,26 +182,26 @@ impl Sequencer {
         let longest = postable().filter(|sealed| end(sealed) <= batch_end).rev().max_by_key(end);
         let Some(sealed) = longest.or_else(|| postable().min_by_key(end)) else { return };
         let (seal, signatures) = (sealed.seal, sealed.signatures.clone());
-        let count = usize::try_from(seal.next - first).unwrap_or(usize::MAX);
-        let bytes = self.chain.bytes_between(first, seal.next);
+        let count = usize::try_from(seal.next() - first).unwrap_or(usize::MAX);
+        let bytes = self.chain.bytes_between(first, seal.next());
         if count > BATCH_RECORDS_MAX || bytes > RECORD_BYTES_MAX as u64 {
             // Older builds sealed a whole tail at once. The replicas would always refuse that.
             return;
         }
         let latest = self.layer.agreed_time.0.saturating_add(AHEAD_MS_MAX);
-        if self.chain.point(seal.next).is_some_and(|point| point.time.0 > latest) {
+        if self.chain.point(seal.next()).is_some_and(|point| point.time.0 > latest) {
             // The replicas might skip records that are too far ahead, so wait for the agreed time.
             return;
         }
-        let records = self.chain.records_between(first, seal.next);
+        let records = self.chain.records_between(first, seal.next());
         let records = records.map(|record| record.bytes.clone()).collect();
-        let batch = Batch { first, before: before.chain, seal, signatures, records };
-        let kind = PostKind::Batch { first, next: seal.next, term: seal.epoch };
+        let batch = Batch { first: first.0, before: before.chain, seal, signatures, records };
+        let kind = PostKind::Batch { first, next: seal.next(), term: seal.epoch };
         self.post(kind, "batch", batch.to_wire(), out);
     }
 
     /// Returns the end of the longest batch from `first` that is within the limits.
-    fn batch_end(&self, first: u64) -> u64 {
+    fn batch_end(&self, first: Position) -> Position {
         let (mut bytes, mut next) = (0, first);
         for record in self.chain.records_from(first).take(BATCH_RECORDS_MAX) {
             bytes += record.bytes.len() as u64;
@@ -220,7 +221,7 @@ impl Sequencer {
     ) {
         let sequencer = self.settings.me;
         let (next, chain) = match (step, self.chain.point(self.settled)) {
-            (Step::Lead | Step::Upgrade(_), Some(point)) => (point.next, point.chain),
+            (Step::Lead | Step::Upgrade(_), Some(point)) => (point.next.0, point.chain),
             (Step::Tick, _) => (self.freshness.log_size.saturating_sub(1), Digest::ZERO),
             _ => (0, Digest::ZERO),
         };
@@ -252,7 +253,7 @@ impl Sequencer {
             self.unsealed_since = None;
         }
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
-        if reached > self.settled {
+        if Position(reached) > self.settled {
             // The peer posted, or the replicas executed forced requests themselves.
             self.read_base(out);
         }
@@ -299,13 +300,19 @@ impl Sequencer {
         self.reseal(out);
     }
 
-    fn on_batch_skipped(&mut self, term: u64, next: u64, skip: SkipReason, out: &mut Vec<Effect>) {
+    fn on_batch_skipped(
+        &mut self,
+        term: u64,
+        next: Position,
+        skip: SkipReason,
+        out: &mut Vec<Effect>,
+    ) {
         self.post_after = self.now + PAUSE_MS;
         match skip {
             SkipReason::Early => {}
             // The seal's term or pair has ended. The leader seals the tail again in each term.
             SkipReason::Ended => {
-                self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next) != (term, next))
+                self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next()) != (term, next))
             }
             SkipReason::Known | SkipReason::Conflict | SkipReason::Late => self.read_base(out),
             SkipReason::Malformed | SkipReason::Unsigned => {

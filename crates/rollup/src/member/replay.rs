@@ -6,7 +6,10 @@
 //! batch. Otherwise the sequencer does not lead, and keeps asking for such an acceptance.
 
 use super::Sequencer;
-use crate::port::Effect;
+use crate::{
+    port::Effect,
+    units::{LocalTime, Position},
+};
 use quorate_replica::retries::Retries;
 use quorate_types::{Index, Refusal};
 use std::{
@@ -47,19 +50,19 @@ impl Difference {
 #[derive(Debug)]
 pub(super) struct Replay {
     /// The log entry of each batch, by its first position. It grows with the chain.
-    batches: BTreeMap<u64, Index>,
+    batches: BTreeMap<Position, Index>,
     /// The first differing position of each entry whose difference is not known to be accepted.
-    unaccepted: BTreeMap<Index, u64>,
+    unaccepted: BTreeMap<Index, Position>,
     accepted: BTreeSet<Index>,
     retries: Retries,
     /// Whether the running instance had the longest wait. Only then does an acceptance count.
     had_longest_wait: bool,
     /// The position at which the last attempt failed.
-    failed_at: u64,
+    failed_at: Position,
     /// The earliest time at which the instance may be called.
-    call_after: u64,
+    call_after: LocalTime,
     /// The earliest time to ask for an acceptance. It is the maximum while a query is in flight.
-    ask_after: u64,
+    ask_after: LocalTime,
 }
 
 impl Replay {
@@ -67,7 +70,7 @@ impl Replay {
     pub(super) fn new(wait_max: Duration) -> Self {
         let (batches, unaccepted, accepted) = Default::default();
         let retries = Retries::new(wait_max);
-        let (had_longest_wait, failed_at, call_after, ask_after) = (false, 0, 0, 0);
+        let (had_longest_wait, failed_at, call_after, ask_after) = Default::default();
         Self {
             batches,
             unaccepted,
@@ -81,12 +84,12 @@ impl Replay {
     }
 
     /// Records the log entry of a final batch.
-    pub(super) fn note_batch(&mut self, first: u64, entry: Index) {
+    pub(super) fn note_batch(&mut self, first: Position, entry: Index) {
         self.batches.insert(first, entry);
     }
 
     /// Records a difference at a final position that the quorum confirmed.
-    pub(super) fn note_difference(&mut self, position: u64) {
+    pub(super) fn note_difference(&mut self, position: Position) {
         let entry = self.batches.range(..=position).next_back().map(|(_, entry)| *entry);
         if let Some(entry) = entry.filter(|entry| !self.accepted.contains(entry)) {
             self.unaccepted.entry(entry).or_insert(position);
@@ -99,18 +102,18 @@ impl Replay {
     }
 
     /// Whether the instance may be called.
-    pub(super) fn is_ready(&self, now: u64) -> bool {
+    pub(super) fn is_ready(&self, now: LocalTime) -> bool {
         !self.has_difference() && now >= self.call_after
     }
 
     /// Returns the difference once the last attempt has failed.
     pub(super) fn fatal_difference(&self) -> Option<Difference> {
         let first = self.unaccepted.first_key_value().filter(|_| self.retries.is_over());
-        first.map(|(entry, position)| Difference { place: *position, entry: *entry })
+        first.map(|(entry, position)| Difference { place: position.0, entry: *entry })
     }
 
     /// Begins an attempt with a restarted instance.
-    pub(super) fn begin(&mut self, now: u64) {
+    pub(super) fn begin(&mut self, now: LocalTime) {
         self.unaccepted.clear();
         self.accepted.clear();
         self.retries.resume();
@@ -120,18 +123,18 @@ impl Replay {
     }
 
     /// Records that the instance has executed all records before `next` without a difference.
-    pub(super) fn note_progress(&mut self, next: u64) {
+    pub(super) fn note_progress(&mut self, next: Position) {
         if next > self.failed_at {
             self.retries.reset();
         }
     }
 
     /// Asks whether the first difference is accepted, if a query is due.
-    pub(super) fn ask_acceptance(&mut self, now: u64, out: &mut Vec<Effect>) {
+    pub(super) fn ask_acceptance(&mut self, now: LocalTime, out: &mut Vec<Effect>) {
         if let Some((entry, _)) =
             self.unaccepted.first_key_value().filter(|_| now >= self.ask_after)
         {
-            self.ask_after = u64::MAX;
+            self.ask_after = LocalTime::MAX;
             out.push(Effect::ReadAcceptance(*entry));
         }
     }
@@ -141,7 +144,7 @@ impl Sequencer {
     /// Handles the answer to whether operators accept a difference in an entry.
     pub(super) fn on_acceptance(&mut self, entry: Index, is_accepted: bool, out: &mut Vec<Effect>) {
         let replay = &mut self.instance.replay;
-        replay.ask_after = 0;
+        replay.ask_after = LocalTime(0);
         let Some(&position) = replay.unaccepted.get(&entry) else { return };
         // A shorter wait may be the cause, and then more may differ than was accepted.
         if is_accepted && replay.had_longest_wait {

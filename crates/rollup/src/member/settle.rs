@@ -8,6 +8,7 @@ use crate::{
     message::BaseAnswer,
     port::{DerivedRecords, Effect},
     record::chain_digest,
+    units::{Position, SealRange as _},
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
 use quorate_types::Digest;
@@ -20,21 +21,22 @@ impl Sequencer {
         proof: BatchProof,
         out: &mut Vec<Effect>,
     ) {
-        let (next, chain) = (answer.layer.next, answer.layer.chain);
+        let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
         if next <= self.settled {
             return;
         }
-        if answer.first > self.settled || !self.chain.has(next, &chain) {
+        let first = Position(answer.first);
+        if first > self.settled || !self.chain.has(next, &chain) {
             return self.read_base(out);
         }
         self.cursor = self.cursor.max(proof.facts.index.next());
-        self.settle(answer.first, answer.count, answer.outcomes, proof, out);
+        self.settle(first, answer.count, answer.outcomes, proof, out);
     }
 
     /// Settles `count` records from `first`, if their outcomes have the Merkle root `outcomes`.
     pub(super) fn settle(
         &mut self,
-        first: u64,
+        first: Position,
         count: u64,
         outcomes: Digest,
         proof: BatchProof,
@@ -59,7 +61,7 @@ impl Sequencer {
         };
         let records = self.chain.records_from(first).take(count);
         let facts: Vec<_> = records
-            .map(|record| (leaf(record.after.next - 1, record), record.after.time, record.salt))
+            .map(|record| (leaf(record.after.next.0 - 1, record), record.after.time, record.salt))
             .collect();
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
         if leaves.len() != count || merkle_root(&leaves) != outcomes {
@@ -75,16 +77,16 @@ impl Sequencer {
         self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.cursor), out);
         let entry = proof.facts.index;
         self.answers.settle(first, facts.into_iter(), proof);
-        self.answers.mark_unconfirmed(unconfirmed);
+        self.answers.mark_unconfirmed(unconfirmed.into_iter().map(Position));
         self.check_instance(first..next, entry, out);
         self.settle_through(next, out);
     }
 
     /// Marks all records before `next` as final.
-    pub(super) fn settle_through(&mut self, next: u64, out: &mut Vec<Effect>) {
+    pub(super) fn settle_through(&mut self, next: Position, out: &mut Vec<Effect>) {
         self.settled = self.settled.max(next);
         let settled = self.settled;
-        self.seals.retain(|sealed| sealed.seal.next > settled);
+        self.seals.retain(|sealed| sealed.seal.next() > settled);
         while self.ordered_at.front().is_some_and(|(position, _)| *position <= settled) {
             self.ordered_at.pop_front();
         }
@@ -99,10 +101,10 @@ impl Sequencer {
     pub fn checkpoint(&self) -> Checkpoint {
         let (point, state) = self.chain.start().clone();
         let keys = self.chain.keys();
-        let blocks = keys.first_block()..point.next.div_ceil(keys.window().block_size());
+        let blocks = keys.first_block()..point.next.0.div_ceil(keys.window().block_size());
         let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
         let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade());
-        let signed = self.chain.keys().signed.within(0..point.next);
+        let signed = self.chain.keys().signed.within(0..point.next.0);
         Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
     }
 
@@ -127,7 +129,7 @@ impl Sequencer {
         self.adopt_state(answer, asked_at, None, out);
         // Before this start, it may have sealed records in this term that its disk lost.
         self.closed_term.get_or_insert(self.layer.term);
-        let (next, chain) = (answer.layer.next, answer.layer.chain);
+        let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
         match self.chain.point(next) {
             Some(point) if point.chain == chain => self.settle_through(next, out),
             _ if next <= self.settled => {}
@@ -139,7 +141,7 @@ impl Sequencer {
         }
         match self.role {
             Role::Looking(_) => {
-                (self.role, self.peer.is_tail_requested) = (Role::Looking(self.now), false)
+                (self.role, self.peer.is_tail_requested) = (Role::Looking(self.now.0), false)
             }
             Role::Following => self.request_records(out),
             _ => {}
@@ -158,7 +160,7 @@ impl Sequencer {
         let latest = proof
             .as_ref()
             .map_or(u64::MAX, |proof| proof.facts.time.0.saturating_add(AHEAD_MS_MAX));
-        for (position, (bytes, forced)) in (first..).zip(records) {
+        for (position, (bytes, forced)) in (first.0..).map(Position).zip(records) {
             if position < self.chain.start().0.next {
                 continue;
             }
@@ -186,7 +188,7 @@ impl Sequencer {
                 Some(answer) => self.settle(first, count, answer.outcomes, proof, out),
                 None => {
                     self.persist(&WalRecord::Disputed(first, first + count), out);
-                    self.answers.mark_unconfirmed(first..first + count);
+                    self.answers.mark_unconfirmed(first.until(first + count));
                     self.settle_through(first + count, out);
                 }
             },

@@ -12,6 +12,7 @@ use crate::{
     layer::{LayerState, Upgrade},
     port::{Effect, Piece},
     record::fold_digest,
+    units::{LocalTime, Position, SealRange as _},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -39,7 +40,7 @@ pub enum WalRecord {
     /// A record after this point that the base layer skipped, because its time was too far ahead.
     Skipped(ChainPoint, Bytes),
     /// The positions in this half-open range are final, but the instances agreed on no answer.
-    Disputed(u64, u64),
+    Disputed(Position, Position),
     /// Records from the peer. They count as checked once a [`WalRecord::Seal`] covers them.
     Received(Box<Piece>),
     /// The base layer raised the version.
@@ -87,9 +88,9 @@ impl Sequencer {
         let Checkpoint { point, state, keys: (first, blocks), cursor, batches, upgrade, signed } =
             checkpoint;
         let mut keys = KeyTable::starting_at(KeyWindow::of(&settings.policy), first);
-        keys.allow_rewind_to(point.next);
+        keys.allow_rewind_to(point.next.0);
         blocks.iter().for_each(|block| keys.load(block));
-        keys.rewind(point.next);
+        keys.rewind(point.next.0);
         keys.signed.load(signed);
         let mut chain = Chain::new(executor, point, state, keys);
         upgrade.into_iter().for_each(|upgrade| chain.set_upgrade(upgrade));
@@ -98,7 +99,7 @@ impl Sequencer {
             instance: Instance::new(Replay::new(settings.start_timeout)),
             settings,
             role: Role::Looking(0),
-            now: 0,
+            now: LocalTime(0),
             chain,
             layer: LayerState::default(),
             freshness: Freshness::default(),
@@ -118,7 +119,7 @@ impl Sequencer {
             persisted: 0,
             post: None,
             post_count: 0,
-            post_after: 0,
+            post_after: LocalTime(0),
             forced: BTreeSet::new(),
             offers: Offers::default(),
             sealing: Sealing::default(),
@@ -137,7 +138,7 @@ impl Sequencer {
 
     /// Starts the sequencer by reading the base layer (rule `base-decides-after-restart`).
     pub fn start(&mut self, now: u64, out: &mut Vec<Effect>) {
-        self.now = now;
+        self.now = LocalTime(now);
         self.read_base(out);
     }
 
@@ -155,10 +156,10 @@ impl Sequencer {
                 self.cursor = self.cursor.max(cursor);
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
                     let BatchAnswer { first, count, outcomes, .. } = answer;
-                    self.settle(first, count, outcomes, *proof, &mut Vec::new());
+                    self.settle(Position(first), count, outcomes, *proof, &mut Vec::new());
                 }
             }
-            WalRecord::Disputed(first, next) => self.answers.mark_unconfirmed(first..next),
+            WalRecord::Disputed(first, next) => self.answers.mark_unconfirmed(first.until(next)),
             WalRecord::Skipped(before, bytes) => {
                 self.roll_back(before.next, &mut Vec::new());
                 if self.chain.tip() == before {
@@ -189,9 +190,9 @@ impl Sequencer {
 
     /// Marks a seal's records as checked. Returns whether the chain has them.
     fn recover_checked(&mut self, seal: &Seal) -> bool {
-        let has_records = self.chain.has(seal.next, &seal.chain);
+        let has_records = self.chain.has(seal.next(), &seal.chain);
         if has_records {
-            self.sealing.checked = self.sealing.checked.max(seal.next);
+            self.sealing.checked = self.sealing.checked.max(seal.next());
         }
         has_records
     }
@@ -200,10 +201,11 @@ impl Sequencer {
         if !self.recover_checked(&seal) {
             return;
         }
-        let leaves = self.chain.records_between(seal.first, seal.next).map(|record| record.leaf);
+        let leaves =
+            self.chain.records_between(seal.first(), seal.next()).map(|record| record.leaf);
         let sealed = Arc::new(SealedRecords { seal, leaves: leaves.collect(), signatures });
         // Without its first outcomes a seal yields no receipt, but it can still be posted.
-        if seal.first >= self.chain.start().0.next {
+        if seal.first() >= self.chain.start().0.next {
             self.answers.seal(&sealed);
         }
         self.seals.push_back(sealed);
@@ -212,7 +214,7 @@ impl Sequencer {
     /// Returns the part of a piece after the checkpoint.
     fn after_checkpoint(&self, mut piece: Piece) -> Option<Piece> {
         let start = self.chain.start().0;
-        let covered = usize::try_from(start.next.saturating_sub(piece.first)).ok()?;
+        let covered = usize::try_from(start.next.since(piece.first)).ok()?;
         if covered == 0 {
             return Some(piece);
         }

@@ -8,6 +8,7 @@ use super::{Role, Sequencer, WalRecord};
 use crate::{
     layer::{LayerState, SkipReason, Step, Upgrade, VERSION},
     port::Effect,
+    units::Position,
 };
 
 /// What the leader has learned about the replicas' build.
@@ -71,7 +72,7 @@ impl Sequencer {
 
     /// Applies an upgrade, and rolls back the records that were executed under the wrong version.
     pub(super) fn switch_version(&mut self, upgrade: Upgrade, out: &mut Vec<Effect>) {
-        self.roll_back(upgrade.since.max(self.settled), out);
+        self.roll_back(Position(upgrade.since).max(self.settled), out);
         self.chain.set_upgrade(upgrade);
     }
 }

@@ -90,10 +90,11 @@ fn parse(bytes: &[u8]) -> Option<Checkpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::units::Position;
 
     #[test]
     fn both_formats_are_read_and_any_damage_is_detected() {
-        let (point, cursor) = (ChainPoint { next: 7, ..ChainPoint::START }, Index(3));
+        let (point, cursor) = (ChainPoint { next: Position(7), ..ChainPoint::START }, Index(3));
         let (blocks, state) = (vec![Bytes::from(vec![1; 32])], vec![(vec![2], Bytes::new())]);
         let stored = Format1 { point, cursor, first_block: 0, blocks, state }.to_wire();
         let first = [&FORMAT_1[..], &sha256(&stored).0, &stored].concat();

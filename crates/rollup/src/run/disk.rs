@@ -239,7 +239,7 @@ impl Writer {
             self.sync()?;
         }
         if let Some(checkpoint) = checkpoints.pop() {
-            let below = Slot(checkpoint.point.next);
+            let below = Slot(checkpoint.point.next.0);
             // The checkpoint's cursor is past records that only the write-ahead log has.
             self.sync()?;
             self.folder.sync_deferred()?;

@@ -21,6 +21,7 @@ use quorate_rollup::{
     message::Batch,
     port::{Input, PeerMessage, Piece, SoftAnswer},
     record::{Asked, Record, chain_digest},
+    units::{LayerTime, Position},
 };
 use quorate_service::{Kv, State, drive};
 use quorate_types::{Digest, Index, Request, Signature, UnixMillis, Wire as _};
@@ -145,11 +146,12 @@ fn piece_of(term: u64, record: &Record, forced: Option<(Index, Request)>) -> Inp
     let mut chain = Chain::new(executor, ChainPoint::START, State::new(), KeyTable::default());
     let outcomes = chain.push(record.encode(), forced.clone()).outcome.leaf();
     let records = vec![record.encode()];
-    let (clock, end) = (record.deadline - FINALITY_MS, record.deadline);
+    let (clock, end) = (record.deadline.0 - FINALITY_MS, record.deadline.0);
     let seal = Seal { outcomes, clock, end, hold: end, ..seal_of(term, &records) };
     let (forced, signature) = (forced.into_iter().collect(), signed(&seal, Word::Seal));
     let before = Digest::ZERO;
-    Input::Message(PeerMessage::Piece(Piece { before, first: 0, records, forced, seal, signature }))
+    let first = Position(0);
+    Input::Message(PeerMessage::Piece(Piece { before, first, records, forced, seal, signature }))
 }
 
 fn seal_of(term: u64, records: &[Bytes]) -> Seal {
@@ -197,7 +199,7 @@ fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     let (entry, now) = (Index(net.base.size()), net.base.time.0);
     net.force("/kv/a");
     let record =
-        |asked, time| Record { asked, time: UnixMillis(time), deadline: u64::MAX }.encode();
+        |asked, time| Record { asked, time: UnixMillis(time), deadline: LayerTime::MAX }.encode();
     let mut records = vec![Bytes::from_static(b"garbage")];
     let entries = [entry, entry, Index(0), Index(1), Index(u64::MAX)];
     records.extend(entries.map(|entry| record(Asked::Forced(entry), now)));

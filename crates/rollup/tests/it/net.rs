@@ -17,6 +17,7 @@ use quorate_rollup::{
     message::SignedStep,
     port::{Effect, Input, PeerMessage, SoftAnswer, Ticket},
     thresholds::Thresholds,
+    units::Position,
 };
 use quorate_service::{Kv, Rng, drive};
 use quorate_types::{Digest, Refusal, Request, Salt, Wire as _};
@@ -140,7 +141,7 @@ impl Network {
 
     /// The position of a sequencer's checkpoint.
     pub(crate) fn checkpoint(&self, number: usize) -> u64 {
-        self.machines[number].checkpoint.point.next
+        self.machines[number].checkpoint.point.next.0
     }
 
     /// The synced part of a sequencer's write-ahead log.
@@ -292,7 +293,8 @@ impl Network {
     pub(crate) fn run_only(&mut self, number: usize, for_ms: u64) {
         let paused = self.machines[1 - number].sequencer.take();
         let status = paused.as_ref().expect("the sequencer is running").status();
-        let hello = PeerMessage::Hello { term: status.epoch, leading: true, next: status.soft };
+        let hello =
+            PeerMessage::Hello { term: status.epoch, leading: true, next: Position(status.soft) };
         self.handle(number, Input::Message(hello));
         self.run(for_ms);
         self.machines[1 - number].sequencer = paused;

@@ -7,6 +7,7 @@ use quorate_rollup::{
     member::Role as SequencerRole,
     port::{Input, PeerMessage, Piece},
     record::{Asked, Record, chain_digest},
+    units::{LayerTime, Position},
 };
 use quorate_service::drive;
 use quorate_types::Digest;
@@ -262,14 +263,14 @@ fn a_standby_convicts_a_leader_that_orders_two_records_at_one_position() {
     let Some(Ok(answer)) = &net.requests[&1].answer else { panic!("{:#?}", net.logs) };
     // The leader seals a second record for the same position.
     let request = drive::request("PUT", "/kv/other", "");
-    let (time, deadline) = (answer.receipt.time, answer.receipt.seal.end);
+    let (time, deadline) = (answer.receipt.time, LayerTime(answer.receipt.seal.end));
     let record = Record { asked: Asked::Here(request), time, deadline }.encode();
     let chain = chain_digest(&Digest::ZERO, &record);
     let seal = Seal { chain, ..answer.receipt.seal };
     let text = seal.text(Word::Seal, net.base.policy.origin_text());
     let signature = key(Role::Client, u8::try_from(byzantine).unwrap()).sign(text.as_bytes());
     let (before, records, forced) = (Digest::ZERO, vec![record], Vec::new());
-    let piece = Piece { before, first: 0, records, forced, seal, signature };
+    let piece = Piece { before, first: Position(0), records, forced, seal, signature };
     net.handle(standby, Input::Message(PeerMessage::Piece(piece)));
     assert_eq!(net.convicted, 1);
     net.run(5_000);

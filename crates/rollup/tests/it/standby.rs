@@ -20,6 +20,7 @@ use quorate_rollup::{
     port::{Input, PeerMessage, Piece},
     record::{Asked, Record},
     thresholds::RECORD_BYTES_MAX,
+    units::{LayerTime, Position},
 };
 use quorate_service::{Kv, State};
 use quorate_types::{Digest, UnixMillis, Wire as _};
@@ -51,20 +52,20 @@ impl ByzantineLeader {
 
     fn piece(&mut self, records: &[Record], change: fn(&mut Seal)) -> Piece {
         let (before, mut outcomes) = (self.chain.tip(), Frontier::new());
-        let end = records.iter().map(|record| record.deadline).min().unwrap();
+        let end = records.iter().map(|record| record.deadline.0).min().unwrap();
         let records: Vec<_> = records.iter().map(Record::encode).collect();
         for record in &records {
             outcomes.push(self.chain.push(record.clone(), None).outcome.leaf());
         }
         let mut seal = Seal {
             epoch: self.net.base.layer.term,
-            first: before.next,
-            next: self.chain.tip().next,
+            first: before.next.0,
+            next: self.chain.tip().next.0,
             chain: self.chain.tip().chain,
             outcomes: outcomes.root(),
             clock: end.saturating_sub(FINALITY_MS),
             end,
-            hold: self.chain.record(0).unwrap().deadline,
+            hold: self.chain.record(Position(0)).unwrap().deadline.0,
             synced: true,
         };
         change(&mut seal);
@@ -113,9 +114,9 @@ fn a_standby_refuses_a_seal_with_any_false_field() {
 fn a_standby_refuses_a_record_with_a_false_deadline_or_an_old_time_and_all_later_ones() {
     let changes: [fn(&mut Record); 5] = [
         |_| {},
-        |record| record.deadline = 0,
-        |record| record.deadline -= 6_100,
-        |record| record.deadline += 60_000,
+        |record| record.deadline = LayerTime(0),
+        |record| record.deadline.0 -= 6_100,
+        |record| record.deadline.0 += 60_000,
         |record| record.time = UnixMillis(record.time.0 - FINALITY_MS - 100),
     ];
     for (case, change) in changes.into_iter().enumerate() {
@@ -255,8 +256,10 @@ fn a_leader_that_posts_one_record_at_a_time_does_not_make_the_standbys_batch_sta
     });
     let batches: Vec<_> = seals
         .map(|(seal, signatures)| {
-            let records =
-                leader.chain.records_between(0, seal.next).map(|record| record.bytes.clone());
+            let records = leader
+                .chain
+                .records_between(Position(0), Position(seal.next))
+                .map(|record| record.bytes.clone());
             Batch { first: 0, before: Digest::ZERO, seal, signatures, records: records.collect() }
         })
         .collect();
