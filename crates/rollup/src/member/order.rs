@@ -176,7 +176,7 @@ impl Sequencer {
         time: UnixMillis,
         result: Option<(Response, Digest)>,
     ) {
-        let (asked, forced) = match source {
+        let (payload, forced) = match source {
             Source::Forced(entry) => (Asked::Forced(entry), Some((entry, request))),
             Source::Client(_) | Source::Offer(_) => (Asked::Here(request), None),
         };
@@ -185,7 +185,7 @@ impl Sequencer {
         let unknown_due = self.layer.clock.saturating_add(FORCED_MS);
         let due = self.first_due(self.chain.tip().next);
         let deadline = self.clock().saturating_add(FINALITY_MS).min(unknown_due).min(due);
-        let record = Record { asked, time, deadline };
+        let record = Record { asked: payload, time, deadline };
         let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
         let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
         self.track(execution, response);

@@ -170,7 +170,7 @@ impl Sequencer {
                 replay.unaccepted.clear();
                 self.instance.restore();
                 out.push(Effect::Log(format!(
-                    "the instance's answer at position {position} is not the quorum's: restarting it"
+                    "the instance differs from the quorum at position {position}: restarting it"
                 )));
             }
         }

@@ -36,12 +36,12 @@ impl Race {
             if attempts.len() < self.concurrency
                 && let Some(replica) = idle.pop_front()
             {
-                let asked = ask(replica);
+                let attempt = ask(replica);
                 attempts.spawn(async move {
                     if !pause.is_zero() {
                         sleep(pause).await;
                     }
-                    (replica, asked.await)
+                    (replica, attempt.await)
                 });
             }
             tokio::select! {
@@ -68,9 +68,9 @@ mod tests {
     async fn a_silent_replica_is_skipped_while_the_others_fail_and_recover() {
         for (silent, failures) in (0..4).zip([0, 1, 3, 4]) {
             let race = Race { replicas: 4, first: 1, concurrency: 2, head_start: PAUSE_FIRST };
-            let asked = AtomicUsize::new(0);
+            let calls = AtomicUsize::new(0);
             let ask = |replica| {
-                let fails = replica != silent && asked.fetch_add(1, Relaxed) < failures;
+                let fails = replica != silent && calls.fetch_add(1, Relaxed) < failures;
                 async move {
                     if replica == silent {
                         std::future::pending::<()>().await;

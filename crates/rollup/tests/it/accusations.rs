@@ -48,8 +48,8 @@ pub(crate) fn accuse(net: &Network, request: &Request, answer: &SoftAnswer) -> V
     statements(net, request, answer).into_iter().map(accuse).collect()
 }
 
-fn signed(seal: &Seal, word: Word) -> Signature {
-    key(Role::Client, 0).sign(seal.text(word, ORIGIN).as_bytes())
+fn signed(seal: &Seal, kind: Word) -> Signature {
+    key(Role::Client, 0).sign(seal.text(kind, ORIGIN).as_bytes())
 }
 
 /// Returns a pair that s0 leads, and an answer from the middle of a batch.
@@ -172,9 +172,9 @@ fn a_standby_seals_nothing_that_could_convict_it_later() {
         let term = net.sequencer(0).status().epoch + u64::from(case == "epoch");
         let time = UnixMillis(net.base.time.0 + if case == "time" { 60_000 } else { 0 });
         let forced = case.contains(' ').then(|| (entry, request.clone()));
-        let asked =
+        let payload =
             if forced.is_some() { Asked::Forced(entry) } else { Asked::Here(request.clone()) };
-        let record = Record { asked, time, deadline: net.base.layer.clock + FINALITY_MS };
+        let record = Record { asked: payload, time, deadline: net.base.layer.clock + FINALITY_MS };
         for _ in 0..3 {
             net.handle(1, piece_of(term, &record, forced.clone()));
             net.run(60);
@@ -198,8 +198,9 @@ fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     }
     let (entry, now) = (Index(net.base.size()), net.base.time.0);
     net.force("/kv/a");
-    let record =
-        |asked, time| Record { asked, time: UnixMillis(time), deadline: LayerTime::MAX }.encode();
+    let record = |payload, time| {
+        Record { asked: payload, time: UnixMillis(time), deadline: LayerTime::MAX }.encode()
+    };
     let mut records = vec![Bytes::from_static(b"garbage")];
     let entries = [entry, entry, Index(0), Index(1), Index(u64::MAX)];
     records.extend(entries.map(|entry| record(Asked::Forced(entry), now)));

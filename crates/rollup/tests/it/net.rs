@@ -262,9 +262,9 @@ impl Network {
 
     pub(crate) fn send(&mut self, number: usize, request: Request) -> Ticket {
         let ticket = self.requests.len() as u64 + 1;
-        let asked =
+        let client =
             ClientRequest { request: request.clone(), answer: None, at: self.now, answered_at: 0 };
-        self.requests.insert(ticket, asked);
+        self.requests.insert(ticket, client);
         self.input(number, 0, Input::Request { ticket, request });
         ticket
     }
@@ -356,9 +356,9 @@ impl Network {
             self.check_seal(number, &effect);
             match effect {
                 Effect::Answer(ticket, answer) => {
-                    let asked = self.requests.get_mut(&ticket).expect("the ticket exists");
-                    assert!(asked.answer.is_none(), "a request is answered once");
-                    (asked.answer, asked.answered_at) = (Some(answer), self.now);
+                    let client = self.requests.get_mut(&ticket).expect("the ticket exists");
+                    assert!(client.answer.is_none(), "a request is answered once");
+                    (client.answer, client.answered_at) = (Some(answer), self.now);
                 }
                 Effect::Persist { number: written, bytes, urgent, .. } => {
                     let record = WalRecord::from_wire(&bytes, usize::MAX).unwrap();
@@ -420,7 +420,7 @@ impl Network {
         let seal = match effect {
             Effect::Answer(_, Ok(answer)) => answer.receipt.seal,
             Effect::Send(PeerMessage::Ack { seal, .. }) => *seal,
-            Effect::Send(PeerMessage::Piece(copied)) if self.leads(number) => copied.seal,
+            Effect::Send(PeerMessage::Piece(piece)) if self.leads(number) => piece.seal,
             _ => return,
         };
         let first = self.sealed.entry((number, seal.epoch, seal.next)).or_insert(seal.chain);
@@ -443,8 +443,8 @@ impl Network {
 
     /// Returns the soft answers so far.
     pub(crate) fn soft(&self) -> impl Iterator<Item = (&ClientRequest, &SoftAnswer)> {
-        self.requests.values().filter_map(|asked| match &asked.answer {
-            Some(Ok(answer)) => Some((asked, &**answer)),
+        self.requests.values().filter_map(|client| match &client.answer {
+            Some(Ok(answer)) => Some((client, &**answer)),
             _ => None,
         })
     }
@@ -453,20 +453,20 @@ impl Network {
     pub(crate) fn check_promises(&self) -> usize {
         let leader = self.leader().expect("somebody leads");
         let (mut count, mut verified) = (0, None);
-        for (asked, answer) in self.soft() {
+        for (client, answer) in self.soft() {
             if answer.receipt.second.is_none() {
                 continue;
             }
-            let fate = self.sequencer(leader).request_status(&answer.id);
-            let Fate::Final(receipt) = fate else {
-                panic!("{} at {} is {fate:?}\n{:#?}", answer.id, asked.answered_at, self.logs);
+            let progress = self.sequencer(leader).request_status(&answer.id);
+            let Fate::Final(receipt) = progress else {
+                panic!("{} at {} is {progress:?}\n{:#?}", answer.id, client.answered_at, self.logs);
             };
             assert_eq!(
                 receipt.place, answer.receipt.place,
                 "the position changed: {:#?}",
                 self.logs
             );
-            let exchange = exchange(&asked.request, answer);
+            let exchange = exchange(&client.request, answer);
             // Check the signatures of only one batch, but the Merkle path of every receipt.
             let exchange = (&exchange.0, &exchange.1);
             let policy = &self.base.policy;

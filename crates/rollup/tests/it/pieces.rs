@@ -70,9 +70,7 @@ fn disks_with_one_seal_for_a_large_tail_recover_an_hour_later() {
         net.kill(number);
         let record = std::mem::take(net.disk(number)).into_iter();
         net.disk(number).extend(record.filter_map(|record| match record {
-            WalRecord::Received(copied) | WalRecord::Group(copied) => {
-                Some(WalRecord::Group(copied))
-            }
+            WalRecord::Received(piece) | WalRecord::Group(piece) => Some(WalRecord::Group(piece)),
             _ => None,
         }));
     }

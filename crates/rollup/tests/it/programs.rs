@@ -85,9 +85,9 @@ fn a_sequencer_is_not_convicted_for_what_its_program_answers() {
     assert_eq!(ask(&mut net, "GET", "/who"), Ok(200));
     net.boot(1);
     net.until("all final", Network::is_settled);
-    let (asked, answer) = net.soft().last().unwrap();
+    let (client, answer) = net.soft().last().unwrap();
     assert!(matches!(net.sequencer(0).request_status(&answer.id), Fate::Unconfirmed));
-    let verdict = accuse(&net, &asked.request, answer)[0].check(&net.base.policy);
+    let verdict = accuse(&net, &client.request, answer)[0].check(&net.base.policy);
     assert_eq!(verdict, Err(Unfounded::Nondeterministic));
 }
 

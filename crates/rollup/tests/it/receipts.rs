@@ -19,9 +19,9 @@ fn answered() -> (Network, SentRequest, ReceivedResponse, FinalReceipt) {
     let leader = net.leader().unwrap();
     let tickets: Vec<_> = (0..5).map(|_| net.put(leader)).collect();
     net.run(1_000);
-    let asked = &net.requests[&tickets[2]];
-    let Some(Ok(answer)) = &asked.answer else { panic!("no answer: {:#?}", net.logs) };
-    let (sent, received) = exchange(&asked.request, answer);
+    let client = &net.requests[&tickets[2]];
+    let Some(Ok(answer)) = &client.answer else { panic!("no answer: {:#?}", net.logs) };
+    let (sent, received) = exchange(&client.request, answer);
     let Fate::Final(receipt) = net.sequencer(leader).request_status(&answer.id) else {
         panic!("not final")
     };

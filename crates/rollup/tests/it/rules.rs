@@ -31,7 +31,7 @@ fn a_soft_answer_comes_at_once_and_is_final_soon_after() {
     }
     net.run(500);
     assert_eq!(net.check_promises(), 50);
-    let slowest = net.soft().map(|(asked, _)| asked.answered_at - asked.at).max();
+    let slowest = net.soft().map(|(client, _)| client.answered_at - client.at).max();
     assert!(slowest < Some(30), "{slowest:?} ms");
 }
 
@@ -154,7 +154,7 @@ fn intake_stops_before_a_promise_is_at_risk() {
     }
     // The outage lasts one minute in total.
     net.run(40_000);
-    let refused = net.requests.values().filter_map(|asked| asked.answer.as_ref()?.as_ref().err());
+    let refused = net.requests.values().filter_map(|client| client.answer.as_ref()?.as_ref().err());
     let refused: Vec<_> = refused.collect();
     assert!(!refused.is_empty());
     assert!(
@@ -243,13 +243,13 @@ fn requests_that_became_void_are_offered_again() {
     net.link_up = true;
     net.boot(old);
     net.run(8_000);
-    let asked = &net.requests[&ticket];
-    let id = quorate_rollup::record::RequestId::of(&asked.request);
-    let fate = net.sequencer(net.leader().unwrap()).request_status(&id);
+    let client = &net.requests[&ticket];
+    let id = quorate_rollup::record::RequestId::of(&client.request);
+    let progress = net.sequencer(net.leader().unwrap()).request_status(&id);
     assert!(
-        matches!(fate, quorate_rollup::member::Fate::Final(_)),
-        "{fate:?} of {:?}\n{:#?}",
-        asked.answer.is_some(),
+        matches!(progress, quorate_rollup::member::Fate::Final(_)),
+        "{progress:?} of {:?}\n{:#?}",
+        client.answer.is_some(),
         net.logs
     );
 }

@@ -42,9 +42,9 @@ impl ByzantineLeader {
 
     /// Builds a record as an honest leader would.
     fn record(&mut self, bytes: usize) -> Record {
-        let asked = Asked::Here(self.net.request(vec![1; bytes]));
+        let payload = Asked::Here(self.net.request(vec![1; bytes]));
         Record {
-            asked,
+            asked: payload,
             time: self.net.base.time,
             deadline: self.net.base.layer.clock + FINALITY_MS,
         }

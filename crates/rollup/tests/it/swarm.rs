@@ -119,8 +119,8 @@ fn run(seed: u64) {
         net.until("a response to each retry", |net| {
             tickets.iter().all(|ticket| net.requests[ticket].answer.is_some())
         });
-        let asked = tickets.iter().map(|ticket| &net.requests[ticket]);
-        let refused = asked
+        let client = tickets.iter().map(|ticket| &net.requests[ticket]);
+        let refused = client
             .filter(|sent| matches!(&sent.answer, Some(Err(refusal)) if refusal.status == 503));
         retries.extend(refused.map(|sent| sent.request.clone()));
         retries.is_empty()
@@ -131,10 +131,10 @@ fn run(seed: u64) {
             && net.is_settled()
     });
     net.check_promises();
-    for (asked, answer) in net.soft().filter(|(_, answer)| answer.receipt.second.is_none()) {
-        let fate = net.sequencer(0).request_status(&answer.id);
-        if !matches!(fate, Fate::Final(receipt) if receipt.time == answer.receipt.time) {
-            let accusations = accuse(&net, &asked.request, answer);
+    for (client, answer) in net.soft().filter(|(_, answer)| answer.receipt.second.is_none()) {
+        let progress = net.sequencer(0).request_status(&answer.id);
+        if !matches!(progress, Fate::Final(receipt) if receipt.time == answer.receipt.time) {
+            let accusations = accuse(&net, &client.request, answer);
             assert!(
                 accusations.iter().all(|accusation| accusation.check(&net.base.policy).is_err())
             );

@@ -198,10 +198,10 @@ fn signed_requests_are_refused_while_their_table_is_full_and_it_empties_with_tim
         let answers = tickets.iter().map(|ticket| net.requests[ticket].answer.clone().unwrap());
         let (taken, refused): (Vec<_>, Vec<_>) = answers.partition(Result::is_ok);
         assert_eq!((taken.len() as u64, refused.len()), (SMALL_WINDOW, 1));
-        let mut fates = taken
+        let mut statuses = taken
             .iter()
             .map(|answer| net.sequencer(1).request_status(&answer.as_ref().unwrap().id));
-        assert!(fates.all(|fate| matches!(fate, Fate::Final(_))));
+        assert!(statuses.all(|status| matches!(status, Fate::Final(_))));
         sizes.push(net.base.state.iter().filter(|(name, _)| name.len() > 1024).count());
         net.run(302_000);
     }
@@ -248,7 +248,8 @@ proptest! {
         junk in "[ -~]{0,12}",
     ) {
         let upgrade = upgrade.map(|(version, since)| Upgrade { version, since });
-        let upgraded = upgrade.map(|upgrade| UpgradeState { upgrade, tick_entry: 0, signed_from: 0 });
+        let upgraded =
+            upgrade.map(|upgrade| UpgradeState { upgrade, tick_entry: 0, signed_from: 0 });
         let layer = LayerState { upgraded, ..LayerState::default() };
         let answer = BaseAnswer { layer, unconfirmed, ..BaseAnswer::default() };
         prop_assert_eq!(BaseAnswer::parse(&format!("{}version x{junk}\n", answer.text())), None);
